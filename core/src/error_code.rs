@@ -19,6 +19,8 @@ pub enum ErrorCode {
     Uncertain,
     /// It is valid, but does not fit the current state.
     Rejected,
+    /// The session, lease or revision that it names is not there any more.
+    Expired,
 }
 
 impl ErrorCode {
@@ -31,6 +33,7 @@ impl ErrorCode {
         Self::Unavailable,
         Self::Uncertain,
         Self::Rejected,
+        Self::Expired,
     ];
 
     /// Returns the word that clients receive.
@@ -44,6 +47,7 @@ impl ErrorCode {
             Self::Unavailable => "unavailable",
             Self::Uncertain => "uncertain",
             Self::Rejected => "rejected",
+            Self::Expired => "expired",
         }
     }
 

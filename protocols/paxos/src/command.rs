@@ -49,14 +49,14 @@ impl Command<'_> {
         }
     }
 
-    pub(crate) const fn needed_role(&self) -> Role {
+    pub(crate) fn needed_role<S: StateMachine>(&self) -> Role {
         match self {
             Self::Service(Request::Read(..))
             | Self::Alive
             | Self::Status
             | Self::Refused(_)
             | Self::Watch => Role::Read,
-            Self::Service(Request::Command(_)) => Role::Speak,
+            Self::Service(Request::Command(command)) => S::needed_role(command),
             Self::Change(_) | Self::Crash | Self::CrashAt(_) => Role::Admin,
         }
     }
@@ -147,8 +147,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             }
             Command::Service(Request::Command(command)) => match self.for_all_peers(&command) {
                 Ok(command) => self.handle_command(cx, client, &command, since),
-                Err(reason) => {
-                    let refused = Query::Refused(format!("{} {reason}", ErrorCode::TooLong.name()));
+                Err((code, reason)) => {
+                    let refused = Query::Refused(format!("{} {reason}", code.name()));
                     self.handle_query(cx, client, status, refused, since);
                 }
             },
@@ -156,15 +156,35 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns a command as text, if there may be a server that knows only that.
-    fn for_all_peers<'a>(&self, command: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
+    pub(crate) fn for_all_peers<'a>(
+        &self,
+        command: &'a [u8],
+    ) -> Result<Cow<'a, [u8]>, (ErrorCode, String)> {
         if self.all_know_bytes() || !command.contains(&b'\n') {
             return Ok(command.into());
         }
+        if self.state.machine.needs_upgrade(command) {
+            let up = self.consensus.group().up().map(|(id, _)| id);
+            let mut concerned = self.state.memberships.latest().ids().chain(up);
+            return match concerned.find(|id| !self.knows_bytes[*id as usize]) {
+                None => Ok(command.into()),
+                Some(id) => Err((
+                    ErrorCode::Unavailable,
+                    format!(
+                        "this command needs a release that server {id} was not seen to have: upgrade \
+                         it, start it, or remove it"
+                    ),
+                )),
+            };
+        }
         let (text, most) = (to_text(command).into_owned(), self.max_command_len);
         match text.len() {
-            length if length > most => Err(format!(
-                "a command of {length} bytes, in which %XX counts as three until all servers have this \
-                 release: expected at most {most}"
+            length if length > most => Err((
+                ErrorCode::TooLong,
+                format!(
+                    "a command of {length} bytes, in which %XX counts as three until all servers have \
+                     this release: expected at most {most}"
+                ),
             )),
             _ => Ok(text.into_bytes().into()),
         }
@@ -199,10 +219,11 @@ pub enum Step {
 /// What is wrong with it: one line, suitable for an `error` reply.
 pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Command<'_>, String> {
     let service = || S::parse_bytes(line, max_len).map(Command::Service);
-    // Most lines are for the service. The words below begin with one of four letters, which is
+    // Most lines are for the service. The words below begin with one of a few letters, which is
     // faster to check than all of them.
     let first = line.first();
-    if first.is_some_and(|byte| byte.is_ascii_graphic() && !b"acrw".contains(byte)) {
+    let is_own = |byte: &u8| b"acrw".contains(byte) || S::BACKUPS && *byte == b'b';
+    if first.is_some_and(|byte| byte.is_ascii_graphic() && !is_own(byte)) {
         return service();
     }
     let trimmed = line.trim_ascii();
@@ -213,6 +234,8 @@ pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Comm
         word if word.starts_with("crash") && word != "crash" && !S::CRASH_POINTS => {
             return service();
         }
+        "backup" if S::BACKUPS => return crate::backup::parse(&arguments).map(Command::Service),
+        "watch" if S::WATCH_ARGUMENTS && !arguments.is_empty() => return service(),
         "alive" | "watch" | "crash" | "crashAfterP1b" | "crashAfterP2b" => {
             if words.next().is_some() {
                 return Err(format!("{word} takes no argument"));

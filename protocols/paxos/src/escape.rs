@@ -157,11 +157,14 @@ fn hex(byte: u8, text: &mut String) {
 }
 
 /// Returns the bytes that a text stands for, or `None` if a `%` is not followed by two hexadecimal
-/// digits.
+/// digits. `%-` stands for no bytes, because a line loses the spaces at its end.
 pub(crate) fn unescape(text: &[u8]) -> Option<Cow<'_, [u8]>> {
     // No early exit, as in `is_plain`.
     if !{ text.iter() }.fold(false, |has, byte| has | (*byte == b'%')) {
         return Some(text.into());
+    }
+    if text == b"%-" {
+        return Some(Vec::new().into());
     }
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.iter());

@@ -1,9 +1,9 @@
 //! The framing of replies, and the conversion of clients' frames to lines.
 
+use crate::Cx;
 use crate::escape::push_word;
 use crate::state_machine::StateMachine;
 use crate::value::{Entry, push_number_text};
-use crate::{Cx, ErrorCode};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -52,11 +52,7 @@ impl Framing {
     /// Sends a reply to a client. A client that sends frames always receives a frame.
     pub(crate) fn reply<S: StateMachine>(self, cx: &mut Cx<'_>, client: Conn, text: &str) {
         if let Some(reason) = text.strip_prefix("error ") {
-            let code = match reason == S::FULL {
-                true => ErrorCode::Full,
-                false => ErrorCode::Rejected,
-            };
-            cx.refuse_with(client, code, reason);
+            cx.refuse_with(client, S::error_code(reason), reason);
         } else if cx.is_framed(client) {
             let frame = S::frame(text);
             cx.reply(client, format!("{}-", frame.len()).as_bytes());

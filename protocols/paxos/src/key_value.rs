@@ -1,35 +1,60 @@
-//! A key-value store: `put`, `get`, `cas`, `delete` and `scan`.
+//! A key-value store: its pairs, the commands for single keys, and its queries.
+
+mod apply;
+mod history;
+mod leases;
+mod restoration;
+mod snapshot;
+mod update;
 
 use crate::escape::{
     escape, escaped_len, last_word, next_word, push_word, split_word, to_text, unescape,
 };
 use crate::pairs::Pairs;
 use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine, write_text};
-use crate::value::{number, push_number};
+use crate::value::number;
 use alloc::borrow::Cow;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use apply::{NO_LEASE, NO_ROOM, Outcome, RESTORING};
+use chatroom_core::ErrorCode;
+use chatroom_machine::{Duration, Role};
 use core::ops::ControlFlow;
+use history::{History, NO_REVISION};
+use leases::{Leases, held_size};
+use update::Update;
 
 /// The maximum size of the store, in bytes of text. Beyond it the store is full, on all servers at the
 /// same slot.
 const MAX_SIZE: usize = 40 << 20;
-/// The size at which the answer to a `scan` ends, in bytes.
+/// The size at which the answer to `scan` or `watch` ends, in bytes.
 const PAGE: usize = 64 << 10;
 /// The part of an error that lists the valid commands.
-const EXPECTED: &str = "expected put K V, get K, cas K OLD NEW, delete K or scan PREFIX";
+const EXPECTED: &str = "expected put K V, get K, cas K OLD NEW, delete K, scan PREFIX, cad K OLD, txn STEPS, \
+                        lease MS, hold LEASE K V, renew LEASE, revoke LEASE, revision or watch REVISION PREFIX";
+/// By how many bytes a step of a restoration may be longer than other commands, so that every pair fits.
+const RESTORE_SLACK: usize = 96;
 
 /// Values by key, both arbitrary bytes: at most 40 MiB in escaped form.
 ///
 /// A key is a word. In keys and values, `%XX` stands for any byte; a value may contain spaces.
 /// Clients that send frames write both unescaped, after their lengths. `cas` replaces a value if it
 /// equals OLD, where `-` means that there is none, and `%2d` is the value `-`.
+///
+/// It also has transactions, keys that end with a lease, and revisions from which clients watch:
+/// docs/REPLICATED.md lists the commands.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct KeyValue {
     pairs: Pairs,
     /// The size of all pairs in a snapshot that is text, in bytes.
     size: usize,
+    /// Whether a command was applied that earlier releases don't know. Until then there are only pairs.
+    is_upgraded: bool,
+    history: History,
+    leases: Leases,
+    /// The number of the restoration that is in progress.
+    restoration: Option<u64>,
 }
 
 /// A parsed command that changes the store.
@@ -108,6 +133,34 @@ fn size(key: &[u8], value: &[u8]) -> usize {
     escaped_len(key) + escaped_len(value) + 2
 }
 
+/// Returns a key behind a number, in a form that sorts as the numbers do.
+fn numbered(number: u64, key: &[u8]) -> Vec<u8> {
+    let digit = |at: u32| b"0123456789abcdef"[(number >> (4 * at) & 15) as usize];
+    (0..16)
+        .rev()
+        .map(digit)
+        .chain(key.iter().copied())
+        .collect()
+}
+
+fn split_numbered(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (digits, key) = bytes.split_at_checked(16)?;
+    Some((
+        u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?,
+        key,
+    ))
+}
+
+/// Parses `watch REVISION [PREFIX]`.
+fn parse_watch(query: &str) -> Option<(u64, Cow<'_, [u8]>)> {
+    let mut rest = query.strip_prefix("watch ")?.as_bytes();
+    match number(&mut rest) {
+        Some(_) if rest.contains(&b' ') => None,
+        Some(after) => Some((after, unescape(rest)?)),
+        None => Some((to_text(rest).parse().ok()?, Cow::Borrowed(&[]))),
+    }
+}
+
 impl KeyValue {
     /// Returns the value of a key.
     #[must_use]
@@ -115,20 +168,60 @@ impl KeyValue {
         self.pairs.get(key).map(|value| &**value)
     }
 
-    fn put(&mut self, key: &[u8], value: &[u8]) -> Reply {
+    /// Returns how much of [`MAX_SIZE`] is used.
+    const fn used(&self) -> usize {
+        self.size + self.leases.size
+    }
+
+    /// Returns how much of that a key uses.
+    fn used_by(&self, key: &[u8]) -> usize {
+        let held = self.leases.holder(key).map_or(0, |_| held_size(key));
+        self.get(key).map_or(0, |value| size(key, value)) + held
+    }
+
+    fn put(&mut self, key: &[u8], value: &[u8]) -> Outcome {
         // Most puts fit whatever they replace, and search the store once.
         let more = size(key, value);
-        if self.size + more > MAX_SIZE {
-            let freed = self.get(key).map_or(0, |before| size(key, before));
-            if self.size + more - freed > MAX_SIZE {
-                return Reply::Client(format!("error {}", Self::FULL).into());
-            }
+        if self.used() + more > MAX_SIZE && self.used() + more - self.used_by(key) > MAX_SIZE {
+            return Err(Self::FULL.into());
         }
+        self.set(key, value, more, None);
+        Ok("ok".into())
+    }
+
+    /// Writes a pair of the [`size`] `more`, for which there is room.
+    fn set(&mut self, key: &[u8], value: &[u8], more: usize, lease: Option<u64>) {
         self.size += more;
         if let Some(before) = self.pairs.insert(key, value.into()) {
             self.size -= size(key, &before);
         }
-        Reply::Client("ok".into())
+        if self.is_upgraded {
+            self.leases.assign(key, lease);
+            self.history.record(key, Some(value));
+        }
+    }
+
+    /// Deletes a key, and returns whether it was there.
+    fn remove(&mut self, key: &[u8]) -> bool {
+        let Some(value) = self.pairs.remove(key) else {
+            return false;
+        };
+        self.size -= size(key, &value);
+        if self.is_upgraded {
+            self.leases.assign(key, None);
+            self.history.record(key, None);
+        }
+        true
+    }
+
+    fn change(&mut self, change: Change<'_>) -> Outcome {
+        match change {
+            _ if self.restoration.is_some() => Err(RESTORING.into()),
+            Change::Put(key, value) => self.put(&key, &value),
+            Change::Cas(key, old, new) if self.get(&key) == old.as_deref() => self.put(&key, &new),
+            Change::Cas(..) => Ok("differs".into()),
+            Change::Delete(key) => Ok(if self.remove(&key) { "ok" } else { "none" }.into()),
+        }
     }
 
     /// Returns `pairs COUNT of ALL K V K V …`: the pairs after the key `after` whose keys begin
@@ -172,27 +265,55 @@ impl StateMachine for KeyValue {
     const WORD: &'static str = "kv";
     const FRAMES: bool = true;
     const FULL: &'static str = "the store is full: delete some keys first";
+    const BACKUPS: bool = true;
+    const WATCH_ARGUMENTS: bool = true;
+
+    fn error_code(reason: &str) -> ErrorCode {
+        let codes = [
+            (Self::FULL, ErrorCode::Full),
+            (NO_ROOM, ErrorCode::Full),
+            (NO_LEASE, ErrorCode::Expired),
+            (NO_REVISION, ErrorCode::Expired),
+            (RESTORING, ErrorCode::Unavailable),
+        ];
+        let found = codes.iter().find(|(begin, _)| reason.starts_with(begin));
+        found.map_or(ErrorCode::Rejected, |(_, code)| *code)
+    }
+
+    /// A client that may only read needs the revision to watch.
+    fn needed_role(command: &[u8]) -> Role {
+        match command.strip_prefix(update::MARK) {
+            Some(b"revision ") => Role::Read,
+            Some(_) | None => Role::Speak,
+        }
+    }
 
     /// Writes each key and value as `LENGTH-BYTES`.
     fn frame(line: &str) -> Cow<'_, [u8]> {
-        // How many words are copied unchanged, and how many words there are at most: a value may
+        // How many words are copied unchanged at first, and how many words there are at most: a value may
         // contain spaces.
-        let (plain, most) = match line.split_once(' ') {
-            Some(("value", _)) => (1, 2),
-            Some(("pairs", _)) => (4, usize::MAX),
+        let (mut plain, most, is_changes) = match line.split_once(' ') {
+            Some(("value", _)) => (1, 2, false),
+            Some(("pairs", _)) => (4, usize::MAX, false),
+            Some(("changes", _)) => (5, usize::MAX, true),
             _ => return line.as_bytes().into(),
         };
-        let mut frame = Vec::with_capacity(line.len());
+        let (mut frame, mut framed) = (Vec::with_capacity(line.len()), 0);
         for (at, word) in line.splitn(most, ' ').enumerate() {
             if at > 0 {
                 frame.push(b' ');
             }
             if at < plain {
                 frame.extend_from_slice(word.as_bytes());
-            } else {
-                let bytes = unescape(word.as_bytes()).unwrap_or_default();
-                frame.extend_from_slice(format!("{}-", bytes.len()).as_bytes());
-                frame.extend_from_slice(&bytes);
+                framed = if word == "put" { 2 } else { 1 };
+                continue;
+            }
+            let bytes = unescape(word.as_bytes()).unwrap_or_default();
+            frame.extend_from_slice(format!("{}-", bytes.len()).as_bytes());
+            frame.extend_from_slice(&bytes);
+            if is_changes && at + 1 == plain + framed {
+                // The next change begins with its revision and its kind.
+                plain = at + 3;
             }
         }
         frame.into()
@@ -204,18 +325,20 @@ impl StateMachine for KeyValue {
 
     fn parse_bytes(line: &[u8], max_len: usize) -> Result<Request<'_, [u8]>, String> {
         let change = Change::parse(line);
-        // A line has %XX where the log has bytes.
         let command = match &change {
-            Some(change) if change.has_escapes() => change.encode().into(),
-            _ => Cow::Borrowed(line),
+            // A line has %XX where the log has bytes.
+            Some(change) if change.has_escapes() => Some(change.encode().into()),
+            Some(_) => Some(Cow::Borrowed(line)),
+            None => update::from_line(line).transpose()?.map(Cow::Owned),
         };
-        if command.len() > max_len {
-            let length = command.len();
+        let length = command.as_deref().unwrap_or(line).len();
+        if length > max_len && !(line.starts_with(b"restore ") && length <= max_len + RESTORE_SLACK)
+        {
             return Err(format!(
                 "a command of {length} bytes: expected at most {max_len}"
             ));
         }
-        if change.is_some() {
+        if let Some(command) = command {
             return Ok(Request::Command(command));
         }
         let line = to_text(line);
@@ -226,6 +349,7 @@ impl StateMachine for KeyValue {
                 let mut words = rest.split(' ');
                 rest.split(' ').count() <= 2 && words.all(|w| unescape(w.as_bytes()).is_some())
             }
+            "watch" => parse_watch(&line).is_some(),
             _ => false,
         };
         if is_valid {
@@ -243,25 +367,54 @@ impl StateMachine for KeyValue {
         self.apply_bytes(origin, command.as_bytes())
     }
 
-    fn apply_bytes(&mut self, _: Origin, command: &[u8]) -> Reply {
-        match Change::parse(command) {
-            None => Reply::None,
-            Some(Change::Put(key, value)) => self.put(&key, &value),
-            Some(Change::Cas(key, old, new)) => match self.get(&key) == old.as_deref() {
-                true => self.put(&key, &new),
-                false => Reply::Client("differs".into()),
-            },
-            Some(Change::Delete(key)) => match self.pairs.remove(&key) {
-                Some(value) => {
-                    self.size -= size(&key, &value);
-                    Reply::Client("ok".into())
-                }
-                None => Reply::Client("none".into()),
-            },
+    fn apply_bytes(&mut self, origin: Origin, command: &[u8]) -> Reply {
+        let outcome = if let Some(change) = Change::parse(command) {
+            self.change(change)
+        } else if let Some(words) = update::decode(command)
+            && let Ok(update) = Update::parse(&words)
+        {
+            self.update(origin.index, update)
+        } else {
+            return Reply::None;
+        };
+        self.history.close();
+        Reply::Client(outcome.unwrap_or_else(|reason| format!("error {reason}").into()))
+    }
+
+    fn has_no_news(&self, query: &mut String) -> bool {
+        let Some((after, prefix)) = parse_watch(query) else {
+            return false;
+        };
+        let is_quiet = self.history.is_quiet(after, &prefix);
+        if is_quiet && after < self.history.revision {
+            let mut later = format!("watch {} ", self.history.revision);
+            escape(&prefix, false, &mut later);
+            *query = later;
         }
+        is_quiet
+    }
+
+    fn needs_upgrade(&self, command: &[u8]) -> bool {
+        !self.is_upgraded && command.starts_with(update::MARK)
+    }
+
+    fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
+        let running = self.restoration.is_none().then(|| self.leases.timers());
+        { running.into_iter().flatten() }
+            .map(|(timer, millis)| (timer, Duration::from_millis(millis)))
+    }
+
+    fn timer_command(timer: u64) -> Vec<u8> {
+        update::encode(&["expire", &timer.to_string()])
     }
 
     fn read(&self, query: &str) -> Answer {
+        if self.restoration.is_some() {
+            return Answer::text(format!("error {RESTORING}"));
+        }
+        if let Some((after, prefix)) = parse_watch(query) {
+            return Answer::text(self.history.page(after, &prefix));
+        }
         let (word, rest) = query.split_once(' ').unwrap_or((query, ""));
         if word == "scan" {
             let (prefix, after) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -280,38 +433,15 @@ impl StateMachine for KeyValue {
     }
 
     fn write_snapshot(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
-        if from.is_empty() {
-            push_number(out, self.pairs.len() as u64);
-        }
-        let first = core::mem::take(from);
-        self.pairs.visit(&first, |key, value| {
-            if out.len() >= end {
-                *from = key.to_vec();
-                return ControlFlow::Break(());
-            }
-            for word in [key, value] {
-                push_word(word, out);
-                out.push(b' ');
-            }
-            ControlFlow::Continue(())
-        });
-        from.is_empty()
+        self.write_part(from, end, out)
     }
 
     fn restore(snapshot: &str) -> Option<Self> {
-        Self::restore_bytes(snapshot.as_bytes())
+        Self::read_snapshot(snapshot.as_bytes())
     }
 
-    fn restore_bytes(mut snapshot: &[u8]) -> Option<Self> {
-        let (mut store, rest) = (Self::default(), &mut snapshot);
-        for _ in 0..number(rest)? {
-            let (key, value) = (next_word(rest)?, next_word(rest)?);
-            if store.pairs.insert(&key, (*value).into()).is_some() {
-                return None;
-            }
-            store.size += size(&key, &value);
-        }
-        rest.is_empty().then_some(store)
+    fn restore_bytes(snapshot: &[u8]) -> Option<Self> {
+        Self::read_snapshot(snapshot)
     }
 
     fn size(&self) -> (u64, u64) {
@@ -321,6 +451,8 @@ impl StateMachine for KeyValue {
 
 #[cfg(test)]
 mod tests {
+    mod updates;
+
     use super::*;
     use crate::pairs::STEPS;
     use crate::state_machine::snapshot_of;

@@ -40,6 +40,7 @@ extern crate alloc;
 extern crate std;
 
 mod audit;
+mod backup;
 mod change;
 mod chat_room;
 mod command;
@@ -64,6 +65,7 @@ mod sessions;
 mod snapshots;
 mod state;
 mod state_machine;
+mod timers;
 mod value;
 
 pub use change::MembershipRequest;
@@ -85,6 +87,7 @@ pub use state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachin
 pub use value::{Entry, Value};
 
 use crate::audit::Audit;
+use crate::backup::Backup;
 use crate::change::PendingChange;
 use crate::crash::Crashes;
 use crate::flaws::Electorate;
@@ -94,6 +97,7 @@ use crate::reads::Reads;
 use crate::requests::Requests;
 use crate::snapshots::Snapshots;
 use crate::state::State;
+use crate::timers::Timers;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -124,7 +128,7 @@ const SHORTEST: usize = 16;
 /// Additional space in a line for white space around its command.
 const SLACK: usize = 64;
 
-/// The first version in which commands may have any bytes.
+/// The first version in which commands may have any bytes, and the store has leases and revisions.
 const BYTES_KNOWN: u32 = 2;
 
 /// Returns the maximum length of a command, in bytes.
@@ -185,6 +189,8 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     audit: Audit,
     requests: Requests,
     reads: Reads,
+    timers: Timers,
+    backup: Option<Backup<S>>,
     /// Whether too much waits for its disk.
     disk_is_full: bool,
     ticks_at: Option<Instant>,
@@ -364,6 +370,8 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             audit: Audit::default(),
             requests: Requests::default(),
             reads: Reads::default(),
+            timers: Timers::new(),
+            backup: None,
             disk_is_full: false,
             ticks_at: None,
             turns_at: None,
@@ -397,7 +405,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn needed_role(command: &Command<'_>) -> chatroom_machine::Role {
-        command.needed_role()
+        command.needed_role::<S>()
     }
 
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {
@@ -541,6 +549,8 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         self.requests.update_full();
         let waits = !self.requests.is_empty()
             || self.has_reads()
+            || self.has_timers()
+            || self.backup.is_some()
             || self.pending_change.is_some()
             || self.wants_vote()
             || self.consensus.needs_ticks()

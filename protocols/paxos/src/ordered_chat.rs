@@ -2,31 +2,56 @@
 
 use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
 use crate::value::{number_text, push_number_text};
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::hash::{Hash, Hasher};
 
 /// The maximum size of the log, in bytes. Beyond it the log is full, on all servers at the same
 /// slot.
 const MAX_SIZE: usize = 48 << 20;
+/// How many texts `watch COUNT` repeats at most, and how many bytes of them.
+const MAX_PAST: (usize, usize) = (10_000, 4 << 20);
 
 /// All texts, joined by commas: at most 48 MiB.
-#[derive(Clone, Debug, Default, Hash)]
+#[derive(Clone, Debug, Default)]
 pub struct OrderedChat {
     text: String,
     /// The number of texts from each server, by id, up to the last one that sent any.
     counts: Vec<u64>,
+    /// The sender and the length of the last texts. A snapshot does not have them.
+    latest: VecDeque<(u32, usize)>,
+}
+
+/// Servers with the same texts are alike, wherever their last snapshots were.
+impl Hash for OrderedChat {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.text, &self.counts).hash(state);
+    }
+}
+
+/// Parses `watch COUNT`.
+fn count_of(query: &str) -> Option<usize> {
+    let digits = query.strip_prefix("watch ")?;
+    let is_number = digits.len() <= 9 && digits.bytes().all(|byte| byte.is_ascii_digit());
+    digits.parse().ok().filter(|_| is_number)
 }
 
 /// A command is the text of a broadcast.
 impl StateMachine for OrderedChat {
     const WORD: &'static str = "order";
     const FULL: &'static str = "the log is full: its limit is 48 MiB";
+    const WATCH_ARGUMENTS: bool = true;
 
     #[inline]
     fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
         match line.strip_prefix("broadcast ") {
             None if line == "get" => Ok(Request::Read(Consistency::ReadYourWrites, String::new())),
+            None if line.starts_with("watch ") => match count_of(line) {
+                Some(_) => Ok(Request::Read(Consistency::ReadYourWrites, line.into())),
+                None => Err("watch takes no argument or a number of at most 9 digits".into()),
+            },
             Some(text) if text.len() > max_len => {
                 let length = text.len();
                 Err(format!(
@@ -58,7 +83,36 @@ impl StateMachine for OrderedChat {
             self.counts.resize(server + 1, 0);
         }
         self.counts[server] += 1;
+        if self.latest.len() == MAX_PAST.0 {
+            self.latest.pop_front();
+        }
+        self.latest.push_back((origin.server, command.len()));
         Reply::Delivered
+    }
+
+    /// Texts that came in a snapshot are announced as gaps, as to clients that watched then.
+    fn past(&self, query: &str) -> Option<Vec<String>> {
+        let wanted = count_of(query)?.min(MAX_PAST.0);
+        let (mut lines, mut before, mut end) = (Vec::new(), self.counts.clone(), self.text.len());
+        for (server, length) in self.latest.iter().rev().take(wanted) {
+            let begin = end - length;
+            if self.text.len() - begin > MAX_PAST.1 {
+                break;
+            }
+            lines.push(format!("delivered {server} {}", &self.text[begin..end]));
+            before[*server as usize] -= 1;
+            end = begin.saturating_sub(1);
+        }
+        if lines.len() == self.latest.len() {
+            let gaps = before.iter().enumerate().filter(|(_, count)| **count > 0);
+            lines.extend(
+                gaps.rev()
+                    .map(|(server, count)| format!("gap {server} {count}")),
+            );
+        }
+        lines.truncate(wanted);
+        lines.reverse();
+        Some(lines)
     }
 
     fn read(&self, _: &str) -> Answer {
@@ -89,6 +143,7 @@ impl StateMachine for OrderedChat {
         Some(Self {
             counts: counts.collect::<Option<_>>()?,
             text: snapshot.into(),
+            latest: VecDeque::new(),
         })
     }
 
@@ -111,6 +166,38 @@ impl StateMachine for OrderedChat {
 mod tests {
     use super::*;
     use crate::state_machine::snapshot_of;
+
+    #[test]
+    fn watchers_get_the_last_texts_and_gaps_for_those_of_a_snapshot() {
+        let say = |chat: &mut OrderedChat, server, text: &str| {
+            chat.apply(Origin { index: 0, server }, text);
+        };
+        let past = |chat: &OrderedChat, query| chat.past(query).expect("it is one");
+        let mut chat = OrderedChat::default();
+        say(&mut chat, 1, "a,b");
+        say(&mut chat, 0, "\u{e4}");
+        assert_eq!(past(&chat, "watch 0"), [""; 0]);
+        assert_eq!(past(&chat, "watch 1"), ["delivered 0 \u{e4}"]);
+        assert_eq!(
+            past(&chat, "watch 9"),
+            ["delivered 1 a,b", "delivered 0 \u{e4}"]
+        );
+        assert_eq!(chat.past(""), None, "that is get");
+        let mut chat = OrderedChat::restore(&snapshot_of(&chat)).expect("it is one");
+        say(&mut chat, 1, "c");
+        assert_eq!(past(&chat, "watch 1"), ["delivered 1 c"]);
+        assert_eq!(
+            past(&chat, "watch 9"),
+            ["gap 0 1", "gap 1 1", "delivered 1 c"]
+        );
+        (0..=MAX_PAST.0).for_each(|_| say(&mut chat, 0, "d"));
+        assert_eq!(past(&chat, "watch 999999999").len(), MAX_PAST.0);
+        (0..5).for_each(|_| say(&mut chat, 0, &"e".repeat(MAX_PAST.1 / 4 - 1)));
+        assert_eq!(past(&chat, "watch 9").len(), 4);
+        for line in ["watch x", "watch +1", "watch 1000000000"] {
+            assert!(OrderedChat::parse(line, 9).is_err(), "{line}");
+        }
+    }
 
     #[test]
     fn texts_are_kept_unchanged_in_order() {

@@ -247,6 +247,19 @@ impl Pairs {
     ) {
         let _ = self.root.visit(from, &mut visit);
     }
+
+    /// Returns the keys that begin with `prefix`.
+    pub(crate) fn keys_with(&self, prefix: &[u8]) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        self.visit(prefix, |key, _| {
+            if !key.starts_with(prefix) {
+                return ControlFlow::Break(());
+            }
+            keys.push(key.to_vec());
+            ControlFlow::Continue(())
+        });
+        keys
+    }
 }
 
 /// Equal pairs have equal hashes, however they are distributed over the nodes.

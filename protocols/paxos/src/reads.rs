@@ -17,7 +17,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::{Attempt, Ballot, Members, Votes};
-use chatroom_machine::{Conn, Instant};
+use chatroom_machine::{Conn, Duration, Instant};
 
 /// The limit for queries and the commands that wait behind them, in bytes. Beyond it, the
 /// server stops reading from its clients.
@@ -27,6 +27,9 @@ const MAX_HELD: usize = 4 << 20;
 const MAX_DUE: usize = 32 << 10;
 /// The size at which a turn of answers ends, in bytes.
 const TURN: usize = 128 << 10;
+/// How long a query waits for [news](StateMachine::has_no_news). Then its client learns that the server is
+/// still there, and has a quorum.
+const NEWS: Duration = Duration::from_millis(1_000);
 /// The reply to a query that is late.
 const NO_QUORUM: &str = "no quorum: try again later, or use another server";
 /// The reply to a command that became late before it was sent to the leader.
@@ -68,7 +71,7 @@ pub(crate) struct Reads {
 struct Blocked {
     /// The number of its queries in the queue.
     queries: usize,
-    /// Those that are due, but wait for their turn, or until the client has read earlier answers.
+    /// Those that are due, but wait for their turn, for news, or until the client has read earlier answers.
     due: VecDeque<Read>,
     /// Whether more queries may follow these at once, because none of them has an effect.
     is_open: bool,
@@ -151,6 +154,16 @@ impl Reads {
     /// Returns whether a client waits for an answer.
     pub(crate) fn blocks(&self, client: Conn) -> bool {
         self.blocked.contains_key(&client)
+    }
+}
+
+impl Read {
+    /// Returns whether it waits for news. This may change its size.
+    fn awaits_news(&mut self, now: Instant, machine: &impl StateMachine) -> bool {
+        match &mut self.query {
+            Query::Service(query) => machine.has_no_news(query) && now.since(self.since) < NEWS,
+            Query::Alive | Query::Status | Query::Refused(_) | Query::Change(_) => false,
+        }
     }
 }
 
@@ -400,15 +413,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             if !applied || !self.audit.is_trusted() || self.requests.waits_for(read.after) {
                 break;
             }
-            let Some(read) = self.reads.queue.pop_front() else {
+            let Some(mut read) = self.reads.queue.pop_front() else {
                 break;
             };
-            let is_over = self.reads.written >= TURN;
+            self.reads.size -= read.query.size();
+            let waits =
+                self.reads.written >= TURN || read.awaits_news(cx.now(), &self.state.machine);
             let blocked = self.reads.blocked.get_mut(&read.client);
             if let Some(Blocked { due, .. }) = blocked
-                && (is_over || !due.is_empty() || cx.is_backpressured(read.client))
+                && (waits || !due.is_empty() || cx.is_backpressured(read.client))
             {
-                self.reads.size -= read.query.size();
                 self.reads.due += 1;
                 due.push_back(read);
             } else {
@@ -436,9 +450,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 return true;
             }
             let blocked = self.reads.blocked.get_mut(&client);
-            if let Some(read) = blocked.and_then(|blocked| blocked.due.pop_front()) {
+            if let Some(Blocked { due, .. }) = blocked
+                && !{ due.front_mut() }
+                    .is_some_and(|it| it.awaits_news(cx.now(), &self.state.machine))
+                && let Some(read) = due.pop_front()
+            {
                 self.reads.due -= 1;
-                self.reads.size += read.query.size();
                 self.reads.last = Some(client);
                 self.end_read(cx, &read, None);
                 clients.push_back(client);
@@ -450,6 +467,17 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn answer_query(&mut self, cx: &mut Cx<'_>, client: Conn, query: &Query) {
         match query {
             Query::Service(query) => {
+                if let Some(query) = query.strip_prefix(crate::backup::QUERY) {
+                    self.reads.written += self.answer_backup(cx, client, query);
+                    return;
+                }
+                if let Some(lines) = self.state.machine.past(query) {
+                    for line in lines {
+                        self.reads.written += line.len();
+                        self.reply(cx, client, &line);
+                    }
+                    return cx.subscribe(client);
+                }
                 let answer = self.state.machine.read(query);
                 self.reads.written += answer.head.len() + OVERHEAD;
                 if cx.is_framed(client) || answer.head.starts_with("error ") {
@@ -483,9 +511,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Replies to a query that is no longer in the queue, with its answer or an error.
+    /// Replies to a query that is no longer in the queue, nor counted in its size, with its answer or an error.
     fn end_read(&mut self, cx: &mut Cx<'_>, read: &Read, error: Option<&str>) {
-        self.reads.size -= read.query.size();
         let mut held = VecDeque::new();
         if let Some(blocked) = self.reads.blocked.get_mut(&read.client) {
             blocked.queries -= 1;
@@ -579,6 +606,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.reads.queue = queue;
         let late: VecDeque<Read> = late;
         for read in late {
+            self.reads.size -= read.query.size();
             self.end_read(cx, &read, Some(NO_QUORUM));
         }
     }

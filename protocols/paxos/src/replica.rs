@@ -165,6 +165,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn tick(&mut self, cx: &mut Cx<'_>) {
         self.tick_requests(cx);
         self.tick_reads(cx);
+        self.tick_timers(cx);
+        self.tick_backup(cx);
         self.give_up(cx.now());
         self.consensus.handle_tick(cx.now());
         self.run(cx);

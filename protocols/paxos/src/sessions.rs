@@ -9,10 +9,14 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+use chatroom_machine::{Duration, Role};
 
 /// The maximum number of sessions. Opening another one ends the least recently used, which is the
 /// same on all servers because the log determines it.
 const MAX_SESSIONS: usize = 1_024;
+/// What the error about a session that has ended begins with.
+const NO_SESSION: &str = "no session ";
 
 /// A service whose clients may have sessions.
 ///
@@ -67,7 +71,7 @@ impl<S: StateMachine> Sessions<S> {
         };
         let Some(session) = self.sessions.get_mut(&id) else {
             let line = format!(
-                "error no session {id}: use session to open a new one; unanswered commands may \
+                "error {NO_SESSION}{id}: use session to open a new one; unanswered commands may \
                  have taken effect"
             );
             return Reply::Client(line.into());
@@ -83,19 +87,50 @@ impl<S: StateMachine> Sessions<S> {
             let Reply::Client(line) = reply else {
                 return reply;
             };
+            // The client is meant to send such a command again.
+            if line.strip_prefix("error ").map(S::error_code) == Some(ErrorCode::Unavailable) {
+                return Reply::Client(line);
+            }
             (session.number, session.reply) = (number, line.into_owned());
         }
         Reply::Client(session.reply.clone().into())
     }
 }
 
+/// Returns the part of a command that is for the service.
+fn for_service(command: &[u8]) -> &[u8] {
+    match command.split_first() {
+        Some((b'=', rest)) => rest,
+        Some((b'@', mut rest)) => {
+            let _ = (number(&mut rest), number(&mut rest));
+            rest
+        }
+        Some(_) | None => &[],
+    }
+}
+
 /// Commands are encoded as `session`, `@ID NUMBER COMMAND`, or `=COMMAND` without a session.
 impl<S: StateMachine> StateMachine for Sessions<S> {
     const WORD: &'static str = S::WORD;
-    const COMMAND_TIMEOUT: Option<chatroom_machine::Duration> = S::COMMAND_TIMEOUT;
+    const COMMAND_TIMEOUT: Option<Duration> = S::COMMAND_TIMEOUT;
     const CRASH_POINTS: bool = S::CRASH_POINTS;
     const FRAMES: bool = S::FRAMES;
     const FULL: &'static str = S::FULL;
+    const BACKUPS: bool = S::BACKUPS;
+    const WATCH_ARGUMENTS: bool = S::WATCH_ARGUMENTS;
+
+    fn error_code(reason: &str) -> ErrorCode {
+        match reason.starts_with(NO_SESSION) {
+            true => ErrorCode::Expired,
+            false => S::error_code(reason),
+        }
+    }
+
+    fn needed_role(command: &[u8]) -> Role {
+        command
+            .strip_prefix(b"=")
+            .map_or(Role::Speak, S::needed_role)
+    }
 
     fn frame(line: &str) -> Cow<'_, [u8]> {
         S::frame(line)
@@ -150,6 +185,26 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn read(&self, query: &str) -> Answer {
         self.service.read(query)
+    }
+
+    fn has_no_news(&self, query: &mut String) -> bool {
+        self.service.has_no_news(query)
+    }
+
+    fn past(&self, query: &str) -> Option<Vec<String>> {
+        self.service.past(query)
+    }
+
+    fn needs_upgrade(&self, command: &[u8]) -> bool {
+        self.service.needs_upgrade(for_service(command))
+    }
+
+    fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
+        self.service.timers()
+    }
+
+    fn timer_command(timer: u64) -> Vec<u8> {
+        [b"=", &*S::timer_command(timer)].concat()
     }
 
     fn shared(&self, from: u64, to: u64) -> &[u8] {

@@ -5,7 +5,8 @@ use alloc::borrow::{Cow, ToOwned};
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::InitialQuorum;
-use chatroom_machine::Duration;
+use chatroom_core::ErrorCode;
+use chatroom_machine::{Duration, Role};
 use core::fmt;
 use core::hash::Hash;
 
@@ -80,9 +81,31 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// [shared](Self::shared) bytes.
     const FRAMES: bool = false;
 
-    /// The reason in the reply `error REASON` to a command for which there is no room. It has the code
-    /// [`Full`](chatroom_core::ErrorCode::Full), and other errors [`Rejected`](chatroom_core::ErrorCode::Rejected).
+    /// The reason in the reply `error REASON` to a command for which there is no room. By default it has
+    /// the [code](Self::error_code) [`Full`](ErrorCode::Full), and other errors [`Rejected`](ErrorCode::Rejected).
     const FULL: &'static str = "";
+
+    /// Whether clients may read a [snapshot](Self::write_snapshot) with the command `backup`.
+    const BACKUPS: bool = false;
+
+    /// Whether `watch` with arguments is a line for the service. Without any it never is.
+    const WATCH_ARGUMENTS: bool = false;
+
+    /// Returns the code of the reply `error REASON`.
+    #[must_use]
+    fn error_code(reason: &str) -> ErrorCode {
+        match reason == Self::FULL {
+            true => ErrorCode::Full,
+            false => ErrorCode::Rejected,
+        }
+    }
+
+    /// Returns the role that a client needs for a command.
+    #[must_use]
+    fn needed_role(command: &[u8]) -> Role {
+        let _ = command;
+        Role::Speak
+    }
 
     /// Converts a reply for a client that sends frames.
     #[must_use]
@@ -122,6 +145,43 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
 
     /// Answers a query.
     fn read(&self, query: &str) -> Answer;
+
+    /// Returns whether the answer to a query would say that nothing has happened. The query then waits, for
+    /// a second at most, and this is asked again: so it may replace it by one that is less work.
+    fn has_no_news(&self, query: &mut String) -> bool {
+        let _ = query;
+        false
+    }
+
+    /// Returns the lines that clients that watch have received, if a query asks for them instead of an
+    /// [answer](Self::read). Its client watches from then on.
+    fn past(&self, query: &str) -> Option<Vec<String>> {
+        let _ = query;
+        None
+    }
+
+    /// Returns whether this command would be the first that earlier releases don't know. It is refused until
+    /// all members have this one.
+    fn needs_upgrade(&self, command: &[u8]) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// Returns the timers that are running, each with a number and its duration. A new one has a higher
+    /// number than all before it, and the order is that of the numbers.
+    ///
+    /// Once a timer has run for that long, [its command](Self::timer_command) is applied: never earlier,
+    /// and perhaps again, or after the timer is gone.
+    fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
+        core::iter::empty()
+    }
+
+    /// Returns the command that ends a [timer](Self::timers).
+    #[must_use]
+    fn timer_command(timer: u64) -> Vec<u8> {
+        let _ = timer;
+        Vec::new()
+    }
 
     /// Returns the first contiguous piece of the shared bytes of an [`Answer`]: see
     /// [`Protocol::shared`](chatroom_core::Protocol::shared).

@@ -66,7 +66,7 @@ fn errors_have_codes_in_the_order_of_the_replies() {
         "ok",
         "error invalid \"incr\": expected put",
         "error too-long a frame of 365 bytes",
-        "error rejected no session 9: ",
+        "error expired no session 9: ",
         "error rejected no server 3: ",
         "value 1-1",
     ];

@@ -7,4 +7,5 @@ mod frames;
 mod members;
 mod releases;
 mod single_server;
+mod store;
 mod waiting;

@@ -49,7 +49,16 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
     const MESSAGES: &'static [&'static str] = &[];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
-        turn.reply(self.execute(turn.index(), message));
+        let (index, last) = (turn.index(), self.0.timers().next_back());
+        if turn.port() == Turn::TIMER {
+            self.0.apply_bytes(Origin { index, server: 0 }, message);
+        } else {
+            turn.reply(self.execute(index, message));
+        }
+        let is_new = |(timer, _): &(u64, _)| last.is_none_or(|(last, _)| *timer > last);
+        for (timer, after) in self.0.timers().rev().take_while(is_new) {
+            turn.wake(after, S::timer_command(timer));
+        }
     }
 
     fn snapshot(&self, out: &mut Vec<u8>) {
@@ -68,7 +77,8 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
     }
 }
 
-/// The key-value store, with the commands of [`KeyValue`]. It can be sharded by its keys, without `scan`.
+/// The key-value store, with the commands of [`KeyValue`]. It can be sharded by its keys, without the
+/// commands that may concern several: `scan`, `txn`, `watch`, and those of leases.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Store(Machine<KeyValue>);
 
@@ -100,7 +110,7 @@ impl Agent for Store {
     fn key(message: &[u8]) -> Key<'_> {
         let mut words = message.split(|byte| *byte == b' ');
         match words.next() {
-            Some(b"put" | b"get" | b"cas" | b"delete") => {
+            Some(b"put" | b"get" | b"cas" | b"cad" | b"delete") => {
                 Key::One(words.next().unwrap_or_default())
             }
             Some(_) | None => Key::All,
@@ -121,5 +131,21 @@ mod tests {
         assert_eq!(store.ask("get a"), ["value 1"]);
         assert_eq!(store.ask("scan"), ["pairs 1 of 1 a 1"]);
         assert!(store.ask("incr a")[0].starts_with("error \"incr a\": expected put"));
+    }
+
+    #[test]
+    fn lease_ends_unless_it_is_renewed() {
+        let (mut store, millis) = (
+            Alone::<Store>::default(),
+            chatroom_machine::Duration::from_millis,
+        );
+        assert_eq!(store.ask("lease 1000"), ["lease 1"]);
+        assert_eq!(store.ask("hold 1 lock mine"), ["ok"]);
+        store.wait(millis(999));
+        assert_eq!(store.ask("renew 1"), ["ok"]);
+        store.wait(millis(999));
+        assert_eq!(store.ask("get lock"), ["value mine"]);
+        store.wait(millis(2));
+        assert_eq!(store.ask("get lock"), ["none"]);
     }
 }

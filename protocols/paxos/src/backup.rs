@@ -1,0 +1,103 @@
+//! Backups: a client reads a snapshot of one moment in parts, while the log is applied further.
+
+use crate::escape::to_text;
+use crate::rules::Rules;
+use crate::state_machine::{Consistency, Request, StateMachine};
+use crate::{Cx, ErrorCode, Paxos};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_machine::{Conn, Duration, Instant};
+
+/// What the queries of a backup begin with. Those of a service have no newline.
+pub(crate) const QUERY: &str = "\nbackup ";
+/// The size at which a part ends, in bytes.
+const PART: usize = 128 << 10;
+/// How long a backup is kept for a client that does not ask for its next part.
+const PATIENCE: Duration = Duration::from_millis(30_000);
+
+/// A backup that a client is reading. A server has one at a time, since it keeps an old state in memory.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct Backup<S> {
+    client: Conn,
+    machine: S,
+    /// Where the next part begins.
+    from: Vec<u8>,
+    asked: Instant,
+}
+
+/// Parses what follows the word `backup`.
+pub(crate) fn parse(arguments: &str) -> Result<Request<'static, [u8]>, String> {
+    let consistency = match arguments {
+        "" => Consistency::Linearizable,
+        "alone" | "more" => Consistency::Local,
+        _ => {
+            let echo: String = arguments.chars().take(40).collect();
+            return Err(format!("backup {echo:?}: expected alone, more or nothing"));
+        }
+    };
+    Ok(Request::Read(consistency, [QUERY, arguments].concat()))
+}
+
+impl<S: StateMachine, R: Rules> Paxos<S, R> {
+    /// Forgets a backup whose client is gone or silent.
+    pub(crate) fn tick_backup(&mut self, cx: &Cx<'_>) {
+        { &mut self.backup }
+            .take_if(|it| !cx.is_open(it.client) || cx.now().since(it.asked) >= PATIENCE);
+    }
+
+    /// Answers a query of a backup, and returns the length of the answer.
+    pub(crate) fn answer_backup(&mut self, cx: &mut Cx<'_>, client: Conn, query: &str) -> usize {
+        self.tick_backup(cx);
+        let is_own = self.backup.as_ref().map(|it| it.client == client);
+        let answer = match (query, is_own) {
+            ("more", Some(true)) => Ok(self.next_part(cx)),
+            ("more", _) => Err((
+                ErrorCode::Expired,
+                "no backup is being read on this connection: begin one with backup",
+            )),
+            (_, Some(false)) => Err((
+                ErrorCode::Unavailable,
+                "another client is reading a backup: try again later, or use another server",
+            )),
+            _ => Ok(self.begin_backup(cx, client, query == "alone")),
+        };
+        match &answer {
+            Ok(answer) => self.reply(cx, client, answer),
+            Err((code, reason)) => cx.refuse_with(client, *code, reason),
+        }
+        answer.map_or(0, |answer| answer.len())
+    }
+
+    /// Keeps the current state. A server that is `alone` can't learn whether what it accepted last was
+    /// decided. The others may have acknowledged it, so it counts, up to the first slot that is missing.
+    fn begin_backup(&mut self, cx: &Cx<'_>, client: Conn, alone: bool) -> String {
+        let mut state = self.state.clone();
+        let (mut undecided, mut skipped) = (0, 0);
+        for (slot, value) in self.consensus.accepted().filter(|_| alone) {
+            if slot == state.next {
+                state.apply(&self.rules, value, |_, _| undecided += 1);
+            } else if slot > state.next {
+                skipped += value.commands().count();
+            }
+        }
+        self.backup = Some(Backup {
+            client,
+            machine: state.machine,
+            from: Vec::new(),
+            asked: cx.now(),
+        });
+        let commands = state.index;
+        format!("backup commands={commands} undecided={undecided} skipped={skipped}")
+    }
+
+    fn next_part(&mut self, cx: &Cx<'_>) -> String {
+        let mut part = Vec::new();
+        let is_last = self.backup.take_if(|backup| {
+            backup.asked = cx.now();
+            { &backup.machine }.write_snapshot(&mut backup.from, PART, &mut part)
+        });
+        let kind = if is_last.is_some() { "last" } else { "part" };
+        format!("{kind} {}", to_text(&part))
+    }
+}

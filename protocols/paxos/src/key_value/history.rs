@@ -1,0 +1,129 @@
+//! The revisions of the store, and its latest changes, for clients that watch. They are part of the
+//! replicated state, so a client can go on at any server where another one stopped.
+
+use super::{PAGE, numbered, size, split_numbered};
+use crate::escape::escape;
+use crate::pairs::Pairs;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt::Write;
+use core::ops::ControlFlow;
+
+/// The maximum size of the changes that are kept, in bytes of text. Beyond it the oldest revision goes.
+const MAX_SIZE: usize = 4 << 20;
+/// What an error about a revision begins with.
+pub(super) const NO_REVISION: &str = "no revision ";
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct History {
+    /// The number of the last command that changed a key.
+    pub(super) revision: u64,
+    /// All changes after this revision are kept. `None` until a client asks for a revision: a store that
+    /// nobody watches does not pay for it.
+    pub(super) kept_after: Option<u64>,
+    /// By revision and key: `=` and the new value, or nothing for a key that was deleted.
+    pub(super) changes: Pairs,
+    /// Their size in a snapshot that is text, in bytes.
+    pub(super) size: usize,
+    /// Whether the command that is being applied has changed a key.
+    pub(super) is_open: bool,
+}
+
+impl History {
+    /// Keeps the changes from now on, and returns the revision.
+    pub(super) fn keep(&mut self) -> u64 {
+        self.kept_after.get_or_insert(self.revision);
+        self.revision
+    }
+
+    /// Adds a change to the next revision, which has no other one of this key.
+    pub(super) fn record(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.is_open = true;
+        if self.kept_after.is_some() {
+            let key = numbered(self.revision + 1, key);
+            let change = value.map_or_else(Vec::new, |value| [b"=", value].concat());
+            self.size += size(&key, &change);
+            self.changes.insert(&key, change.into());
+        }
+    }
+
+    /// Ends the revision of a command, if it has one.
+    pub(super) fn close(&mut self) {
+        self.revision += u64::from(core::mem::take(&mut self.is_open));
+        while self.size > MAX_SIZE
+            && let Some(oldest) = &mut self.kept_after
+        {
+            *oldest += 1;
+            let prefix = numbered(*oldest, b"");
+            for key in self.changes.keys_with(&prefix) {
+                let change = self.changes.remove(&key).unwrap_or_default();
+                self.size -= size(&key, &change);
+            }
+        }
+    }
+
+    fn has(&self, revision: u64) -> bool {
+        { self.kept_after }.is_some_and(|oldest| (oldest..=self.revision).contains(&revision))
+    }
+
+    /// Visits the changes after a revision of the keys with a prefix.
+    fn visit(
+        &self,
+        after: u64,
+        prefix: &[u8],
+        mut visit: impl FnMut(u64, &[u8], Option<&[u8]>) -> ControlFlow<()>,
+    ) {
+        let first = numbered(after + 1, b"");
+        self.changes
+            .visit(&first, |key, change| match split_numbered(key) {
+                Some((revision, key)) if key.starts_with(prefix) => {
+                    visit(revision, key, change.strip_prefix(b"="))
+                }
+                Some(_) | None => ControlFlow::Continue(()),
+            });
+    }
+
+    /// Returns whether no key with the prefix is known to have changed after a revision that is kept.
+    pub(super) fn is_quiet(&self, after: u64, prefix: &[u8]) -> bool {
+        let mut is_quiet = self.has(after);
+        if is_quiet && after < self.revision {
+            self.visit(after, prefix, |_, _, _| {
+                is_quiet = false;
+                ControlFlow::Break(())
+            });
+        }
+        is_quiet
+    }
+
+    /// Returns the answer to `watch`: whole revisions, as many as fit.
+    pub(super) fn page(&self, after: u64, prefix: &[u8]) -> String {
+        if !self.has(after) {
+            let kept = match self.kept_after {
+                Some(oldest) => format!("the store has {oldest} to {}", self.revision),
+                None => "the store keeps none yet".into(),
+            };
+            return format!(
+                "error {NO_REVISION}{after}: {kept}: ask for the revision, scan, and watch from there"
+            );
+        }
+        let (mut text, mut count) = (String::new(), 0);
+        let (mut last, mut next) = (after, self.revision);
+        self.visit(after, prefix, |revision, key, value| {
+            if revision != last && text.len() >= PAGE {
+                next = revision - 1;
+                return ControlFlow::Break(());
+            }
+            (last, count) = (revision, count + 1);
+            let kind = if value.is_some() { "put" } else { "delete" };
+            // Writing to a string never fails.
+            let _ = write!(text, " {revision} {kind}");
+            for word in [Some(key), value].into_iter().flatten() {
+                text.push(' ');
+                escape(word, false, &mut text);
+            }
+            ControlFlow::Continue(())
+        });
+        format!("changes {next} {count}{text}")
+    }
+}

@@ -1,0 +1,99 @@
+//! The store as a snapshot: its pairs, which is all that earlier releases read. Once it is upgraded there
+//! follow its numbers and leases, the keys that have a lease, and the latest changes.
+
+use super::update::NUMBERS;
+use super::{KeyValue, size, split_numbered};
+use crate::escape::{next_word, push_word};
+use crate::value::{number, push_number};
+use alloc::vec::Vec;
+use core::ops::ControlFlow;
+
+/// Reads a table: the number of its pairs, and these.
+fn read_table(rest: &mut &[u8], mut add: impl FnMut(&[u8], &[u8]) -> bool) -> Option<()> {
+    (0..number(rest)?).try_for_each(|_| add(&next_word(rest)?, &next_word(rest)?).then_some(()))
+}
+
+impl KeyValue {
+    /// Appends a part of a snapshot. `from` has the number of a table, and the key with which it goes on.
+    pub(super) fn write_part(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
+        let tables = [&self.pairs, &self.leases.holders, &self.history.changes];
+        let tables = &tables[..if self.is_upgraded { 3 } else { 1 }];
+        let begun = core::mem::take(from);
+        let (begun_table, begun_key) = begun.split_first().unzip();
+        for (table, pairs) in (0..)
+            .zip(tables)
+            .skip(begun_table.map_or(0, |it| (*it).into()))
+        {
+            let first = begun_key.filter(|_| begun_table == Some(&table));
+            if first.is_none() {
+                if table == 1 {
+                    self.write_numbers(out);
+                }
+                push_number(out, pairs.len() as u64);
+            }
+            pairs.visit(first.unwrap_or_default(), |key, value| {
+                if out.len() >= end {
+                    *from = [&[table], key].concat();
+                    return ControlFlow::Break(());
+                }
+                for word in [key, value] {
+                    push_word(word, out);
+                    out.push(b' ');
+                }
+                ControlFlow::Continue(())
+            });
+            if !from.is_empty() {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn write_numbers(&self, out: &mut Vec<u8>) {
+        let (history, leases) = (&self.history, &self.leases);
+        let optional = |number: Option<u64>| number.map_or(0, |number| number + 1);
+        let numbers = [
+            history.revision,
+            optional(history.kept_after),
+            optional(self.restoration),
+            leases.last,
+            leases.all.len() as u64,
+        ];
+        let each = { leases.all.iter() }.flat_map(|(id, lease)| [*id, lease.millis, lease.timer]);
+        for number in numbers.into_iter().chain(each) {
+            push_number(out, number);
+        }
+    }
+
+    pub(super) fn read_snapshot(mut snapshot: &[u8]) -> Option<Self> {
+        let (mut store, rest) = (Self::default(), &mut snapshot);
+        read_table(rest, |key, value| {
+            store.size += size(key, value);
+            store.pairs.insert(key, value.into()).is_none()
+        })?;
+        if rest.is_empty() {
+            return Some(store);
+        }
+        store.is_upgraded = true;
+        let (history, leases) = (&mut store.history, &mut store.leases);
+        let mut next = || number(rest).filter(|it| it / 2 <= *NUMBERS.end());
+        history.revision = next()?;
+        history.kept_after = next()?.checked_sub(1);
+        store.restoration = next()?.checked_sub(1);
+        leases.last = next()?;
+        for _ in 0..next()? {
+            leases.set(next()?, next()?, next()?);
+        }
+        read_table(rest, |key, id| {
+            leases.assign(key, split_numbered(id).map(|(id, _)| id));
+            leases.holder(key).is_some() && store.pairs.get(key).is_some()
+        })?;
+        let kept = history.kept_after.unwrap_or(history.revision) + 1..=history.revision;
+        read_table(rest, |key, change| {
+            history.size += size(key, change);
+            split_numbered(key).is_some_and(|(revision, _)| kept.contains(&revision))
+                && history.changes.insert(key, change.into()).is_none()
+        })?;
+        rest.is_empty().then_some(store)
+    }
+}

@@ -1,0 +1,229 @@
+//! The commands of the store that concern several keys, leases, revisions or a restoration: their grammar
+//! for clients and in the log.
+
+use super::leases::LIFETIMES;
+use crate::escape::{last_word, next_word, push_word, split_word, to_text};
+use alloc::borrow::Cow;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+
+/// What these commands begin with in the log: a word that is no text. A release that does not know them
+/// would skip them and go on with another state, but this it can't read.
+pub(super) const MARK: &[u8] = b"\n1 \xff ";
+/// The same, where a command was converted to text.
+const TEXT_MARK: &[u8] = b"%ff ";
+/// The maximum number of steps of a transaction.
+pub(super) const MAX_STEPS: usize = 128;
+/// The numbers of leases, timers and revisions. They leave room to count on.
+pub(super) const NUMBERS: RangeInclusive<u64> = 0..=1 << 62;
+
+pub(super) type Words<'a> = Vec<Cow<'a, [u8]>>;
+
+#[derive(Debug)]
+pub(super) enum Update<'a> {
+    Transaction(Transaction<'a>),
+    /// Begins a lease of so many milliseconds.
+    Lease(u64),
+    Renew(u64),
+    Revoke(u64),
+    /// Ends the lease that has this timer, unless it was renewed. Only servers send it.
+    Expire(u64),
+    Revision,
+    BeginRestoration,
+    /// A step of the restoration with this number.
+    Restore(u64, Restore<'a>),
+}
+
+#[derive(Debug)]
+pub(super) enum Restore<'a> {
+    /// Leases, each with its milliseconds.
+    Leases(Vec<(u64, u64)>),
+    Pairs(Transaction<'a>),
+    /// How many keys there must be, and the number from which revisions and leases count on.
+    End(u64, u64),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Transaction<'a> {
+    /// Keys, and the values that they must have.
+    pub(super) conditions: Vec<(&'a [u8], Option<&'a [u8]>)>,
+    /// Each has another key.
+    pub(super) writes: Vec<Write<'a>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Write<'a> {
+    pub(super) key: &'a [u8],
+    /// `None` deletes the key.
+    pub(super) value: Option<&'a [u8]>,
+    pub(super) lease: Option<u64>,
+}
+
+/// The words of a command that are not parsed yet.
+struct Rest<'a>(&'a [Cow<'a, [u8]>]);
+
+/// Returns the beginning of a word, for an error.
+fn echo(word: &[u8]) -> String {
+    format!("{:?}", to_text(word).chars().take(40).collect::<String>())
+}
+
+impl<'a> Rest<'a> {
+    fn word(&mut self, expected: &str) -> Result<&'a [u8], String> {
+        let word = self.0.split_off_first();
+        Ok(word.ok_or_else(|| format!("expected {expected} at its end"))?)
+    }
+
+    fn key(&mut self) -> Result<&'a [u8], String> {
+        match self.word("a key")? {
+            [] => Err("an empty word: expected a key".into()),
+            key => Ok(key),
+        }
+    }
+
+    fn number(&mut self, name: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
+        let word = self.word(name)?;
+        let number = to_text(word).parse().ok();
+        number.filter(|it| range.contains(it)).ok_or_else(|| {
+            let (least, most) = range.into_inner();
+            match most == *NUMBERS.end() {
+                true => format!("{}: expected {name}", echo(word)),
+                false => format!("{}: expected {name} from {least} to {most}", echo(word)),
+            }
+        })
+    }
+
+    fn lease(&mut self) -> Result<u64, String> {
+        self.number("the number of a lease", NUMBERS)
+    }
+
+    fn lifetime(&mut self) -> Result<u64, String> {
+        self.number("milliseconds", LIFETIMES)
+    }
+
+    fn transaction(&mut self) -> Result<Transaction<'a>, String> {
+        const STEP: &str =
+            "is K V or absent K, and after these put K V, hold LEASE K V or delete K";
+        let (mut all, mut written) = (Transaction::default(), BTreeSet::new());
+        for _ in 0..MAX_STEPS {
+            let step = self.word(STEP)?;
+            let lease = (step == b"hold").then(|| self.lease()).transpose()?;
+            let (is_condition, has_value) = match step {
+                b"is" | b"absent" if written.is_empty() => (true, step == b"is"),
+                b"put" | b"hold" | b"delete" => (false, step != b"delete"),
+                _ => return Err(format!("{}: expected {STEP}", echo(step))),
+            };
+            let key = self.key()?;
+            let value = has_value.then(|| self.word("a value")).transpose()?;
+            if is_condition {
+                all.conditions.push((key, value));
+            } else if written.insert(key) {
+                all.writes.push(Write { key, value, lease });
+            } else {
+                return Err(format!("{} is written twice: expected once", echo(key)));
+            }
+            if self.0.is_empty() {
+                return Ok(all);
+            }
+        }
+        Err(format!("too many steps: expected at most {MAX_STEPS}"))
+    }
+
+    fn restore(&mut self) -> Result<Update<'a>, String> {
+        const STEP: &str = "leases, pairs or end";
+        if self.0.is_empty() {
+            return Ok(Update::BeginRestoration);
+        }
+        let restoration = self.number("the number of a restoration", NUMBERS)?;
+        let step = match self.word(STEP)? {
+            b"leases" => {
+                let mut leases = Vec::new();
+                while !self.0.is_empty() {
+                    leases.push((self.lease()?, self.lifetime()?));
+                }
+                Restore::Leases(leases)
+            }
+            b"pairs" => Restore::Pairs(self.transaction()?),
+            b"end" => Restore::End(
+                self.number("the number of keys", NUMBERS)?,
+                self.number("a revision", NUMBERS)?,
+            ),
+            other => return Err(format!("{}: expected {STEP}", echo(other))),
+        };
+        Ok(Update::Restore(restoration, step))
+    }
+}
+
+impl<'a> Update<'a> {
+    pub(super) fn parse(words: &'a [Cow<'a, [u8]>]) -> Result<Self, String> {
+        let rest = &mut Rest(words);
+        let update = match rest.word("a command")? {
+            b"txn" => Self::Transaction(rest.transaction()?),
+            b"lease" => Self::Lease(rest.lifetime()?),
+            b"renew" => Self::Renew(rest.lease()?),
+            b"revoke" => Self::Revoke(rest.lease()?),
+            b"expire" => Self::Expire(rest.number("a timer", NUMBERS)?),
+            b"revision" => Self::Revision,
+            b"restore" => rest.restore()?,
+            other => return Err(format!("{}: expected a command", echo(other))),
+        };
+        match rest.0.first() {
+            Some(more) => Err(format!("{}: expected nothing more", echo(more))),
+            None => Ok(update),
+        }
+    }
+}
+
+/// Splits words, each of which has a space behind it.
+fn split(mut bytes: &[u8]) -> Option<Words<'_>> {
+    let mut words = Vec::new();
+    while !bytes.is_empty() {
+        words.push(next_word(&mut bytes)?);
+    }
+    Some(words)
+}
+
+/// Returns the words of a command in the log, if it is one of these.
+pub(super) fn decode(command: &[u8]) -> Option<Words<'_>> {
+    split({ command.strip_prefix(MARK) }.or_else(|| command.strip_prefix(TEXT_MARK))?)
+}
+
+/// Encodes a command for the log.
+pub(super) fn encode(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut command = MARK.to_vec();
+    for word in words {
+        push_word(word.as_ref(), &mut command);
+        command.push(b' ');
+    }
+    command
+}
+
+/// Converts a client's line to a command for the log. Returns `None` if it is none of these commands.
+pub(super) fn from_line(line: &[u8]) -> Option<Result<Vec<u8>, String>> {
+    let (name, mut rest) = split_word(line).unwrap_or((line, b""));
+    let (rest, word) = (&mut rest, |word: &'static [u8]| Some(Cow::Borrowed(word)));
+    let ended = [line, b" "].concat();
+    let words = match name {
+        // The last word of these may contain spaces, as that of `put`.
+        b"cad" if split_word(rest).is_some() => {
+            let key = next_word(rest);
+            let (is, old) = (word(b"is"), last_word(rest));
+            let words = [word(b"txn"), is, key.clone(), old, word(b"delete"), key];
+            words.into_iter().collect()
+        }
+        b"hold" => {
+            let (lease, key) = (next_word(rest), next_word(rest));
+            let words = [word(b"txn"), word(b"hold"), lease, key, last_word(rest)];
+            words.into_iter().collect()
+        }
+        b"txn" | b"lease" | b"renew" | b"revoke" | b"revision" | b"restore" => split(&ended),
+        _ => None,
+    };
+    let words: Words<'_> = words?;
+    Some(match Update::parse(&words) {
+        Ok(_) => Ok(encode(&words)),
+        Err(why) => Err(format!("{}: {why}", to_text(name))),
+    })
+}

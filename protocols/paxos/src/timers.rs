@@ -1,0 +1,43 @@
+//! The [timers](StateMachine::timers) of a service. Every server measures them on its own clock, from when
+//! it first sees them, so a new leader neither ends one early nor begins it anew.
+
+use crate::rules::Rules;
+use crate::state_machine::StateMachine;
+use crate::{Cx, Paxos};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use chatroom_machine::{Conn, Instant};
+
+/// The client of the commands that a server sends by itself. No connection has this handle.
+const NOBODY: Conn = Conn::new(u32::MAX, u32::MAX);
+/// How many timers a tick ends at most. The others wait for the next one.
+const MAX_AT_ONCE: usize = 2_048;
+
+/// When each timer is due.
+pub(crate) type Timers = BTreeMap<u64, Instant>;
+
+impl<S: StateMachine, R: Rules> Paxos<S, R> {
+    pub(crate) fn has_timers(&self) -> bool {
+        self.state.machine.timers().next().is_some()
+    }
+
+    /// Notes the timers that are new, and as the leader proposes the commands of those that are due.
+    pub(crate) fn tick_timers(&mut self, cx: &mut Cx<'_>) {
+        let (now, known) = (cx.now(), &self.timers);
+        let timers = self.state.machine.timers();
+        let due = |(timer, after)| (timer, known.get(&timer).copied().unwrap_or(now + after));
+        self.timers = timers.map(due).collect();
+        if self.consensus.leads().is_none() || self.requests.last_of(NOBODY).is_some() {
+            return;
+        }
+        let due = self.timers.iter().filter(|(_, at)| **at <= now);
+        let commands = due
+            .take(MAX_AT_ONCE)
+            .map(|(timer, _)| S::timer_command(*timer));
+        for command in commands.collect::<Vec<_>>() {
+            if let Ok(command) = self.for_all_peers(&command) {
+                self.handle_command(cx, NOBODY, &command, now);
+            }
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! What a server adds to the key-value store: the time of leases and of clients that watch, backups, and
+//! commands that earlier releases don't know.
+
+use crate::disk::Disk;
+use chatroom_core::{Config, LINKS, MASTERS, Node};
+use chatroom_machine::{Conn, Duration, Incoming, Instant, ListenerId, Machine};
+use chatroom_paxos::{KeyValue, LOG, Options, Paxos, SNAPSHOT, StateMachine};
+
+/// Server 0, on a disk that stores at once.
+struct Server {
+    node: Node<Paxos<KeyValue>>,
+    disk: Disk,
+    now: Instant,
+}
+
+impl Server {
+    fn new(config: Config<Options>, disk: Disk) -> Self {
+        let (mut node, now) = (Node::new(config).expect("it is valid"), Instant::ZERO);
+        disk.recover(&mut node);
+        node.handle_start(now);
+        Self { node, disk, now }
+    }
+
+    fn single(disk: Disk) -> Self {
+        Self::new(Config::new(0, 1), disk)
+    }
+
+    fn accept(&mut self, listener: ListenerId) -> Conn {
+        let conn = { &mut self.node }.handle_accepted(self.now, listener, Incoming::default());
+        conn.expect("there is room")
+    }
+
+    fn client(&mut self) -> Conn {
+        let client = self.accept(MASTERS);
+        assert_eq!(self.ask(client, "codes"), "codes");
+        client
+    }
+
+    fn settle(&mut self) {
+        for volume in [LOG, SNAPSHOT].repeat(6) {
+            self.disk.sync(&mut self.node, volume);
+            while self.node.poll().is_some() {}
+        }
+    }
+
+    /// Lets time pass, and calls the server only when it asks for that.
+    fn wait(&mut self, millis: u64) {
+        let end = self.now + Duration::from_millis(millis);
+        while let Some(timeout) = self.node.poll_timeout().filter(|it| it.at <= end) {
+            self.now = self.now.max(timeout.at);
+            self.node.handle_timeout(self.now);
+            self.settle();
+        }
+        self.now = end;
+    }
+
+    fn read(&mut self, conn: Conn) -> String {
+        let mut all = Vec::new();
+        while let piece @ [_, ..] = self.node.pending(conn, 0) {
+            let count = piece.len();
+            all.extend_from_slice(piece);
+            { &mut self.node }
+                .handle_sent(self.now, conn, count)
+                .expect("it was pending");
+        }
+        all.pop();
+        String::from_utf8(all).expect("lines are text")
+    }
+
+    fn ask(&mut self, conn: Conn, line: &str) -> String {
+        let line = format!("{line}\n");
+        { &mut self.node }
+            .handle_bytes(self.now, conn, line.as_bytes())
+            .expect("it is open");
+        self.settle();
+        self.read(conn)
+    }
+
+    /// Reads the parts of a backup that has begun, and calls `meanwhile` before each.
+    fn backup(&mut self, client: Conn, mut meanwhile: impl FnMut(&mut Self)) -> KeyValue {
+        let mut text = String::new();
+        loop {
+            meanwhile(self);
+            let reply = self.ask(client, "backup more");
+            let (kind, part) = reply.split_once(' ').expect("two words");
+            text.push_str(part);
+            if kind != "part" {
+                assert_eq!(kind, "last");
+                return KeyValue::restore(&text).expect("it is whole");
+            }
+        }
+    }
+}
+
+#[test]
+fn lease_lasts_its_time_from_the_last_renewal_and_from_a_restart() {
+    let mut server = Server::single(Disk::default());
+    let client = server.client();
+    assert_eq!(server.ask(client, "lease 1000"), "lease 1");
+    assert_eq!(server.ask(client, "hold 1 lock me"), "ok");
+    server.wait(999);
+    assert_eq!(server.ask(client, "renew 1"), "ok");
+    server.wait(999);
+    let restarted = Server::single(server.disk.clone());
+    for (mut server, left) in [(server, 1), (restarted, 1_000)] {
+        let client = server.client();
+        server.wait(left);
+        assert_eq!(server.ask(client, "get lock"), "value me");
+        server.wait(200);
+        assert_eq!(server.ask(client, "get lock"), "none");
+        assert!(server.ask(client, "renew 1").starts_with("error expired "));
+    }
+}
+
+#[test]
+fn watch_waits_a_second_for_a_change_of_its_keys() {
+    let mut server = Server::single(Disk::default());
+    let (watcher, writer) = (server.client(), server.client());
+    assert_eq!(server.ask(watcher, "revision"), "revision 0");
+    assert_eq!(server.ask(watcher, "watch 0 a\nget b"), "");
+    assert_eq!(server.ask(writer, "put b 1"), "ok");
+    assert_eq!(server.read(watcher), "");
+    assert_eq!(server.ask(writer, "put a 2"), "ok");
+    assert_eq!(server.read(watcher), "changes 2 1 2 put a 2\nvalue 1");
+    assert_eq!(server.ask(watcher, "watch 2 a"), "");
+    assert_eq!(server.ask(writer, "put b 3"), "ok");
+    server.wait(999);
+    assert_eq!(server.read(watcher), "");
+    server.wait(101);
+    assert_eq!(server.read(watcher), "changes 3 0");
+}
+
+#[test]
+fn backup_has_the_state_of_its_beginning() {
+    let mut server = Server::single(Disk::default());
+    let (reader, writer, old) = (server.client(), server.client(), "o".repeat(50_000));
+    for i in 0..9 {
+        assert_eq!(server.ask(writer, &format!("put {i} {old}")), "ok");
+    }
+    let begun = server.ask(reader, "backup");
+    assert_eq!(begun, "backup commands=9 undecided=0 skipped=0");
+    assert!(
+        server
+            .ask(writer, "backup")
+            .starts_with("error unavailable ")
+    );
+    assert!(
+        server
+            .ask(writer, "backup more")
+            .starts_with("error expired ")
+    );
+    let mut parts = 0;
+    let backup = server.backup(reader, |server| {
+        parts += 1;
+        assert_eq!(server.ask(writer, "txn put 8 new delete 7"), "ok");
+    });
+    assert_eq!((parts, backup.size().0), (3, 9));
+    assert_eq!(backup.get(b"8"), Some(old.as_bytes()));
+    for (silence, reply) in [(29_999, "part "), (30_000, "error expired ")] {
+        let reader = server.client();
+        assert!(server.ask(reader, "backup").starts_with("backup "));
+        server.wait(silence);
+        assert!(server.ask(reader, "backup more").starts_with(reply));
+        server.wait(30_000);
+    }
+}
+
+#[test]
+fn survivor_gives_what_it_accepted_up_to_the_first_hole() {
+    let put = |number: u64| format!("7 1 1 {number} {} put k {number}", number - 1);
+    let records = [
+        "i 5".into(),
+        format!("v 0 {}", put(1)),
+        format!("a 1 1.1 {}", put(2)),
+        format!("a 3 1.1 {}", put(4)),
+    ];
+    let disk = Disk::of(&records.each_ref().map(String::as_str));
+    let mut server = Server::new(Config::new(0, 3), disk);
+    let client = server.client();
+    assert_eq!(server.ask(client, "backup"), "");
+    server.wait(2_100);
+    assert!(
+        server
+            .read(client)
+            .starts_with("error unavailable no quorum")
+    );
+    let begun = server.ask(client, "backup alone");
+    assert_eq!(begun, "backup commands=2 undecided=1 skipped=1");
+    assert_eq!(server.backup(client, |_| {}).get(b"k"), Some(&b"2"[..]));
+    let own = server.node.protocol().machine().get(b"k");
+    assert_eq!(own, Some(&b"1"[..]), "its own state has only decisions");
+}
+
+#[test]
+fn new_commands_wait_until_all_members_know_them() {
+    for (members, versions, refused_for) in [
+        (&[0, 1, 2][..], &[2, 1][..], Some(2)),
+        (&[0, 1, 2], &[2], Some(2)),
+        (&[0, 1], &[2, 1], Some(2)),
+        (&[0, 1], &[2], None),
+        (&[0, 1, 2], &[2, 2], None),
+    ] {
+        let mut config = Config::<Options>::new(0, 3);
+        (config.incarnation, config.protocol.members) = (9, members.to_vec());
+        let mut server = Server::new(config, Disk::default());
+        for (peer, version) in (1..).zip(versions) {
+            let link = server.accept(LINKS);
+            server.ask(
+                link,
+                &format!(
+                    "ping {peer}\nhello kv 1 3 5 messages={version}\nkv {peer} status - 1 1 0"
+                ),
+            );
+        }
+        let client = server.client();
+        let reply = server.ask(client, "cad a 1");
+        match refused_for {
+            None => assert_eq!(reply, "", "it waits for a leader"),
+            Some(id) => assert!(
+                reply.starts_with("error unavailable ") && reply.contains(&format!("server {id} ")),
+                "{members:?} {versions:?}: {reply}"
+            ),
+        }
+    }
+}
