@@ -1,6 +1,7 @@
 //! The replicated key-value store on the simulator: its histories are linearizable, and a read that
 //! breaks this is caught.
 
+use chatroom_machine::Duration;
 use chatroom_paxos::{Answer, Origin, Reply, Request, StateMachine};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
@@ -8,7 +9,7 @@ use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{judge, run_seed};
 use chatroom_worlds::kv::{
-    Call, Judge, LINEARIZABLE, ONCE, Operation, Store, Verdict, check_linearizable,
+    Call, Judge, LEASE, LINEARIZABLE, ONCE, Operation, Store, Verdict, WATCH, check_linearizable,
 };
 use chatroom_worlds::paxos::{Defect, Servers, Service};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
@@ -40,12 +41,20 @@ fn stale_reads_break_linearizability() {
     }
 }
 
-/// A store that applies a command each time that it is repeated in a session.
+/// A store with one of the following flaws.
 #[derive(Clone, Debug, Default, Hash)]
-struct Forgetful(Store);
+struct Flawed<const FLAW: u8>(Store);
 
-impl StateMachine for Forgetful {
+/// It applies a command each time that it is repeated in a session.
+const FORGETFUL: u8 = 0;
+/// Its leases last a tenth of their time.
+const HASTY: u8 = 1;
+/// It answers `watch` from the next revision.
+const SKIPPING: u8 = 2;
+
+impl<const FLAW: u8> StateMachine for Flawed<FLAW> {
     const WORD: &'static str = Store::WORD;
+    const WATCH_ARGUMENTS: bool = true;
 
     fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
         Store::parse(line, max_len)
@@ -53,15 +62,38 @@ impl StateMachine for Forgetful {
 
     fn apply(&mut self, origin: Origin, command: &str) -> Reply {
         match command.strip_prefix('@').map(|it| it.splitn(3, ' ')) {
-            Some(mut words) => self
+            Some(mut words) if FLAW == FORGETFUL => self
                 .0
                 .apply(origin, &format!("={}", words.nth(2).unwrap_or(""))),
-            None => self.0.apply(origin, command),
+            _ => self.0.apply(origin, command),
         }
     }
 
     fn read(&self, query: &str) -> Answer {
-        self.0.read(query)
+        match query
+            .strip_prefix("watch ")
+            .map(|it| it.trim().parse::<u64>())
+        {
+            Some(Ok(after)) if FLAW == SKIPPING => self.0.read(&format!("watch {}", after + 1)),
+            _ => self.0.read(query),
+        }
+    }
+
+    fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
+        let divisor = if FLAW == HASTY { 10 } else { 1 };
+        { self.0.timers() }
+            .map(move |(timer, after)| (timer, Duration::from_micros(after.as_micros() / divisor)))
+    }
+
+    fn timer_command(timer: u64) -> Vec<u8> {
+        Store::timer_command(timer)
+    }
+
+    fn apply_bytes(&mut self, origin: Origin, command: &[u8]) -> Reply {
+        match str::from_utf8(command) {
+            Ok(command) => self.apply(origin, command),
+            Err(_) => self.0.apply_bytes(origin, command),
+        }
     }
 
     fn shared(&self, from: u64, to: u64) -> &[u8] {
@@ -77,7 +109,7 @@ impl StateMachine for Forgetful {
     }
 }
 
-impl Service for Forgetful {
+impl<const FLAW: u8> Service for Flawed<FLAW> {
     type Judge = Judge;
 
     const OPTIONS: &'static str = "";
@@ -95,12 +127,26 @@ impl Service for Forgetful {
     }
 }
 
+/// Returns the first property that a store with this flaw violates.
+fn caught<const FLAW: u8>(profile: Profile) -> Option<&'static str> {
+    let servers = Servers::<Flawed<FLAW>>::new(None);
+    let violation = |seed| run_seed(&servers, seed, profile).verdict.violation;
+    (0..20).find_map(violation).map(|found| found.property)
+}
+
 #[test]
 fn command_applied_again_in_its_session_is_caught() {
-    let servers = Servers::<Forgetful>::new(None);
-    let violation = |seed| run_seed(&servers, seed, Profile::Chaos).verdict.violation;
-    let found = (0..20).find_map(violation).map(|found| found.property);
-    assert_eq!(found, Some(ONCE));
+    assert_eq!(caught::<FORGETFUL>(Profile::Chaos), Some(ONCE));
+}
+
+#[test]
+fn lease_that_ends_early_is_caught() {
+    assert_eq!(caught::<HASTY>(Profile::Calm), Some(LEASE));
+}
+
+#[test]
+fn skipped_revision_is_caught() {
+    assert_eq!(caught::<SKIPPING>(Profile::Chaos), Some(WATCH));
 }
 
 /// One key of the store, executed by one client at a time.

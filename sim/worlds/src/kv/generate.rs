@@ -64,6 +64,34 @@ fn add_sessions(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     }
 }
 
+/// Lets clients watch, write pairs of keys at once, and hold the key `hN` with the lease N. A plan can't
+/// wait for the numbers of leases and revisions, but the first ones are low.
+fn add_changes(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
+    let choice = builder.choice.on("changes").at(host.0.into());
+    let first = choice.on("first").between(150 * MS, 400 * MS);
+    builder.say(host, 0, first, b"revision\nlease 600\n".to_vec());
+    for i in 0..choice.on("count").between(4, 24) {
+        let choice = choice.at(i);
+        let lease = 1 + choice.on("lease").below(builder.plan.hosts.into());
+        let (line, until) = match choice.on("what").below(10) {
+            0..=1 => (format!("hold {lease} h{lease} held\n"), 900 * MS),
+            2..=4 => (format!("renew {lease}\n"), 2_000 * MS),
+            5..=6 => (
+                format!("txn put x {0}.{i} put y {0}.{i}\n", host.0),
+                u64::MAX,
+            ),
+            _ => (
+                format!("watch {}\n", choice.on("after").below(30)),
+                u64::MAX,
+            ),
+        };
+        let at = choice
+            .on("at")
+            .between(first, until.min(builder.heal).max(first));
+        builder.say(host, 0, at, line.into_bytes());
+    }
+}
+
 impl Commands for Clients {
     const NAME: &'static str = "kv";
     const LISTENER: ListenerId = MASTERS;
@@ -91,6 +119,9 @@ impl Commands for Clients {
         builder.open(host, 1, choice.on("second").between(100 * MS, builder.heal));
         add_log_faults(builder, host);
         add_sessions(builder, host);
+        if builder.choice.on("changes").chance(300) {
+            add_changes(builder, host);
+        }
         let hosts = u64::from(builder.plan.hosts);
         for i in 0..choice.on("count").between(8, 40) {
             let choice = choice.at(i);

@@ -1,5 +1,6 @@
 //! The properties that every run of the replicated key-value store must have.
 
+use super::changes::Changes;
 use super::generate::LAST_COMMANDS;
 use super::linear::{Call, Operation, Verdict, check_linearizable, parse_operation};
 use crate::paxos::{Availability, LAST, PROGRESS, PROGRESS_BOUND, is_uncheckable};
@@ -26,12 +27,14 @@ struct Open {
     /// The key of the operation and its index; `None` for any other line.
     operation: Option<(String, usize)>,
     sent: Instant,
+    line: String,
 }
 
 /// Observes a run and checks the properties.
 #[derive(Clone, Debug)]
 pub struct Judge {
     availability: Availability,
+    changes: Changes,
     heal: Instant,
     /// How much longer everything may take than usual: see [`slow::allowance`].
     slow: Duration,
@@ -54,11 +57,14 @@ impl Judge {
             "judged a key",
             "judged progress",
             "answered again in a session",
+            "saw a revision again",
+            "saw a lease end",
         ] {
             sometimes.expect(name);
         }
         Self {
             availability: Availability::new(plan),
+            changes: Changes::new(plan),
             heal: plan.phases.heal,
             slow: slow::allowance(plan),
             uncheckable: is_uncheckable(plan),
@@ -162,7 +168,11 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
             }),
         };
         let sent = context.now;
-        let open = Open { operation, sent };
+        let open = Open {
+            operation,
+            sent,
+            line: line.into_owned(),
+        };
         self.open.entry(client).or_default().push_back(open);
         Ok(())
     }
@@ -174,10 +184,24 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
         line: &[u8],
     ) -> Result<(), Violation> {
         let open = self.open.get_mut(&client).and_then(VecDeque::pop_front);
-        let Some(Open { operation, sent }) = open else {
+        let Some(Open {
+            operation,
+            sent,
+            line: asked,
+        }) = open
+        else {
             return Ok(());
         };
         let answer = String::from_utf8_lossy(line).into_owned();
+        if !self.uncheckable {
+            let times = sent..context.now;
+            let broken = self
+                .changes
+                .check(&asked, &answer, times, &mut self.sometimes);
+            if let Err((property, why)) = broken {
+                return Violation::unless(false, property, [context.step], || why);
+            }
+        }
         if answer.starts_with("error") {
             // The command may still have taken effect.
             if answer.starts_with("error no quorum") {

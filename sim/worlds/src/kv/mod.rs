@@ -1,9 +1,11 @@
 //! The replicated key-value store on the simulator: its plans and its judge.
 
+mod changes;
 mod generate;
 mod judge;
 mod linear;
 
+pub use changes::{LEASE, WATCH};
 pub use generate::generate;
 pub use judge::{Judge, LINEARIZABLE, ONCE};
 pub use linear::{Call, Operation, Verdict, check_linearizable, parse_operation};
