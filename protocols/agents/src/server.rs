@@ -750,10 +750,12 @@ impl Protocol for Agents {
     }
 
     fn parse<'a>(_: &Limits, line: &'a str) -> Result<Command<'a>, String> {
-        Ok(match line.strip_prefix("agent ") {
-            Some(name) => Command::Choose(name),
-            None => Command::Message(line),
-        })
+        match line.strip_prefix("agent ") {
+            Some(name) => Ok(Command::Choose(name)),
+            // The node answers it, but only if the protocol does not take it.
+            None if line == "codes" => Err("codes is no message for an agent".into()),
+            None => Ok(Command::Message(line)),
+        }
     }
 
     fn needed_role(command: &Command<'_>) -> Role {
