@@ -4,8 +4,7 @@ use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_error;
 use chatroom_serve::{ClientAddresses, GridFile};
 use chatroom_tls::rustls::ClientConnection;
-use chatroom_tls::rustls::pki_types::ServerName;
-use chatroom_tls::{Credentials, Files, Holder, Identity, NodeNames, is_supported};
+use chatroom_tls::{Credentials, Files, Identity, NodeNames, is_supported};
 use clap::Args;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -86,10 +85,10 @@ impl Tls {
 
     /// Returns a dialler with these credentials.
     pub(crate) fn dialler(&self) -> Result<Dialler, Failure> {
-        let shown = self.read()?;
-        Ok(Dialler(
-            shown.map(|(_, credentials, own)| (credentials, own)),
-        ))
+        match self.read()? {
+            Some((_, credentials, _)) => Dialler::with(credentials),
+            None => Ok(Dialler(None)),
+        }
     }
 }
 
@@ -114,16 +113,23 @@ pub(crate) fn read(files: &Files, nodes: NodeNames) -> Result<(Credentials, Iden
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Dialler(Option<(Credentials, Identity)>);
+pub(crate) struct Dialler(pub(crate) Option<chatroom_client::Tls>);
 
 impl Dialler {
+    fn with(credentials: Credentials) -> Result<Self, Failure> {
+        match chatroom_client::Tls::new(credentials) {
+            Ok(tls) => Ok(Self(Some(tls))),
+            Err(error) => Err(Failure::denied(error.message, HINT)),
+        }
+    }
+
     /// Returns a dialler for the servers of a grid's file, with the credentials that the file names
     /// if this one has none.
     pub(crate) fn for_grid(self, grid: &ClientAddresses) -> Result<Self, Failure> {
         let nodes = grid.node_names.clone();
         match (&self.0, &grid.tls) {
-            (Some((credentials, _)), _) => credentials.set_nodes(nodes),
-            (None, Some(files)) => return Ok(Self(Some(read(files, nodes)?))),
+            (Some(tls), _) => tls.credentials().set_nodes(nodes),
+            (None, Some(files)) => return Self::with(read(files, nodes)?.0),
             (None, None) => {}
         }
         Ok(self)
@@ -135,9 +141,9 @@ impl Dialler {
         let socket = chatroom_driver::connect(server, patience)?;
         let tls = match &self.0 {
             None => None,
-            Some((credentials, own)) => {
+            Some(tls) => {
                 socket.set_read_timeout(Some(patience))?;
-                let (tls, node) = handshake(&socket, credentials, &own.grid)?;
+                let (tls, node) = tls.handshake(&mut &socket)?;
                 socket.set_read_timeout(None)?;
                 Some(TlsSession {
                     node,
@@ -151,33 +157,6 @@ impl Dialler {
             }
         };
         Ok(Stream(Arc::new((socket, tls))))
-    }
-}
-
-/// Performs a handshake, and checks that the peer is a server of the grid. Also returns its id.
-fn handshake(
-    mut socket: &TcpStream,
-    credentials: &Credentials,
-    grid: &str,
-) -> io::Result<(ClientConnection, u32)> {
-    // The certificate names a node of the grid, not a host.
-    let host = ServerName::try_from("node").map_err(io::Error::other)?;
-    let mut tls = ClientConnection::new(credentials.client(), host).map_err(io::Error::other)?;
-    while tls.is_handshaking() {
-        tls.complete_io(&mut socket)?;
-    }
-    let certificate = tls.peer_certificates().and_then(<[_]>::first);
-    let certificate = certificate.map_or(&[][..], |each| each);
-    match credentials.identify(certificate) {
-        Ok(found) => match found.holder {
-            Holder::Node(id) if found.grid == grid => Ok((tls, id)),
-            Holder::Node(_) | Holder::Client(_) => Err(io::Error::other(format!(
-                "the server at this address is {found}"
-            ))),
-        },
-        Err(why) => Err(io::Error::other(format!(
-            "its certificate {why} (see --tls-grid)"
-        ))),
     }
 }
 

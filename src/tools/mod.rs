@@ -4,9 +4,13 @@
 mod ask;
 #[cfg(unix)]
 mod chat;
+#[cfg(unix)]
+mod client;
 mod completions;
 #[cfg(unix)]
 mod irc;
+#[cfg(unix)]
+mod kv;
 #[cfg(unix)]
 mod programs;
 mod replay;
@@ -35,6 +39,8 @@ pub(crate) enum Tool {
     #[cfg(unix)]
     Ask(ask::Ask),
     #[cfg(unix)]
+    Kv(kv::Kv),
+    #[cfg(unix)]
     Say(talk::Say),
     #[cfg(unix)]
     Watch(talk::Watch),
@@ -60,6 +66,8 @@ impl Tool {
             Self::Irc(irc) => irc.run(),
             #[cfg(unix)]
             Self::Ask(ask) => ask.run(),
+            #[cfg(unix)]
+            Self::Kv(kv) => kv.run(),
             #[cfg(unix)]
             Self::Say(say) => say.run(),
             #[cfg(unix)]

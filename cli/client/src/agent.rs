@@ -1,0 +1,54 @@
+//! The agents of a grid's file.
+
+use crate::chat::one_line;
+use crate::connection::Service;
+use crate::link::{Link, Repeat};
+use crate::{Config, Error, ErrorCode};
+use std::time::Duration;
+
+/// A client of one agent of a grid.
+#[derive(Debug)]
+pub struct Agent(Link);
+
+impl Agent {
+    /// Returns a client of the agent with this name, which connects at its first call.
+    ///
+    /// # Errors
+    /// The name is not one word.
+    pub fn new(config: Config, name: &str) -> Result<Self, Error> {
+        if name.is_empty() || name.contains(char::is_whitespace) {
+            let why = format!("agent {name:?}: expected a name of one word");
+            return Err(Error::new(ErrorCode::Invalid, why));
+        }
+        Ok(Self(Link::new(config, Service::Agent(name.to_owned()))))
+    }
+
+    /// Sets the time limit of each further call.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.0.set_timeout(timeout);
+    }
+
+    /// Connects if necessary, and returns the address of the server in use.
+    ///
+    /// # Errors
+    /// No server answers, or none has the agent.
+    pub fn server(&mut self) -> Result<&str, Error> {
+        self.0.server()
+    }
+
+    /// Sends a message of one line, without white space at its ends, and returns the answer.
+    ///
+    /// # Errors
+    /// Agents have no sessions, so a message is sent once: without an answer the code is
+    /// [`ErrorCode::Uncertain`]. An answer that begins with `error` is [`ErrorCode::Rejected`].
+    pub fn ask(&mut self, message: &str) -> Result<String, Error> {
+        let message = one_line(message)?.trim_matches([' ', '\t', '\r', '\x0b', '\x0c']);
+        if message.starts_with("agent ") || ["codes", "status"].contains(&message) {
+            let why = format!("{message:?} is a command of the server: expected a message");
+            return Err(Error::new(ErrorCode::Invalid, why));
+        }
+        let (mut call, line) = (self.0.call(), format!("{message}\n"));
+        let answer = self.0.ask(&mut call, line.as_bytes(), Repeat::Never)?;
+        Ok(String::from_utf8_lossy(&answer).into_owned())
+    }
+}

@@ -1,0 +1,101 @@
+//! Which servers a client uses, and how.
+
+use crate::{Error, ErrorCode, Tls};
+use std::time::Duration;
+
+/// The longest time limit, so that a deadline can't overflow.
+const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Which servers a client uses, and how.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub(crate) servers: Vec<String>,
+    pub(crate) timeout: Duration,
+    pub(crate) follows_leader: bool,
+    pub(crate) tls: Option<Tls>,
+}
+
+impl Config {
+    /// Takes the master ports of a grid's servers, each as `HOST:PORT`, or as `PORT` on this machine.
+    /// They are tried in this order, and a name is looked up whenever it is dialled.
+    ///
+    /// # Errors
+    /// There is no server, or an address has another form.
+    pub fn new(servers: impl IntoIterator<Item: ToString>) -> Result<Self, Error> {
+        let servers = servers.into_iter().map(|it| address(it.to_string().trim()));
+        let servers: Vec<_> = servers.collect::<Result<_, _>>()?;
+        if servers.is_empty() {
+            let message = "no servers: expected at least one address";
+            return Err(Error::new(ErrorCode::Invalid, message));
+        }
+        Ok(Self {
+            servers,
+            timeout: Duration::from_secs(10),
+            follows_leader: true,
+            tls: None,
+        })
+    }
+
+    /// Sets the time limit of each call with all its attempts: 10 s by default, a year at most.
+    #[must_use]
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout.min(YEAR);
+        self
+    }
+
+    /// Sets whether the client moves to the leader, which saves a round trip in each call. It does by
+    /// default; otherwise it stays with a server until that fails.
+    #[must_use]
+    pub const fn follow_leader(mut self, follows: bool) -> Self {
+        self.follows_leader = follows;
+        self
+    }
+
+    /// Makes the client speak TLS.
+    #[must_use]
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(tls);
+        self
+    }
+}
+
+fn address(text: &str) -> Result<String, Error> {
+    let (host, port) = text.rsplit_once(':').unwrap_or(("127.0.0.1", text));
+    let is_host = match host.strip_prefix('[') {
+        Some(rest) => rest.ends_with(']'),
+        None => !host.is_empty() && !host.contains([':', '/', ',', ' ']),
+    };
+    match port.parse::<u16>() {
+        Ok(port @ 1..) if is_host => Ok(format!("{host}:{port}")),
+        _ => Err(Error::new(
+            ErrorCode::Invalid,
+            format!("server {text:?}: expected HOST:PORT, or a port of this machine"),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_checked_without_a_lookup() {
+        let config = Config::new(["10000", " a.invalid:1", "[::1]:2"]).unwrap();
+        let expected = ["127.0.0.1:10000", "a.invalid:1", "[::1]:2"];
+        assert_eq!(config.servers, expected);
+        for wrong in [
+            "",
+            "host",
+            ":1",
+            "a:0",
+            "a:65536",
+            "::1",
+            "http://a:1",
+            "a:1,b:2",
+        ] {
+            let error = Config::new([wrong]).unwrap_err();
+            assert!(error.message.contains(&format!("{wrong:?}")), "{error}");
+        }
+        assert!(Config::new([""; 0]).is_err());
+    }
+}

@@ -1,0 +1,206 @@
+//! A connection to one server: its greeting, and its replies.
+
+use crate::socket::Socket;
+use crate::words::{frame, number};
+use crate::{Error, ErrorCode, Tls};
+use chatroom_tls::rustls::{ClientConnection, Stream};
+use std::io::{self, Read, Write};
+use std::time::{Duration, Instant};
+
+/// The longest reply, in bytes: the whole log of a chat. Beyond it the connection is given up.
+const MAX_REPLY: usize = (1 << 30) + 64;
+/// How much is read at once, in bytes.
+const PIECE: usize = 16 << 10;
+/// The most digits in the length of a frame.
+const MAX_DIGITS: usize = 10;
+
+/// What a client talks to. The store is sent frames, the others lines.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Service {
+    Store,
+    Chat,
+    Agent(String),
+}
+
+#[derive(Debug)]
+pub(crate) struct Connection {
+    socket: Socket,
+    tls: Option<ClientConnection>,
+    service: Service,
+    has_codes: bool,
+    /// What has arrived of the next replies, and how much of it is known to have no newline.
+    input: Vec<u8>,
+    searched: usize,
+    piece: Vec<u8>,
+    /// Whether the server led when it was last asked, or the service has no leader.
+    pub(crate) leads: bool,
+    /// How long it took to connect and greet.
+    pub(crate) greeting: Duration,
+}
+
+impl Connection {
+    pub(crate) fn open(
+        address: &str,
+        tls: Option<&Tls>,
+        service: &Service,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        let began = Instant::now();
+        let mut socket = Socket::connect(address, deadline)?;
+        let tls = tls.map(|tls| tls.handshake(&mut socket)).transpose()?;
+        let mut new = Self {
+            socket,
+            tls: tls.map(|(session, _)| session),
+            service: service.clone(),
+            has_codes: false,
+            input: Vec::new(),
+            searched: 0,
+            piece: vec![0; PIECE],
+            leads: false,
+            greeting: Duration::ZERO,
+        };
+        let mut greeting = new.request("codes");
+        if let Service::Agent(name) = service {
+            greeting.extend(new.request(&format!("agent {name}")));
+        }
+        greeting.extend(new.request("status"));
+        new.send(&greeting, deadline)?;
+        let first = new.receive().map_err(|mut error| {
+            // Other services wait for the end of a line.
+            if *service == Service::Store && Instant::now() >= deadline {
+                error.message = "no greeting: the server hangs, or runs no store".into();
+            }
+            error
+        })?;
+        new.has_codes = first == b"codes";
+        // The first release does not know `codes`.
+        if !new.has_codes && !first.starts_with(b"error ") {
+            return Err(Error::unexpected(&first));
+        }
+        new.read_status()
+            .map_err(|error| match error.code == ErrorCode::Rejected {
+                // Without codes, that is how a server says that it has no place.
+                true => Error::new(ErrorCode::Unavailable, error.message),
+                false => error,
+            })?;
+        new.greeting = began.elapsed();
+        Ok(new)
+    }
+
+    fn request(&self, command: &str) -> Vec<u8> {
+        match self.service {
+            Service::Store => frame(&[command.as_bytes()]),
+            Service::Chat | Service::Agent(_) => format!("{command}\n").into_bytes(),
+        }
+    }
+
+    /// Asks again whether the server leads.
+    pub(crate) fn check(&mut self, deadline: Instant) -> Result<(), Error> {
+        self.send(&self.request("status"), deadline)?;
+        self.read_status()
+    }
+
+    fn read_status(&mut self) -> Result<(), Error> {
+        let reply = self.reply()?;
+        let status = String::from_utf8_lossy(&reply);
+        let field = |name| status.split(' ').find_map(|it| it.strip_prefix(name));
+        self.leads = match (&self.service, field("leads=")) {
+            _ if !status.starts_with("status ") => return Err(Error::unexpected(&reply)),
+            (Service::Agent(name), Some(groups)) => {
+                let mut groups = groups.trim_matches(['[', ']']).split(',');
+                groups.any(|group| group.split('/').next() == Some(name))
+            }
+            (Service::Store | Service::Chat, None) => {
+                field("role=").is_none_or(|it| it == "leader")
+            }
+            _ => return Err(Error::unexpected(&reply)),
+        };
+        Ok(())
+    }
+
+    /// Returns whether a request sent now would get the next reply, as far as can be seen.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.input.is_empty() && self.socket.is_quiet()
+    }
+
+    /// Sets the deadline of what is received from now on.
+    pub(crate) const fn wait_until(&mut self, deadline: Instant) {
+        self.socket.deadline = deadline;
+    }
+
+    /// Sends requests. The deadline also holds for their replies.
+    pub(crate) fn send(&mut self, requests: &[u8], deadline: Instant) -> io::Result<()> {
+        self.wait_until(deadline);
+        let Some(tls) = &mut self.tls else {
+            return self.socket.write_all(requests);
+        };
+        let mut stream = Stream::new(tls, &mut self.socket);
+        stream.write_all(requests)?;
+        stream.flush()
+    }
+
+    /// Returns the next reply, and one that is an error as such.
+    pub(crate) fn reply(&mut self) -> Result<Vec<u8>, Error> {
+        let reply = self.receive()?;
+        self.accept(reply)
+    }
+
+    /// Returns a reply, unless it is an error.
+    pub(crate) fn accept(&self, reply: Vec<u8>) -> Result<Vec<u8>, Error> {
+        match reply.strip_prefix(b"error ") {
+            Some(why) => Err(Error::parse(&String::from_utf8_lossy(why), self.has_codes)),
+            None => Ok(reply),
+        }
+    }
+
+    /// Returns the next reply, whatever it says. After a timeout this can be called again.
+    pub(crate) fn receive(&mut self) -> Result<Vec<u8>, Error> {
+        loop {
+            if let Some(reply) = self.take_reply()? {
+                return Ok(reply);
+            }
+            let count = match &mut self.tls {
+                Some(tls) => Stream::new(tls, &mut self.socket).read(&mut self.piece)?,
+                None => self.socket.read(&mut self.piece)?,
+            };
+            if count == 0 {
+                let message = "the server closed the connection";
+                return Err(Error::new(ErrorCode::Unavailable, message));
+            }
+            self.input.extend_from_slice(&self.piece[..count]);
+        }
+    }
+
+    fn take_reply(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        let input = &self.input;
+        // A server with TLS answers plain text with an alert.
+        if input.starts_with(b"\x15\x03") {
+            let message = "the server speaks TLS: expected a client with a certificate";
+            return Err(Error::new(ErrorCode::Forbidden, message));
+        }
+        let (reply, end) = if self.service == Service::Store {
+            let digits = input.iter().take_while(|it| it.is_ascii_digit()).count();
+            let length = number::<usize>(&input[..digits]).filter(|length| *length <= MAX_REPLY);
+            let end = match (input.get(digits), length) {
+                (None, _) if digits <= MAX_DIGITS => return Ok(None),
+                (Some(b'-'), Some(length)) => digits + 1 + length,
+                _ => return Err(Error::unexpected(input)),
+            };
+            (input.get(digits + 1..end), end)
+        } else {
+            let newline = input[self.searched..].iter().position(|it| *it == b'\n');
+            self.searched = newline.map_or(input.len(), |at| self.searched + at);
+            if self.searched > MAX_REPLY {
+                return Err(Error::unexpected(input));
+            }
+            (newline.map(|_| &input[..self.searched]), self.searched + 1)
+        };
+        let reply = reply.map(<[u8]>::to_vec);
+        if reply.is_some() {
+            self.input.drain(..end);
+            self.input.shrink_to(8 * PIECE);
+            self.searched = 0;
+        }
+        Ok(reply)
+    }
+}

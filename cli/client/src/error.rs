@@ -1,0 +1,70 @@
+//! Why a call failed.
+
+use chatroom_core::ErrorCode;
+use chatroom_tls::rustls;
+use std::fmt;
+use std::io::{self, ErrorKind};
+
+/// Why a call failed. It had no effect, unless the code is [`ErrorCode::Uncertain`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Error {
+    /// For programs. A call that ran out of time is `Unavailable` or `Uncertain`.
+    pub code: ErrorCode,
+    /// For people. It may quote a server.
+    pub message: String,
+}
+
+impl Error {
+    pub(crate) fn new(code: ErrorCode, message: impl fmt::Display) -> Self {
+        let message = message.to_string();
+        Self { code, message }
+    }
+
+    /// Parses what follows `error` in a reply. Servers of the first release send no codes, nor do agents.
+    pub(crate) fn parse(text: &str, has_codes: bool) -> Self {
+        let begins = |words| !has_codes && text.starts_with(words);
+        let (code, message) = match ErrorCode::split(text) {
+            Some(split) if has_codes => split,
+            _ if begins("no session") => (ErrorCode::Expired, text),
+            _ if begins("no quorum") || begins("the reply is lost") => (ErrorCode::Uncertain, text),
+            _ => (ErrorCode::Rejected, text),
+        };
+        Self::new(code, message)
+    }
+
+    /// A reply that the command does not have.
+    pub(crate) fn unexpected(reply: &[u8]) -> Self {
+        let begin = reply[..reply.len().min(40)].escape_ascii();
+        let message = format!("unexpected reply \"{begin}\": is this the right kind of server?");
+        Self::new(ErrorCode::Invalid, message)
+    }
+
+    /// Returns the same error for a call that may have taken effect.
+    pub(crate) fn in_doubt(self) -> Self {
+        Self::new(ErrorCode::Uncertain, self.message)
+    }
+
+    /// Returns whether another attempt may succeed.
+    pub(crate) const fn is_transient(&self) -> bool {
+        matches!(self.code, ErrorCode::Unavailable | ErrorCode::Uncertain)
+    }
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        let is_tls = error.get_ref().is_some_and(|it| it.is::<rustls::Error>());
+        match is_tls || error.kind() == ErrorKind::PermissionDenied {
+            true => Self::new(ErrorCode::Forbidden, error),
+            false => Self::new(ErrorCode::Unavailable, error),
+        }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.code.name(), self.message)
+    }
+}
+
+impl std::error::Error for Error {}

@@ -1,0 +1,40 @@
+//! Blocking clients of a grid: of its key-value [`Store`], its [`Chat`] and its [`Agent`]s.
+//!
+//! ```no_run
+//! use chatroom_client::{Config, Store};
+//!
+//! let mut store = Store::new(Config::new(["10000", "10001", "10002"])?);
+//! store.put("greeting", "hello")?;
+//! assert_eq!(store.get("greeting")?, Some(b"hello".to_vec()));
+//! # Ok::<(), chatroom_client::Error>(())
+//! ```
+//!
+//! A client connects at its first call, prefers the server that leads, and moves on when its server
+//! fails. It makes one call at a time: give each thread its own.
+//!
+//! # Errors
+//! Every call ends within its [time limit](Config::timeout), and none takes effect twice. After an
+//! [`Error`] it had no effect, unless the code is [`ErrorCode::Uncertain`].
+
+mod agent;
+mod chat;
+mod config;
+mod connection;
+mod error;
+mod link;
+mod socket;
+mod store;
+mod tls;
+mod txn;
+mod watch;
+mod words;
+
+pub use agent::Agent;
+pub use chat::{Chat, Event, Events};
+pub use chatroom_core::ErrorCode;
+pub use config::Config;
+pub use error::Error;
+pub use store::{Lease, Pair, Scan, Store};
+pub use tls::Tls;
+pub use txn::Txn;
+pub use watch::{Change, Watch};

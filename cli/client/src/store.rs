@@ -1,0 +1,273 @@
+//! The replicated key-value store.
+
+use crate::connection::Service;
+use crate::link::{Call, Link, Repeat};
+use crate::words::{Words, command, frame};
+use crate::{Config, Error, ErrorCode, Txn, Watch};
+use std::time::Duration;
+
+/// A key and its value.
+pub type Pair = (Vec<u8>, Vec<u8>);
+
+/// The id of a lease, which any client of the store can use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Lease(pub u64);
+
+/// A client of the replicated key-value store (`--protocol kv`).
+///
+/// Keys and values are any bytes; a key has at least one. All calls are linearizable. A change is
+/// repeated in a session until it is answered, so it takes effect once.
+///
+/// # Errors
+/// After an error a call had no effect, unless the code is [`ErrorCode::Uncertain`]: then the time ran
+/// out, or the session was lost, while a change was unanswered.
+#[derive(Debug)]
+pub struct Store {
+    link: Link,
+    /// The id of the session, and the number of its last command.
+    session: Option<(u64, u64)>,
+}
+
+impl Store {
+    /// Returns a client, which connects at its first call.
+    #[must_use]
+    pub fn new(config: Config) -> Self {
+        let link = Link::new(config, Service::Store);
+        Self {
+            link,
+            session: None,
+        }
+    }
+
+    /// Sets the time limit of each further call.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.link.set_timeout(timeout);
+    }
+
+    /// Connects if necessary, and returns the address of the server in use.
+    pub fn server(&mut self) -> Result<&str, Error> {
+        self.link.server()
+    }
+
+    /// Returns the value of a key.
+    pub fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        let reply = self.read(&command("get", &[key.as_ref()]))?;
+        Words::parse(&reply, |words| match words.word() {
+            b"value" => words.counted().map(Some),
+            b"none" => Some(None),
+            _ => None,
+        })
+    }
+
+    /// Sets the value of a key, which then belongs to no lease.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.decide("put", &[key.as_ref(), value.as_ref()])
+            .map(drop)
+    }
+
+    /// Sets the value of a key if it is `old`. Returns whether it was.
+    pub fn cas(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        old: impl AsRef<[u8]>,
+        new: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        self.decide("cas", &[key.as_ref(), old.as_ref(), new.as_ref()])
+    }
+
+    /// Sets the value of a key if it has none. Returns whether it had none.
+    pub fn create(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        let [head, tail] = [
+            command("cas", &[key.as_ref()]),
+            command(" -", &[value.as_ref()]),
+        ];
+        is_done(&self.change(&[head, tail].concat())?)
+    }
+
+    /// Deletes a key. Returns whether it had a value.
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.decide("delete", &[key.as_ref()])
+    }
+
+    /// Deletes a key if its value is `old`. Returns whether it was.
+    pub fn delete_if(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        old: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        self.decide("cad", &[key.as_ref(), old.as_ref()])
+    }
+
+    /// Makes all writes of a transaction at once if all its conditions hold. Returns whether they did.
+    pub fn txn(&mut self, txn: &Txn) -> Result<bool, Error> {
+        is_done(&self.change(&txn.command())?)
+    }
+
+    /// Begins a lease of 100 ms to a day. It ends no earlier than that after it was last renewed; from
+    /// then on, calls that use it fail with [`ErrorCode::Expired`].
+    pub fn lease(&mut self, time: Duration) -> Result<Lease, Error> {
+        let command = format!("lease {}", time.as_nanos().div_ceil(1_000_000));
+        let reply = self.change(command.as_bytes())?;
+        Words::parse(&reply, |words| words.named("lease").map(Lease)).map_err(Error::in_doubt)
+    }
+
+    /// Sets the value of a key, which is deleted when the lease ends.
+    pub fn hold(
+        &mut self,
+        lease: Lease,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<(), Error> {
+        let head = format!("hold {}", lease.0);
+        self.decide(&head, &[key.as_ref(), value.as_ref()])
+            .map(drop)
+    }
+
+    /// Lets the time of a lease begin again.
+    pub fn renew(&mut self, lease: Lease) -> Result<(), Error> {
+        self.decide(&format!("renew {}", lease.0), &[]).map(drop)
+    }
+
+    /// Ends a lease now, which deletes its keys.
+    pub fn revoke(&mut self, lease: Lease) -> Result<(), Error> {
+        self.decide(&format!("revoke {}", lease.0), &[]).map(drop)
+    }
+
+    /// Returns the number of the last change, after which one can [watch](Self::watch).
+    pub fn revision(&mut self) -> Result<u64, Error> {
+        Words::parse(&self.read(b"revision")?, |words| words.named("revision"))
+    }
+
+    /// Returns the pairs whose keys begin with `prefix`, in the order of their keys.
+    ///
+    /// They are read in pages of some 64 KiB, each a call of its own, so other clients may write in
+    /// between. To miss none of that, watch from a revision that was taken before the scan.
+    pub fn scan(&mut self, prefix: impl AsRef<[u8]>) -> Scan<'_> {
+        let prefix = prefix.as_ref().to_vec();
+        Scan {
+            store: self,
+            next: Some(command("scan", &[&prefix])),
+            prefix,
+            page: Vec::new().into_iter(),
+        }
+    }
+
+    /// Returns the changes after a [revision](Self::revision) to keys that begin with `prefix`. The watch
+    /// has a connection of its own.
+    #[must_use]
+    pub fn watch(&self, prefix: impl AsRef<[u8]>, after: u64) -> Watch {
+        Watch::new(self.link.for_watcher(), prefix.as_ref(), after)
+    }
+
+    /// Sends any command in the session, so that it takes effect once, and returns the reply. Its words
+    /// may have any bytes; keys and values in the reply are `LENGTH-BYTES`.
+    pub fn command(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Error> {
+        self.change(&command("", words))
+    }
+
+    /// Does the same without a session, for a command that may be executed many times.
+    pub fn query(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Error> {
+        self.read(&command("", words))
+    }
+
+    fn read(&mut self, query: &[u8]) -> Result<Vec<u8>, Error> {
+        let mut call = self.link.call();
+        self.link.ask(&mut call, &frame(&[query]), Repeat::Freely)
+    }
+
+    fn decide(&mut self, head: &str, words: &[&[u8]]) -> Result<bool, Error> {
+        is_done(&self.change(&command(head, words))?)
+    }
+
+    fn change(&mut self, command: &[u8]) -> Result<Vec<u8>, Error> {
+        let call = &mut self.link.call();
+        let mut outcome = self.in_session(call, command);
+        // `expired` is said of the session, or of a lease in the command.
+        let is_expired = |outcome: &Result<_, Error>| {
+            (outcome.as_ref()).is_err_and(|error| error.code == ErrorCode::Expired)
+        };
+        if is_expired(&outcome) && !call.is_in_doubt {
+            self.session = None;
+            outcome = self.in_session(call, command);
+        }
+        // A session that is gone has forgotten whether an earlier attempt took effect. This
+        // transaction writes nothing, and only shows whether it is still there.
+        if is_expired(&outcome)
+            && call.is_in_doubt
+            && self.in_session(call, b"txn absent x").is_err()
+        {
+            self.session = None;
+            return outcome.map_err(Error::in_doubt);
+        }
+        outcome
+    }
+
+    fn in_session(&mut self, call: &mut Call, command: &[u8]) -> Result<Vec<u8>, Error> {
+        let (id, last) = match self.session {
+            Some(session) => session,
+            None => {
+                let reply = self.link.ask(call, &frame(&[b"session"]), Repeat::Freely)?;
+                (Words::parse(&reply, |words| words.named("session"))?, 0)
+            }
+        };
+        self.session = Some((id, last + 1));
+        let request = frame(&[format!("@{id} {} ", last + 1).as_bytes(), command]);
+        let outcome = self.link.ask(call, &request, Repeat::InSession);
+        // A group that began again may have given the id to somebody else.
+        let is_rejected = matches!(&outcome, Err(error) if error.code == ErrorCode::Rejected);
+        self.session.take_if(|_| is_rejected);
+        outcome
+    }
+}
+
+/// Parses the reply to a change.
+fn is_done(reply: &[u8]) -> Result<bool, Error> {
+    match reply {
+        b"ok" => Ok(true),
+        b"differs" | b"none" => Ok(false),
+        _ => Err(Error::unexpected(reply).in_doubt()),
+    }
+}
+
+/// The pairs of a [scan](Store::scan). It ends after an error.
+#[derive(Debug)]
+#[must_use = "nothing is read until it is iterated"]
+pub struct Scan<'a> {
+    store: &'a mut Store,
+    prefix: Vec<u8>,
+    /// The query for the next page, if there is one.
+    next: Option<Vec<u8>>,
+    page: std::vec::IntoIter<Pair>,
+}
+
+impl Scan<'_> {
+    fn read_page(&mut self, query: &[u8]) -> Result<(), Error> {
+        let (page, all) = Words::parse(&self.store.read(query)?, |words| {
+            let (count, all) = (words.named("pairs")?, words.named("of")?);
+            let page = (0..count).map(|_| Some((words.counted()?, words.counted()?)));
+            Some((page.collect::<Option<Vec<_>>>()?, all))
+        })?;
+        let last = page.last().filter(|_| all > page.len() as u64);
+        self.next = last.map(|(key, _)| command("scan", &[&self.prefix, key]));
+        self.page = page.into_iter();
+        Ok(())
+    }
+}
+
+impl Iterator for Scan<'_> {
+    type Item = Result<Pair, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.page.len() == 0
+            && let Some(query) = self.next.take()
+            && let Err(error) = self.read_page(&query)
+        {
+            return Some(Err(error));
+        }
+        self.page.next().map(Ok)
+    }
+}

@@ -1,0 +1,70 @@
+//! Transactions of the store.
+
+use crate::Lease;
+use crate::words::command;
+
+/// Conditions, and the writes that are made at once if all of them hold: 1 to 128 steps, which write each
+/// key at most once.
+///
+/// ```no_run
+/// # use chatroom_client::{Config, Store, Txn};
+/// # let mut store = Store::new(Config::new(["10000"])?);
+/// let lease = store.lease(std::time::Duration::from_secs(10))?;
+/// let is_mine = store.txn(&Txn::new().if_absent("lock").hold(lease, "lock", "me"))?;
+/// # Ok::<(), chatroom_client::Error>(())
+/// ```
+#[derive(Clone, Debug, Default)]
+#[must_use = "a transaction does nothing until it is given to `Store::txn`"]
+pub struct Txn {
+    conditions: Vec<u8>,
+    writes: Vec<u8>,
+}
+
+impl Txn {
+    /// Returns a transaction without steps.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Requires that a key has this value.
+    pub fn if_equal(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        self.require(" is", &[key.as_ref(), value.as_ref()])
+    }
+
+    /// Requires that a key has no value.
+    pub fn if_absent(self, key: impl AsRef<[u8]>) -> Self {
+        self.require(" absent", &[key.as_ref()])
+    }
+
+    /// Sets the value of a key.
+    pub fn put(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        self.write(" put", &[key.as_ref(), value.as_ref()])
+    }
+
+    /// Sets the value of a key, which is deleted when the lease ends.
+    pub fn hold(self, lease: Lease, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        self.write(
+            &format!(" hold {}", lease.0),
+            &[key.as_ref(), value.as_ref()],
+        )
+    }
+
+    /// Deletes a key.
+    pub fn delete(self, key: impl AsRef<[u8]>) -> Self {
+        self.write(" delete", &[key.as_ref()])
+    }
+
+    fn require(mut self, head: &str, words: &[&[u8]]) -> Self {
+        self.conditions.extend(command(head, words));
+        self
+    }
+
+    fn write(mut self, head: &str, words: &[&[u8]]) -> Self {
+        self.writes.extend(command(head, words));
+        self
+    }
+
+    pub(crate) fn command(&self) -> Vec<u8> {
+        [b"txn", &*self.conditions, &self.writes].concat()
+    }
+}

@@ -1,0 +1,123 @@
+//! Plays the server of each dialogue in dialogues.txt.
+
+use chatroom_client::{Chat, Config, Lease, Store};
+use std::collections::VecDeque;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+#[derive(Default)]
+struct Script {
+    left: VecDeque<(&'static str, &'static str)>,
+    unexpected: Vec<String>,
+    has_codes: bool,
+}
+
+impl Script {
+    fn answer(&mut self, request: &str) -> &'static str {
+        match (request, self.left.front().copied()) {
+            ("codes", _) if self.has_codes => "codes",
+            ("codes", _) => "error unknown command",
+            ("status", _) => "status id=0 role=leader",
+            (_, Some((expected, reply))) if expected == request => {
+                if reply != "(silence)" {
+                    self.left.pop_front();
+                }
+                reply
+            }
+            _ => {
+                self.unexpected.push(request.into());
+                "error rejected unexpected"
+            }
+        }
+    }
+}
+
+fn serve(socket: TcpStream, script: &Mutex<Script>) -> Option<()> {
+    let mut input = BufReader::new(&socket);
+    let is_framed = input.fill_buf().ok()?.first()?.is_ascii_digit();
+    loop {
+        let mut request = Vec::new();
+        let end = if is_framed { b'-' } else { b'\n' };
+        input.read_until(end, &mut request).ok()?;
+        request.pop()?;
+        if is_framed {
+            request = vec![0; str::from_utf8(&request).ok()?.parse().ok()?];
+            input.read_exact(&mut request).ok()?;
+        }
+        let reply = match script
+            .lock()
+            .unwrap()
+            .answer(str::from_utf8(&request).ok()?)
+        {
+            "(closes)" => return None,
+            "(silence)" | "(nothing)" => continue,
+            reply if is_framed => format!("{}-{reply}", reply.len()),
+            reply => format!("{reply}\n"),
+        };
+        // In two pieces, as a network may deliver it.
+        let (first, rest) = reply.as_bytes().split_at(1);
+        (&socket).write_all(first).ok()?;
+        (&socket).write_all(rest).ok()?;
+    }
+}
+
+fn play(dialogue: &'static str) {
+    let mut lines = dialogue
+        .lines()
+        .map(|line| line.split_once(" => ").unwrap());
+    let (call, title) = lines.next().unwrap();
+    let script = Arc::new(Mutex::new(Script {
+        left: lines.collect(),
+        has_codes: !title.contains("first release"),
+        ..Script::default()
+    }));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let waits = dialogue.contains("(silence)");
+    let limit = Duration::from_secs(if waits { 2 } else { 60 });
+    let config = Config::new([listener.local_addr().unwrap()])
+        .unwrap()
+        .timeout(limit);
+    let shared = Arc::clone(&script);
+    thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            let script = Arc::clone(&shared);
+            thread::spawn(move || serve(socket, &script));
+        }
+    });
+    let began = Instant::now();
+    let outcome = match call {
+        "put" => Store::new(config).put("k", "v"),
+        "get" => Store::new(config)
+            .get("k")
+            .map(|it| assert_eq!(it.unwrap(), b"v")),
+        "renew" => Store::new(config).renew(Lease(3)),
+        "say" => Chat::new(config).say("hi"),
+        _ => panic!("{call}"),
+    };
+    assert!(began.elapsed() < 2 * limit, "{title}");
+    let name = outcome.as_ref().map_or_else(|it| it.code.name(), |()| "ok");
+    assert!(
+        title.starts_with(&format!("{name}: ")),
+        "{title}: {outcome:?}"
+    );
+    let script = script.lock().unwrap();
+    assert_eq!(script.unexpected, [""; 0], "{title}");
+    assert_eq!(script.left.len(), usize::from(waits), "{title}");
+}
+
+#[test]
+fn client_plays_its_part() {
+    let dialogues: Vec<_> = include_str!("dialogues.txt")
+        .split("\n\n")
+        .skip(1)
+        .collect();
+    assert!(dialogues.len() > 10);
+    thread::scope(|scope| {
+        for dialogue in dialogues {
+            scope.spawn(|| play(dialogue));
+        }
+    });
+}

@@ -1,0 +1,73 @@
+//! What the subcommands on `chatroom_client` share: their options, and the hints for its errors.
+
+use crate::commands::connection::Tls;
+use crate::people::escape::escape_untrusted;
+use chatroom_cli::failure::Failure;
+use chatroom_client::{Config, Error, ErrorCode};
+use chatroom_serve::ClientAddresses;
+use chatroom_serve::input::duration;
+use clap::Args;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Which servers a client uses, and how.
+#[derive(Debug, Args)]
+pub(crate) struct ClientOptions {
+    /// Use the servers in this file of a grid.
+    #[arg(long, value_name = "FILE")]
+    grid: Option<PathBuf>,
+    /// The master ports of the servers, as HOST:PORT, or PORT on this machine. Ignored with --grid.
+    #[arg(
+        long = "server",
+        value_name = "ADDRESS",
+        env = "CHATROOM_SERVERS",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:10000"
+    )]
+    servers: Vec<String>,
+    /// The time limit of each request, with its attempts on all servers.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    tls: Tls,
+}
+
+impl ClientOptions {
+    /// Reads the grid's file and the certificates.
+    pub(crate) fn config(&self) -> Result<Config, Failure> {
+        let (mut dialler, mut config) = (self.tls.dialler()?, Config::new(&self.servers));
+        if let Some(path) = &self.grid {
+            let grid = ClientAddresses::read(path)?;
+            dialler = dialler.for_grid(&grid)?;
+            config = Config::new(grid.remotes()?);
+        }
+        let hint = "give --server as in 10000,10001 or alpha.example.org:10000";
+        let config = config.map_err(|error| Failure::usage(error.message, hint))?;
+        let config = config.timeout(self.timeout);
+        Ok(dialler.0.into_iter().fold(config, Config::tls))
+    }
+}
+
+/// Returns a client's error with a hint.
+pub(crate) fn failure(error: Error) -> Failure {
+    let hint = match error.code {
+        ErrorCode::Unavailable => {
+            "this had no effect. --server names the master ports, of which a majority must be up; with \
+             TLS, also set --tls-cert"
+        }
+        ErrorCode::Uncertain => {
+            "this may have taken effect: read the state before you send it again"
+        }
+        ErrorCode::Forbidden => {
+            "set --tls-cert, --tls-key and --tls-ca to a certificate with the role for this, as from \
+             `chatroom cert client GRID speak`"
+        }
+        ErrorCode::TooLong => "split it, or start the servers with a higher --max-text",
+        ErrorCode::Full => "delete something first",
+        ErrorCode::Expired => "what has ended is not kept: begin again from the current state",
+        ErrorCode::Invalid | ErrorCode::Rejected | _ => {
+            "`chatroom status` shows what the servers run"
+        }
+    };
+    Failure::denied(escape_untrusted(&error.to_string()), hint)
+}

@@ -1,0 +1,322 @@
+//! `chatroom kv`: the replicated key-value store from a shell.
+
+use super::client::{ClientOptions, failure};
+use crate::people::escape::escape_untrusted;
+use chatroom_cli::failure::Failure;
+use chatroom_client::{Error, ErrorCode, Store, Txn};
+use chatroom_serve::input::duration;
+use clap::{Args, Subcommand};
+use std::ffi::OsString;
+use std::fmt::Write as _;
+use std::io::{self, ErrorKind, IsTerminal, Read, Write, stdin, stdout};
+use std::os::unix::ffi::OsStrExt;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// The exit status if a key has no value, or not the expected one.
+const DIFFERS: u8 = 3;
+/// The exit status if a change may have taken effect.
+const UNCERTAIN: u8 = 4;
+/// The longest value on standard input, in bytes: no server takes more.
+const MAX_VALUE: u64 = 16 << 20;
+
+/// Read, write and watch the replicated key-value store.
+///
+/// A command is repeated on other servers until it is answered or the time is up, and takes effect
+/// once. `scan` and `watch` write %XX for control characters, for % and for spaces in keys.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+EXAMPLE
+    export CHATROOM_SERVERS=10000,10001,10002
+    chatroom kv put greeting hello
+    chatroom kv cas lock --absent $$ --ttl 30s && echo mine && chatroom kv delete lock --if $$
+
+EXIT STATUS
+    0  success
+    1  the command failed, and had no effect
+    2  the command line or the grid's file is wrong
+    3  the key has no value, or not the expected one
+    4  the command may have taken effect, or may still do so")]
+pub(crate) struct Kv {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Print the value of a key, and a newline.
+    Get {
+        /// The key.
+        key: OsString,
+        /// Print the bytes of the value alone.
+        #[arg(long)]
+        raw: bool,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Set the value of a key.
+    Put {
+        /// The key.
+        key: OsString,
+        /// The value. Without one, all of standard input is the value.
+        #[arg(allow_negative_numbers = true)]
+        value: Option<OsString>,
+        /// Delete the key after this time, such as 30s, unless it was written again.
+        #[arg(long, value_name = "TIME", value_parser = duration)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Set the value of a key if it is OLD, or if it has none.
+    #[command(override_usage = "chatroom kv cas [OPTIONS] <KEY> <OLD|--absent> <NEW>")]
+    Cas {
+        /// The key.
+        key: OsString,
+        /// OLD and NEW, or only NEW with --absent.
+        #[arg(value_name = "VALUE", required = true, allow_negative_numbers = true)]
+        values: Vec<OsString>,
+        /// The key must have no value.
+        #[arg(long)]
+        absent: bool,
+        /// Delete the key after this time, such as 30s, unless it was written again.
+        #[arg(long, value_name = "TIME", value_parser = duration)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Delete a key.
+    Delete {
+        /// The key.
+        key: OsString,
+        /// Only if it has this value.
+        #[arg(long = "if", value_name = "OLD", allow_hyphen_values = true)]
+        old: Option<OsString>,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Print `KEY VALUE` for each key, in order.
+    Scan {
+        /// Only keys that begin with this.
+        prefix: Option<OsString>,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Print `REVISION put KEY VALUE` or `REVISION delete KEY` for each change, without a gap.
+    Watch {
+        /// Only keys that begin with this.
+        prefix: Option<OsString>,
+        /// Begin after this revision instead of now.
+        #[arg(long, value_name = "REVISION")]
+        after: Option<u64>,
+        /// End after this many changes.
+        #[arg(long)]
+        count: Option<usize>,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+}
+
+/// Why an action ends early.
+enum Stop {
+    Store(Error),
+    Output(io::Error),
+    Other(Failure),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Other(failure)
+    }
+}
+
+impl Kv {
+    pub(crate) fn run(self) -> Result<ExitCode, Failure> {
+        match self.action.run() {
+            Ok(true) => Ok(ExitCode::SUCCESS),
+            Ok(false) => Ok(DIFFERS.into()),
+            Err(Stop::Store(error)) if error.code == ErrorCode::Uncertain => {
+                let _ = failure(error).report();
+                Ok(UNCERTAIN.into())
+            }
+            Err(Stop::Store(error)) => Err(failure(error)),
+            Err(Stop::Output(e)) if e.kind() == ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
+            Err(Stop::Output(e)) => Err(Failure::denied(
+                format!("cannot print: {e}"),
+                "check the free space where standard output is written",
+            )),
+            Err(Stop::Other(failure)) => Err(failure),
+        }
+    }
+}
+
+impl Action {
+    /// Returns whether the key had the expected value.
+    fn run(self) -> Result<bool, Stop> {
+        let (Self::Get { client, .. }
+        | Self::Put { client, .. }
+        | Self::Cas { client, .. }
+        | Self::Delete { client, .. }
+        | Self::Scan { client, .. }
+        | Self::Watch { client, .. }) = &self;
+        let mut store = Store::new(client.config()?);
+        match self {
+            Self::Get { key, raw, .. } => {
+                let Some(value) = store.get(key.as_bytes())? else {
+                    return Ok(false);
+                };
+                match raw {
+                    true => stdout()
+                        .write_all(&value)
+                        .and_then(|()| stdout().flush())
+                        .map_err(Stop::Output)?,
+                    false => print_line(&value)?,
+                }
+            }
+            Self::Put {
+                key, value, ttl, ..
+            } => {
+                let value = value.map_or_else(read_value, |it| Ok(it.into_encoded_bytes()))?;
+                match ttl.map(|time| lease(&mut store, time)).transpose()? {
+                    Some(lease) => store.hold(lease, key.as_bytes(), value)?,
+                    None => store.put(key.as_bytes(), value)?,
+                }
+            }
+            Self::Cas {
+                key,
+                values,
+                absent,
+                ttl,
+                ..
+            } => {
+                let (old, new) = match (&values[..], absent) {
+                    ([old, new], false) => (Some(old.as_bytes()), new.as_bytes()),
+                    ([new], true) => (None, new.as_bytes()),
+                    _ => {
+                        let why =
+                            format!("{values:?} after the key: expected OLD NEW, or --absent NEW");
+                        return Err(Failure::usage(why, "quote a value that has spaces").into());
+                    }
+                };
+                return Ok(cas(&mut store, key.as_bytes(), old, new, ttl)?);
+            }
+            Self::Delete { key, old, .. } => {
+                return Ok(match old {
+                    Some(old) => store.delete_if(key.as_bytes(), old.as_bytes())?,
+                    None => store.delete(key.as_bytes())?,
+                });
+            }
+            Self::Scan { prefix, .. } => {
+                for pair in store.scan(prefix.unwrap_or_default().as_bytes()) {
+                    let (key, value) = pair?;
+                    print_line(pair_text(&key, &value).as_bytes())?;
+                }
+            }
+            Self::Watch {
+                prefix,
+                after,
+                count,
+                ..
+            } => {
+                let after = after.map_or_else(|| store.revision(), Ok)?;
+                let changes = store.watch(prefix.unwrap_or_default().as_bytes(), after);
+                // Its connection would take one of a server's places.
+                drop(store);
+                for change in changes.take(count.unwrap_or(usize::MAX)) {
+                    let change = change?;
+                    let what = match &change.value {
+                        Some(value) => format!("put {}", pair_text(&change.key, value)),
+                        None => format!("delete {}", escaped(&change.key, "% ")),
+                    };
+                    print_line(format!("{} {what}", change.revision).as_bytes())?;
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn lease(store: &mut Store, time: Duration) -> Result<chatroom_client::Lease, Error> {
+    store.lease(time).map_err(|mut error| {
+        // A lease without keys is no effect that anybody sees.
+        if error.code == ErrorCode::Uncertain {
+            error.code = ErrorCode::Unavailable;
+        }
+        error
+    })
+}
+
+fn cas(
+    store: &mut Store,
+    key: &[u8],
+    old: Option<&[u8]>,
+    new: &[u8],
+    ttl: Option<Duration>,
+) -> Result<bool, Error> {
+    let (txn, time) = match (old, ttl) {
+        (Some(old), None) => return store.cas(key, old, new),
+        (None, None) => return store.create(key, new),
+        (Some(old), Some(time)) => (Txn::new().if_equal(key, old), time),
+        (None, Some(time)) => (Txn::new().if_absent(key), time),
+    };
+    let lease = lease(store, time)?;
+    let is_set = store.txn(&txn.hold(lease, key, new))?;
+    if !is_set {
+        // A script that waits for a lock would pile up leases. If this fails, it ends by itself.
+        let _ = store.revoke(lease);
+    }
+    Ok(is_set)
+}
+
+fn read_value() -> Result<Vec<u8>, Failure> {
+    let mut value = Vec::new();
+    let why = match stdin().take(MAX_VALUE + 1).read_to_end(&mut value) {
+        Ok(length) if length as u64 <= MAX_VALUE => return Ok(value),
+        Ok(_) => format!("standard input is too long: expected at most {MAX_VALUE} bytes"),
+        Err(error) => format!("cannot read standard input: {error}"),
+    };
+    Err(Failure::denied(
+        why,
+        "without VALUE, standard input is the value",
+    ))
+}
+
+fn print_line(line: &[u8]) -> Result<(), Stop> {
+    let mut out = stdout().lock();
+    let written = match out.is_terminal() {
+        true => out.write_all(escape_untrusted(&String::from_utf8_lossy(line)).as_bytes()),
+        false => out.write_all(line),
+    };
+    written
+        .and_then(|()| out.write_all(b"\n"))
+        .map_err(Stop::Output)
+}
+
+fn pair_text(key: &[u8], value: &[u8]) -> String {
+    format!("{} {}", escaped(key, "% "), escaped(value, "%"))
+}
+
+/// Writes `%XX` for control characters, for bytes that are no UTF-8, and for the characters in `also`.
+fn escaped(bytes: &[u8], also: &str) -> String {
+    let mut text = String::new();
+    let hex = |text: &mut String, bytes: &[u8]| {
+        bytes
+            .iter()
+            .for_each(|byte| _ = write!(text, "%{byte:02x}"));
+    };
+    for chunk in bytes.utf8_chunks() {
+        for char in chunk.valid().chars() {
+            match char.is_control() || also.contains(char) {
+                true => hex(&mut text, char.encode_utf8(&mut [0; 4]).as_bytes()),
+                false => text.push(char),
+            }
+        }
+        hex(&mut text, chunk.invalid());
+    }
+    text
+}
