@@ -273,6 +273,8 @@ fn every_help_page_has_examples_and_exit_status() {
         "status",
         "top",
         "kv",
+        "backup",
+        "restore",
         "replay",
         "completions",
         "sim",

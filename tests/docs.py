@@ -29,13 +29,13 @@ PLAN = re.compile(r"^```plan\n(chatroom-plan 1\n# (\S+\.plan): .*?)^```$", re.DO
 DRAWINGS = {
     "docs/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
 }
-SESSIONS = ["docs/COMPOSING.md"]
+SESSIONS = ["docs/BACKUP.md", "docs/COMPOSING.md"]
 # A block of a page, and the name of a file in its first line.
 ANY = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
 MARK = "-- the output of a command ends --"
-# How long a sweep or an exploration takes differs from run to run.
-SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second")
+# How long a sweep or an exploration takes differs from run to run, and so may how often a command is sent.
+SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)")
 
 
 def run(command):

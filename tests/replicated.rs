@@ -2,6 +2,8 @@
 //! of which are killed.
 #![cfg(unix)]
 
+#[path = "replicated/backups.rs"]
+mod backups;
 mod server;
 
 use server::{RUNTIMES, Server, TIMEOUT, host, run, text};

@@ -3,6 +3,8 @@
 #[cfg(unix)]
 mod ask;
 #[cfg(unix)]
+mod backup;
+#[cfg(unix)]
 mod chat;
 #[cfg(unix)]
 mod client;
@@ -41,6 +43,10 @@ pub(crate) enum Tool {
     #[cfg(unix)]
     Kv(kv::Kv),
     #[cfg(unix)]
+    Backup(backup::Backup),
+    #[cfg(unix)]
+    Restore(backup::Restore),
+    #[cfg(unix)]
     Say(talk::Say),
     #[cfg(unix)]
     Watch(talk::Watch),
@@ -68,6 +74,10 @@ impl Tool {
             Self::Ask(ask) => ask.run(),
             #[cfg(unix)]
             Self::Kv(kv) => kv.run(),
+            #[cfg(unix)]
+            Self::Backup(backup) => backup.run(),
+            #[cfg(unix)]
+            Self::Restore(restore) => restore.run(),
             #[cfg(unix)]
             Self::Say(say) => say.run(),
             #[cfg(unix)]

@@ -51,6 +51,15 @@ impl Config {
         self
     }
 
+    /// Returns the address of each server, with the configuration of a client that uses no other.
+    pub fn each_server(&self) -> impl Iterator<Item = (&str, Self)> {
+        self.servers.iter().map(|server| {
+            let mut alone = self.clone();
+            alone.servers = vec![server.clone()];
+            (server.as_str(), alone)
+        })
+    }
+
     /// Makes the client speak TLS.
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Self {

@@ -15,6 +15,12 @@ const BATCH: usize = 16 << 10;
 const JUMP: u64 = 1 << 40;
 
 impl KeyValue {
+    /// Returns whether a restoration has begun and not ended, so that keys may be missing.
+    #[must_use]
+    pub const fn is_being_restored(&self) -> bool {
+        self.restoration.is_some()
+    }
+
     /// Returns the steps that restore this store in a group that has no keys, each as its words. The
     /// command `restore` is answered with `restore NUMBER`, and these words go before each step.
     ///
