@@ -11,13 +11,15 @@ use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant, Role};
 
 /// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Command<'a> {
-    /// A request to the state machine.
-    Service(Request<'a, [u8]>),
+    /// A request to the state machine. A command that is no text is a newline, and two letters for each
+    /// byte.
+    Service(Request<'a>),
     /// Lists the servers that are up.
     Alive,
     /// Returns the status of this server.
@@ -32,6 +34,41 @@ pub enum Command<'a> {
     Crash,
     /// Crashes at a certain step of the protocol.
     CrashAt(CrashPoint),
+}
+
+/// Returns a request as a [`Command::Service`], which has text since programs are written against that.
+fn for_service(request: Request<'_, [u8]>) -> Command<'_> {
+    let is_text = |bytes: &[u8]| !bytes.starts_with(b"\n");
+    let command = match request {
+        Request::Read(consistency, query) => {
+            return Command::Service(Request::Read(consistency, query));
+        }
+        Request::Command(Cow::Borrowed(bytes)) if is_text(bytes) => {
+            str::from_utf8(bytes).map_or_else(|_| letters(bytes), Cow::Borrowed)
+        }
+        Request::Command(Cow::Owned(bytes)) if is_text(&bytes) => {
+            String::from_utf8(bytes).map_or_else(|error| letters(error.as_bytes()), Cow::Owned)
+        }
+        Request::Command(bytes) => letters(&bytes),
+    };
+    Command::Service(Request::Command(command))
+}
+
+fn letters(bytes: &[u8]) -> Cow<'static, str> {
+    let mut text = alloc::vec![b'\n'; 1 + 2 * bytes.len()];
+    for (pair, byte) in text[1..].as_chunks_mut().0.iter_mut().zip(bytes) {
+        *pair = [b'@' | byte >> 4, b'@' | byte & 15];
+    }
+    String::from_utf8(text).expect("it is ASCII").into()
+}
+
+/// Returns the bytes of the command in a [`Command::Service`].
+fn bytes_of(command: &str) -> Cow<'_, [u8]> {
+    let Some(letters) = command.strip_prefix('\n') else {
+        return command.as_bytes().into();
+    };
+    let pairs = letters.as_bytes().as_chunks().0.iter();
+    Vec::from_iter(pairs.map(|[high, low]| high << 4 | low & 15)).into()
 }
 
 impl Command<'_> {
@@ -56,7 +93,7 @@ impl Command<'_> {
             | Self::Status
             | Self::Refused(_)
             | Self::Watch => Role::Read,
-            Self::Service(Request::Command(command)) => S::needed_role(command),
+            Self::Service(Request::Command(command)) => S::needed_role(&bytes_of(command)),
             Self::Change(_) | Self::Crash | Self::CrashAt(_) => Role::Admin,
         }
     }
@@ -145,13 +182,15 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             Command::Service(Request::Read(consistency, query)) => {
                 self.handle_query(cx, client, consistency, Query::Service(query), since);
             }
-            Command::Service(Request::Command(command)) => match self.for_all_peers(&command) {
-                Ok(command) => self.handle_command(cx, client, &command, since),
-                Err((code, reason)) => {
-                    let refused = Query::Refused(format!("{} {reason}", code.name()));
-                    self.handle_query(cx, client, status, refused, since);
+            Command::Service(Request::Command(command)) => {
+                match self.for_all_peers(&bytes_of(&command)) {
+                    Ok(command) => self.handle_command(cx, client, &command, since),
+                    Err((code, reason)) => {
+                        let refused = Query::Refused(format!("{} {reason}", code.name()));
+                        self.handle_query(cx, client, status, refused, since);
+                    }
                 }
-            },
+            }
         }
     }
 
@@ -218,7 +257,7 @@ pub enum Step {
 /// # Errors
 /// What is wrong with it: one line, suitable for an `error` reply.
 pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Command<'_>, String> {
-    let service = || S::parse_bytes(line, max_len).map(Command::Service);
+    let service = || S::parse_bytes(line, max_len).map(for_service);
     // Most lines are for the service. The words below begin with one of a few letters, which is
     // faster to check than all of them.
     let first = line.first();
@@ -234,7 +273,7 @@ pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Comm
         word if word.starts_with("crash") && word != "crash" && !S::CRASH_POINTS => {
             return service();
         }
-        "backup" if S::BACKUPS => return crate::backup::parse(&arguments).map(Command::Service),
+        "backup" if S::BACKUPS => return crate::backup::parse(&arguments).map(for_service),
         "watch" if S::WATCH_ARGUMENTS && !arguments.is_empty() => return service(),
         "alive" | "watch" | "crash" | "crashAfterP1b" | "crashAfterP2b" => {
             if words.next().is_some() {
@@ -275,6 +314,22 @@ mod tests {
     use crate::key_value::KeyValue;
     use crate::ordered_chat::OrderedChat;
     use crate::sessions::Sessions;
+
+    #[test]
+    fn commands_keep_their_bytes() {
+        for bytes in [&b"put a 1"[..], b"\n1 a ", b"put a \n2 \xff\0", b""] {
+            for command in [Cow::Borrowed(bytes), Cow::Owned(bytes.to_vec())] {
+                let Command::Service(Request::Command(text)) =
+                    for_service(Request::Command(command))
+                else {
+                    panic!("{bytes:?}");
+                };
+                assert_eq!(bytes_of(&text), bytes);
+            }
+        }
+        let released = Command::Service(Request::Command(Cow::<str>::from("put a 1")));
+        assert_eq!(parse::<KeyValue>(b"put a 1", 9), Ok(released));
+    }
 
     #[test]
     fn crash_commands_parse_with_server_ids() {

@@ -250,15 +250,17 @@ impl<C: ToOwned<Owned: fmt::Debug> + ?Sized> Clone for Request<'_, C> {
     }
 }
 
-impl Request<'_, [u8]> {
+impl<C: ToOwned<Owned: fmt::Debug> + ?Sized + 'static> Request<'_, C> {
     /// Copies what is borrowed from the client's line.
-    pub(crate) fn into_owned(self) -> Request<'static, [u8]> {
+    pub(crate) fn into_owned(self) -> Request<'static, C> {
         match self {
-            Self::Command(command) => Request::Command(command.into_owned().into()),
+            Self::Command(command) => Request::Command(Cow::Owned(command.into_owned())),
             Self::Read(consistency, query) => Request::Read(consistency, query),
         }
     }
+}
 
+impl Request<'_, [u8]> {
     /// Converts the command to text.
     pub(crate) fn into_text(self) -> Request<'static> {
         match self {
