@@ -202,7 +202,7 @@ impl<R: Rules> Commit<R> {
             return false;
         }
         match self.coordinator() {
-            // It waited with its masters, and is about to get the role: see `resign`.
+            // This server waited with its masters, and is about to get the role: see `resign`.
             Some(coordinator) if coordinator != self.id && self.announced => false,
             Some(coordinator) if coordinator != self.id => {
                 while let Some(Request { origin, op }) = self.requests.pop_front() {

@@ -151,7 +151,8 @@ impl<R: Rules> Commit<R> {
         let theirs = (status.report.may_have_decided(), status.rank);
         let ours = (self.ledger.report.may_have_decided(), self.ledger.rank);
         let later = theirs > ours;
-        // It may have been told of this grid before the first decision, and must hear of it to join.
+        // The sender may know this grid only from before its first decision, and must hear of that
+        // decision to join.
         let outdated = self.mode == Mode::Member
             && status.mode == Mode::Member
             && theirs < ours
@@ -166,7 +167,7 @@ impl<R: Rules> Commit<R> {
             && status.mode == Mode::Out
             && status.rank >= self.ledger.rank;
         if left {
-            // It met another coordinator and joins that one, which is as if it had died.
+            // The sender joins another coordinator, which is as if the sender had died.
             self.handle_peer_down(cx, from);
         }
         let task = self.work.as_ref();
@@ -179,7 +180,7 @@ impl<R: Rules> Commit<R> {
                 || before.up_as_of < status.up_as_of && status.up_as_of < task.map(|work| work.rank)
         });
         let task = task.map(|work| work.kind);
-        // It obeys no coordinator of a lower rank.
+        // The sender obeys no coordinator of a lower rank.
         let refuses = matches!(task, Some(Kind::Admit { .. }))
             && status.mode != Mode::Member
             && (status.rank > self.ledger.rank || was_member);
@@ -190,7 +191,7 @@ impl<R: Rules> Commit<R> {
                 && rank.coordinator(self.servers) == self.id
         });
         if self.mode == Mode::Out && elected.is_some() {
-            // It left or has not begun, which the members must know to elect another one.
+            // This server is no member, which the members must know to elect another one.
             self.ledger.rank = self.ledger.rank.max(elected);
             self.when_durable(cx, Deferred::SendStatus(None));
         }
@@ -201,7 +202,7 @@ impl<R: Rules> Commit<R> {
             || task == Some(Kind::Form)
                 && (status.report.position() > self.ledger.report.position()
                     || status.rank > self.ledger.rank);
-        // It waits for this server, which follows a later coordinator.
+        // The sender waits for this server, which follows a later coordinator.
         let misled = self.mode == Mode::Member && elected.is_some() && elected < self.ledger.rank;
         // The last coordinator told only some members of a later term.
         let outranked = self.mode == Mode::Member && elected > self.ledger.rank;
@@ -271,7 +272,7 @@ impl<R: Rules> Commit<R> {
                 self.ledger.store_up(cx, rank, up);
             }
             if !self.is_coordinator() {
-                // It may not know yet that the dead server handed it the role.
+                // The coordinator may not know yet that the dead server handed it the role.
                 self.when_durable(cx, Deferred::SendStatus(self.coordinator()));
             }
         } else {
@@ -349,7 +350,7 @@ impl<R: Rules> Commit<R> {
         if self.is_coordinator() {
             self.elect(cx);
         } else {
-            // Its own admission may have been cut short by the death.
+            // The death may have cut short the admission of this server.
             self.when_durable(cx, Deferred::SendStatus(self.coordinator()));
         }
     }

@@ -32,7 +32,7 @@ impl<R: Rules> Commit<R> {
                 self.when_durable(cx, Deferred::SendStatus(None));
             }
             if self.mode == Mode::Lead {
-                // It may have decided something since it last reported.
+                // This server may have decided something since its last status.
                 self.mode = Mode::Out;
                 self.when_durable(cx, Deferred::SendStatus(None));
             }
@@ -186,7 +186,8 @@ impl<R: Rules> Commit<R> {
             return;
         }
         if self.mode != Mode::Member {
-            // It left or has not begun, and now never will, so the members go on without it.
+            // This server left the members or has not begun as one, and now never will. Its status
+            // lets them go on without it.
             return self.when_durable(cx, Deferred::SendStatus(Some(from)));
         }
         let report = Message::Report(rank, self.ledger.report.clone());
@@ -209,7 +210,7 @@ impl<R: Rules> Commit<R> {
     ) {
         let earlier = Some(rank) < self.ledger.rank;
         if self.mode == Mode::Member && !self.members.contains(from) && !earlier {
-            // It may be about to leave its members, and is not asked again.
+            // This server may be about to leave its members, and is not asked again.
             self.early_install = Some((from, (rank, grid), servers));
         } else if servers.contains(self.id) && self.accepts_coordinator(cx, from, rank) {
             self.ledger.grid = Some(grid);
