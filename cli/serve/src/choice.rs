@@ -22,7 +22,8 @@ macro_rules! protocols {
             /// Atomic commit: a playlist that all servers change together.
             Commit: "commit", Commit, ["commit", "pipeline", "vote", "framing", "state"], commit, commit;
 
-            /// Paxos: the lab's chat room, with one order on all servers.
+            /// The chat room of the Paxos lab, with one order on all servers. Also called paxos-lab.
+            #[value(alias = "paxos-lab")]
             Paxos: "paxos", Paxos<ChatRoom>, ["framing", "durability", "members", "state"],
                 replicated::<ChatRoom>, chat_room;
 
@@ -32,6 +33,9 @@ macro_rules! protocols {
 
             /// The agents in the grid's file, the default if it has any.
             Agents: "agents", Agents, ["durability", "state"], agents, agents;
+
+            /// Chain replication: a playlist in memory, changed at the head and read at the tail.
+            Chain: "chain", Chain, ["framing"], chain, chain;
 
             /// The chat with --order total.
             #[value(skip)]

@@ -26,6 +26,8 @@ pub(crate) struct Grid {
     pub(crate) access: String,
     /// The options that differ from their defaults, as on the command line.
     pub(crate) non_default: Vec<String>,
+    /// Whether a peer that never comes up deserves a warning.
+    pub(crate) expects_all: bool,
 }
 
 /// Tracks which peers have been up.
@@ -62,7 +64,7 @@ impl PeerTracker {
             self.began = Some(now);
             return self.log_config();
         };
-        if !self.warned && now.since(began) >= WARN_AFTER {
+        if self.grid.expects_all && !self.warned && now.since(began) >= WARN_AFTER {
             self.warned = true;
             self.warn_missing();
         }
@@ -78,6 +80,7 @@ impl PeerTracker {
             runtime,
             access,
             non_default,
+            ..
         } = &self.grid;
         let version = env!("CARGO_PKG_VERSION");
         let metrics = metrics.map(tracing::field::display);

@@ -768,7 +768,7 @@ mod tests {
         let help = arg.get_help().map(ToString::to_string);
         let mut schema = json!({ "description": help });
         let names: Vec<_> = (arg.get_possible_values().iter())
-            .map(|value| value.get_name().to_owned())
+            .flat_map(|value| value.get_name_and_aliases().map(str::to_owned))
             .collect();
         if !arg.get_action().takes_values() {
             schema["type"] = json!("boolean");

@@ -8,6 +8,7 @@ use crate::order::Order;
 use crate::serve::{Serve, Service};
 use crate::settings;
 use chatroom_agents::Agents;
+use chatroom_chain::Chain;
 use chatroom_chat::Chat;
 use chatroom_commit::{Commit, Framing, Options, PaxosCommit, Vote};
 use chatroom_core::{Limits, Protocol};
@@ -184,6 +185,19 @@ fn commit_by<P: Protocol<Options = Options>>(serve: &Serve) -> Service<P> {
         fixed: Some("atomic commit needs the votes of all servers that it started with"),
         ..Service::new(options)
     }
+}
+
+fn chain(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
+    let frames_replies = serve.framing == Frame::Length;
+    let options = chatroom_chain::Options {
+        frames_replies,
+        ..Default::default()
+    };
+    let service = Service::<Chain> {
+        non_default: Vec::from_iter(frames_replies.then(|| "--framing length".to_owned())),
+        ..Service::new(options)
+    };
+    serve.serve(service, only_check)
 }
 
 fn replicated<S>(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure>

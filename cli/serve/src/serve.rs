@@ -222,7 +222,7 @@ pub struct Serve {
         default_value = "command"
     )]
     pub(crate) vote: VoteBy,
-    /// How replies to masters are delimited (--protocol commit and paxos, and --order total).
+    /// How replies to masters are delimited (--protocol commit, paxos and chain, and --order total).
     #[arg(
         long,
         env = "CHATROOM_FRAMING",
@@ -536,6 +536,8 @@ impl Serve {
             runtime: self.runtime.name(),
             access: self.access(&site),
             non_default,
+            // In the lab's chain, N only bounds the ids of the replicas to come.
+            expects_all: self.protocol != Choice::Chain || self.file.is_some(),
         };
         let reporter = Reporter::new(server_info, grid, metrics);
         let machine = Secured::new(server, layer);

@@ -48,7 +48,7 @@ const fn questions(protocol: Protocol) -> &'static [&'static str] {
     match protocol {
         Protocol::Paxos => &["get chatLog"],
         Protocol::Chat | Protocol::Ordered => &["get", "alive"],
-        Protocol::Commit | Protocol::Kv | Protocol::Agents => &[],
+        Protocol::Commit | Protocol::Kv | Protocol::Agents | Protocol::Chain => &[],
     }
 }
 

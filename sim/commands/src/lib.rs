@@ -26,7 +26,7 @@ use chatroom_sim::explore::{self as explorer, AnyModel};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim::subject::AnySubject;
 use chatroom_worlds::chat::broken::Defect;
-use chatroom_worlds::{agents, commit, paxos};
+use chatroom_worlds::{agents, chain, commit, paxos};
 use clap::{Args, Subcommand, ValueEnum};
 use explore::Explore;
 use script::Script;
@@ -213,6 +213,7 @@ enum Driver {
 #[derive(Clone, Copy, Debug)]
 enum Flaw {
     Agents(agents::Flaw),
+    Chain(chain::Defect),
     Chat(Defect),
     Commit(commit::Defect),
     Paxos(paxos::Defect),
@@ -228,6 +229,9 @@ impl FromStr for Flaw {
         if let Some(flaw) = agents::Flaw::ALL.iter().find(|it| it.name() == name) {
             return Ok(Self::Agents(*flaw));
         }
+        if let Some(defect) = chain::Defect::ALL.iter().find(|it| it.name() == name) {
+            return Ok(Self::Chain(*defect));
+        }
         match commit::Defect::ALL.iter().find(|d| d.name() == name) {
             Some(defect) => Ok(Self::Commit(*defect)),
             None => name.parse().map(Self::Chat),
@@ -239,6 +243,7 @@ impl Flaw {
     const fn protocol(self) -> Protocol {
         match self {
             Self::Agents(_) => Protocol::Agents,
+            Self::Chain(_) => Protocol::Chain,
             Self::Chat(_) => Protocol::Chat,
             Self::Commit(_) => Protocol::Commit,
             Self::Paxos(_) => Protocol::Paxos,
@@ -289,7 +294,7 @@ impl ServerOptions {
                     return Err(unknown(
                         "protocol",
                         name,
-                        "agents, chat, order, commit, paxos or kv",
+                        "agents, chain, chat, order, commit, paxos or kv",
                     ));
                 }
             }

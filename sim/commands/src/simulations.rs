@@ -8,6 +8,7 @@ use chatroom_serve::Choice;
 use chatroom_sim::explore::AnyModel;
 use chatroom_sim::subject::AnySubject;
 use chatroom_worlds::agents::{self, AgentServers};
+use chatroom_worlds::chain::{self, ChainServers};
 use chatroom_worlds::chat::{self, ChatServers, Explored, broken_servers, server};
 use chatroom_worlds::commit;
 use chatroom_worlds::kv::Store;
@@ -96,6 +97,22 @@ fn commit(flaw: Option<Flaw>, by: Option<CommitBy>) -> Simulation {
     }
 }
 
+fn chain(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
+    Simulation {
+        servers: Box::new(match flaw {
+            Some(Flaw::Chain(defect)) => ChainServers(Some(defect)),
+            _ => ChainServers(None),
+        }),
+        #[cfg(unix)]
+        driven: Box::new(Driven::new(ChainServers(None))),
+        model: None,
+        defects: || {
+            let line = |it: &chain::Defect| format!("{:<21}{}", it.name(), it.about());
+            chain::Defect::ALL.iter().map(line).collect()
+        },
+    }
+}
+
 fn replicated<S: Service>(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
     Simulation {
         servers: Box::new(Servers::<S>::new(defect_of_paxos(flaw))),
@@ -139,6 +156,6 @@ fn agents(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
 fn defect_of_paxos(flaw: Option<Flaw>) -> Option<paxos::Defect> {
     match flaw {
         Some(Flaw::Paxos(defect)) => Some(defect),
-        Some(Flaw::Agents(_) | Flaw::Chat(_) | Flaw::Commit(_)) | None => None,
+        Some(Flaw::Agents(_) | Flaw::Chain(_) | Flaw::Chat(_) | Flaw::Commit(_)) | None => None,
     }
 }

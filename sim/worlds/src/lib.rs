@@ -21,6 +21,7 @@
 
 mod advice;
 pub mod agents;
+pub mod chain;
 pub mod chat;
 pub mod commit;
 mod explored;

@@ -1,0 +1,33 @@
+//! Chain replication, after Robbert van Renesse and Fred Schneider, "Chain Replication for Supporting
+//! High Throughput and Availability" (OSDI 2004).
+//!
+//! Replicas form a line. An update enters at the head, passes through every replica, and is stable once
+//! the tail has it. Acknowledgements travel back the same way, and the tail answers queries.
+//!
+//! - [`Replica`] has these rules and the repair of a chain, for updates of any type. It knows neither
+//!   clients nor failures: a master tells it each [`Configuration`].
+//! - [`Chain`] is the protocol of the course's lab: a playlist in memory on such replicas, whose tail is
+//!   also their master.
+#![no_std]
+#![deny(clippy::float_arithmetic)]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+mod command;
+mod event;
+mod membership;
+mod playlist;
+mod replica;
+mod rules;
+mod server;
+mod wire;
+
+pub use command::{Command, CrashPoint};
+pub use event::ChainEvent;
+pub use membership::GRACE;
+pub use playlist::{HISTORY_MAX, Update, WORD_MAX};
+pub use replica::{Body, Configuration, Message, OutOfOrder, Replica};
+pub use rules::{Broken, Defect, Rules, Sound};
+pub use server::{Chain, Options, REQUESTS_MAX};

@@ -1,0 +1,368 @@
+//! The rules of the chain: one replica's history, its sent list, and the repair after any change.
+
+use crate::rules::{Defect, Rules, Sound};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::fmt;
+use core::ops::Range;
+
+/// The replicas of a chain, as its master has decided them.
+///
+/// From one configuration to the next, the master may remove any replicas and add new ones in front of
+/// the head. The others keep their order. The chain goes on as long as its tail is
+/// [complete](Replica::is_complete).
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Configuration {
+    /// Higher than that of every earlier configuration, and at least 1.
+    pub number: u64,
+    /// The ids of the replicas, from the head to the tail.
+    pub members: Vec<u32>,
+}
+
+/// A message between two neighbours.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Message<U> {
+    /// The [number](Configuration::number) of the sender's configuration.
+    pub configuration: u64,
+    /// What it says.
+    pub body: Body<U>,
+}
+
+/// What a [`Message`] says. Updates are numbered from 0.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Body<U> {
+    /// To the successor: the next update, after its number.
+    Update(usize, U),
+    /// To the predecessor: an acknowledgement. The first one on a link says where updates continue.
+    Ack {
+        /// How many updates the sender has.
+        length: usize,
+        /// How many of them are stable.
+        stable: usize,
+    },
+    /// To the successor: asks for its history from this update on.
+    Fetch(usize),
+    /// To the predecessor: an update that it asked for, after its number.
+    Copy(usize, U),
+}
+
+/// A neighbour sent a message that does not continue its earlier ones. The link should be closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OutOfOrder;
+
+impl fmt::Display for OutOfOrder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a neighbour's message does not continue its earlier ones")
+    }
+}
+
+impl core::error::Error for OutOfOrder {}
+
+/// The link with the predecessor.
+#[derive(Clone, Debug, Default, Hash)]
+struct Upstream {
+    /// How many updates were last reported as stable.
+    reported: Option<usize>,
+    /// The updates that it asked for and has yet to be sent.
+    copies: Range<usize>,
+}
+
+/// The link with the successor.
+#[derive(Clone, Debug, Default, Hash)]
+struct Downstream {
+    /// How many updates it has or was sent; unknown until its first acknowledgement.
+    length: Option<usize>,
+    /// Whether it has yet to be asked for the updates that only it has.
+    must_fetch: bool,
+}
+
+/// One replica of a chain with updates of the type `U`.
+///
+/// Its owner tells it configurations and messages, and after each call sends what [`poll`](Self::poll)
+/// returns, on links that keep the order of messages.
+///
+/// Every change is repaired by one rule. In a new configuration the tail acknowledges first. A replica that
+/// hears from its successor sends what that one lacks, or fetches what it lacks itself, and then
+/// acknowledges to its own predecessor. So when the head takes updates again, each history is a prefix of
+/// the one before it. A replica without a successor acknowledges all that it has.
+///
+/// Messages of other configurations have no effect, so stable updates survive even if the master removes
+/// a replica that is alive. Such a tail answers queries from an old history until it is told: a master
+/// that can be mistaken needs leases. The history is never shortened, so the owner must bound it.
+///
+/// ```
+/// use chatroom_chain::{Configuration, Replica};
+///
+/// let mut replicas: [Replica<&str>; 2] = [Replica::with_history(0, vec!["old"]), Replica::new(1)];
+/// let both = Configuration { number: 1, members: vec![1, 0] };
+/// replicas.iter_mut().for_each(|replica| replica.configure(&both));
+/// let deliver = |replicas: &mut [Replica<&str>; 2]| {
+///     while let Some((from, (to, message))) = (0..2).find_map(|id| Some((id, replicas[id].poll()?))) {
+///         replicas[to as usize].receive(from as u32, message).expect("links keep the order");
+///     }
+/// };
+/// deliver(&mut replicas);
+/// assert_eq!(replicas[1].append("new"), Ok(1));
+/// assert_eq!(replicas[1].sent(), ["new"]);
+/// deliver(&mut replicas);
+/// assert_eq!(replicas[1].stable(), ["old", "new"]);
+/// ```
+#[derive(Clone, Debug, Hash)]
+pub struct Replica<U, R = Sound> {
+    id: u32,
+    rules: R,
+    history: Vec<U>,
+    /// How many updates are known to be stable: more than it has, while it fetches them.
+    acknowledged: usize,
+    is_complete: bool,
+    is_removed: bool,
+    /// The number of its configuration; 0 before the first.
+    configuration: u64,
+    predecessor: Option<u32>,
+    successor: Option<u32>,
+    /// Whether the chain from here to the tail is repaired in this configuration.
+    is_ready: bool,
+    upstream: Upstream,
+    downstream: Downstream,
+    /// The last acknowledgement of each peer that learned a configuration before this replica did.
+    early: BTreeMap<u32, Message<U>>,
+}
+
+impl<U: Clone, R: Rules> Replica<U, R> {
+    /// Creates a replica that is to join a chain, from which it copies the history.
+    #[must_use]
+    pub fn new(id: u32) -> Self {
+        Self {
+            id,
+            rules: R::default(),
+            history: Vec::new(),
+            acknowledged: 0,
+            is_complete: false,
+            is_removed: false,
+            configuration: 0,
+            predecessor: None,
+            successor: None,
+            is_ready: false,
+            upstream: Upstream::default(),
+            downstream: Downstream::default(),
+            early: BTreeMap::new(),
+        }
+    }
+
+    /// Creates the first replica of a new chain, which must be the tail of its first configuration.
+    #[must_use]
+    pub fn with_history(id: u32, history: Vec<U>) -> Self {
+        Self {
+            acknowledged: history.len(),
+            history,
+            is_complete: true,
+            ..Self::new(id)
+        }
+    }
+
+    pub(crate) fn with_rules(self, rules: R) -> Self {
+        Self { rules, ..self }
+    }
+
+    /// Returns all updates that it has, in order: the speculative history.
+    #[must_use]
+    pub fn history(&self) -> &[U] {
+        &self.history
+    }
+
+    /// Returns the first updates of its history, which the tail is known to have.
+    #[must_use]
+    pub fn stable(&self) -> &[U] {
+        &self.history[..self.acknowledged.min(self.history.len())]
+    }
+
+    /// Returns the rest of its history: the sent list, which waits for acknowledgements.
+    #[must_use]
+    pub fn sent(&self) -> &[U] {
+        &self.history[self.stable().len()..]
+    }
+
+    /// Returns its neighbour towards the tail.
+    #[must_use]
+    pub const fn successor(&self) -> Option<u32> {
+        self.successor
+    }
+
+    /// Returns whether it has copied the history, so that the chain can go on with this replica alone.
+    #[must_use]
+    pub const fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// Returns whether the chain from here to the tail is repaired in its latest configuration.
+    #[must_use]
+    pub const fn is_ready(&self) -> bool {
+        self.is_ready
+    }
+
+    /// Returns whether it is the head, and ready.
+    #[must_use]
+    pub const fn takes_updates(&self) -> bool {
+        self.is_ready && self.predecessor.is_none()
+    }
+
+    /// Returns whether it is the tail, and ready: queries may be answered from its history.
+    #[must_use]
+    pub fn answers_queries(&self) -> bool {
+        self.is_ready && (self.successor.is_none() || self.rules.breaks(Defect::QueriesAnywhere))
+    }
+
+    /// Takes its place in a configuration, unless it knows a later one. Configurations may be skipped. One
+    /// without this replica ends it for good: its id can come back only as a [new](Self::new) replica.
+    pub fn configure(&mut self, configuration: &Configuration) {
+        if configuration.number <= self.configuration || self.is_removed {
+            return;
+        }
+        let members = &configuration.members;
+        let place = members.iter().position(|id| *id == self.id);
+        self.configuration = configuration.number;
+        self.is_removed = place.is_none();
+        self.predecessor = place.and_then(|place| Some(members[place.checked_sub(1)?]));
+        self.successor = place.and_then(|place| members.get(place + 1).copied());
+        (self.upstream, self.downstream) = Default::default();
+        self.is_ready = !self.is_removed && self.successor.is_none() && self.is_complete;
+        if self.is_ready && !self.rules.breaks(Defect::SentUnacknowledged) {
+            self.acknowledged = self.history.len();
+        }
+        for (peer, ack) in core::mem::take(&mut self.early) {
+            // A wrong one is as good as none.
+            let _ = self.receive(peer, ack);
+        }
+    }
+
+    /// Handles a new link with a peer, on whose last one messages may have been lost. Both ends must be
+    /// told, before the first message on it.
+    pub fn relinked(&mut self, peer: u32) {
+        if self.predecessor == Some(peer) {
+            self.upstream = Upstream::default();
+        } else if self.successor == Some(peer) {
+            self.downstream = Downstream::default();
+        }
+    }
+
+    /// Appends a client's update and returns its number. It has taken effect once it is
+    /// [stable](Self::stable).
+    ///
+    /// # Errors
+    /// Returns the update unless this replica [takes updates](Self::takes_updates).
+    pub fn append(&mut self, update: U) -> Result<usize, U> {
+        if !self.takes_updates() {
+            return Err(update);
+        }
+        self.push(update);
+        Ok(self.history.len() - 1)
+    }
+
+    fn push(&mut self, update: U) {
+        self.history.push(update);
+        if self.successor.is_none() {
+            self.acknowledged = self.history.len();
+        }
+    }
+
+    /// Handles a message of another replica.
+    ///
+    /// # Errors
+    /// The message had no effect, and no correct neighbour sends it.
+    pub fn receive(&mut self, from: u32, message: Message<U>) -> Result<(), OutOfOrder> {
+        if message.configuration > self.configuration && matches!(message.body, Body::Ack { .. }) {
+            self.early.insert(from, message);
+            return Ok(());
+        }
+        let neighbour = match message.body {
+            Body::Update(..) | Body::Fetch(_) => self.predecessor,
+            Body::Ack { .. } | Body::Copy(..) => self.successor,
+        };
+        if message.configuration != self.configuration || neighbour != Some(from) {
+            return Ok(());
+        }
+        let own = self.history.len();
+        match message.body {
+            Body::Update(number, update) if self.is_ready && number == own => self.push(update),
+            Body::Fetch(first) if self.is_ready && first <= own => {
+                self.upstream.copies = first..own
+            }
+            Body::Copy(number, update) if number == own && Some(own) < self.downstream.length => {
+                self.history.push(update);
+            }
+            Body::Ack { length, stable } if stable <= self.downstream.length.unwrap_or(length) => {
+                self.acknowledged = self.acknowledged.max(stable);
+                if self.downstream.length.is_none() {
+                    self.attach(length);
+                }
+            }
+            Body::Update(..) | Body::Fetch(_) | Body::Copy(..) | Body::Ack { .. } => {
+                return Err(OutOfOrder);
+            }
+        }
+        if self
+            .downstream
+            .length
+            .is_some_and(|length| length <= self.history.len())
+        {
+            (self.is_ready, self.is_complete) = (true, true);
+        }
+        Ok(())
+    }
+
+    /// Continues the link with a successor that has `length` updates.
+    fn attach(&mut self, mut length: usize) {
+        let own = self.history.len();
+        if self.rules.breaks(Defect::SentForgotten) {
+            length = length.max(own);
+        }
+        if self.rules.breaks(Defect::HistoryNotCopied) {
+            length = length.min(own);
+        }
+        self.downstream = Downstream {
+            length: Some(length),
+            must_fetch: own < length,
+        };
+    }
+
+    /// Returns the next message to send, and its receiver. Messages are made when they are polled, so
+    /// none queue up here while the owner has no room for them.
+    pub fn poll(&mut self) -> Option<(u32, Message<U>)> {
+        let (to, body) = self.poll_successor().or_else(|| self.poll_predecessor())?;
+        let configuration = self.configuration;
+        Some((
+            to,
+            Message {
+                configuration,
+                body,
+            },
+        ))
+    }
+
+    fn poll_successor(&mut self) -> Option<(u32, Body<U>)> {
+        let (to, next) = (self.successor?, self.downstream.length?);
+        if core::mem::take(&mut self.downstream.must_fetch) {
+            return Some((to, Body::Fetch(self.history.len())));
+        }
+        let update = self.history.get(next)?.clone();
+        self.downstream.length = Some(next + 1);
+        if self.rules.breaks(Defect::StableWhenSent) {
+            self.acknowledged = next + 1;
+        }
+        Some((to, Body::Update(next, update)))
+    }
+
+    fn poll_predecessor(&mut self) -> Option<(u32, Body<U>)> {
+        let to = self.predecessor.filter(|_| self.is_ready)?;
+        let (length, stable) = (self.history.len(), self.stable().len());
+        if self.upstream.reported.replace(stable) != Some(stable) {
+            return Some((to, Body::Ack { length, stable }));
+        }
+        let number = self.upstream.copies.next()?;
+        Some((to, Body::Copy(number, self.history[number].clone())))
+    }
+}
+
+#[cfg(test)]
+mod tests;

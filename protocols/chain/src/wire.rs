@@ -1,0 +1,195 @@
+//! The lines between the servers of a chain.
+//!
+//! ```text
+//! update CONFIGURATION NUMBER UPDATE      ack CONFIGURATION LENGTH STABLE
+//! fetch CONFIGURATION NUMBER              copy CONFIGURATION NUMBER UPDATE
+//! snapshot
+//! outside LIFE LENGTH                     joining LIFE LENGTH TAIL VERSION
+//! member LIFE LENGTH                      tail LIFE LENGTH VERSION (ID LIFE SINCE)…
+//! ```
+//!
+//! An `UPDATE` is a client's command, and a `LIFE` two numbers.
+
+use crate::command::{self, Command};
+use crate::membership::{Life, Member, Role, Standing, View};
+use crate::playlist::Update;
+use crate::replica::{Body, Message};
+use alloc::vec::Vec;
+use chatroom_core::MAX_SERVERS;
+use core::fmt;
+use core::str::FromStr;
+
+/// The longest line in bytes: the view of the largest grid.
+pub(crate) const LINE_MAX: usize = 48 * MAX_SERVERS as usize + 128;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Line {
+    Replica(Message<Update>),
+    Standing(Standing),
+    Snapshot,
+}
+
+impl fmt::Display for Life {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.incarnation, self.attempt)
+    }
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Snapshot => f.write_str("snapshot"),
+            Self::Replica(Message {
+                configuration,
+                body,
+            }) => match body {
+                Body::Update(number, update) => {
+                    write!(f, "update {configuration} {number} {update}")
+                }
+                Body::Ack { length, stable } => write!(f, "ack {configuration} {length} {stable}"),
+                Body::Fetch(number) => write!(f, "fetch {configuration} {number}"),
+                Body::Copy(number, update) => write!(f, "copy {configuration} {number} {update}"),
+            },
+            Self::Standing(Standing { life, length, role }) => match role {
+                Role::Outside => write!(f, "outside {life} {length}"),
+                Role::Joining { tail, version } => {
+                    write!(f, "joining {life} {length} {tail} {version}")
+                }
+                Role::Member => write!(f, "member {life} {length}"),
+                Role::Tail(view) => {
+                    write!(f, "tail {life} {length} {}", view.version)?;
+                    let mut members = view.members.iter();
+                    members.try_for_each(|it| write!(f, " {} {} {}", it.id, it.life, it.since))
+                }
+            },
+        }
+    }
+}
+
+/// The rest of a line.
+struct Words<'a>(&'a str);
+
+impl<'a> Words<'a> {
+    fn word(&mut self) -> &'a str {
+        let (word, rest) = self.0.split_once(' ').unwrap_or((self.0, ""));
+        self.0 = rest;
+        word
+    }
+
+    fn number<T: FromStr>(&mut self) -> Option<T> {
+        self.word().parse().ok()
+    }
+
+    fn life(&mut self) -> Option<Life> {
+        let (incarnation, attempt) = (self.number()?, self.number()?);
+        Some(Life {
+            incarnation,
+            attempt,
+        })
+    }
+
+    fn update(&mut self) -> Option<Update> {
+        let Ok(Command::Update(update)) = command::parse(core::mem::take(&mut self.0)) else {
+            return None;
+        };
+        Some(update)
+    }
+
+    fn message(&mut self, kind: &str) -> Option<Message<Update>> {
+        let (configuration, number) = (self.number()?, self.number()?);
+        let body = match kind {
+            "update" => Body::Update(number, self.update()?),
+            "copy" => Body::Copy(number, self.update()?),
+            "fetch" => Body::Fetch(number),
+            "ack" => Body::Ack {
+                length: number,
+                stable: self.number()?,
+            },
+            _ => return None,
+        };
+        Some(Message {
+            configuration,
+            body,
+        })
+    }
+
+    /// Parses a view of different servers of the grid, whose tail is `sender`.
+    fn view(&mut self, sender: u32, servers: u32) -> Option<View> {
+        let (version, mut members) = (self.number()?, Vec::<Member>::new());
+        while !self.0.is_empty() {
+            let (id, life, since) = (self.number()?, self.life()?, self.number()?);
+            if id >= servers || members.iter().any(|member| member.id == id) {
+                return None;
+            }
+            members.push(Member { id, life, since });
+        }
+        (members.last()?.id == sender).then_some(View { version, members })
+    }
+
+    fn standing(&mut self, kind: &str, sender: u32, servers: u32) -> Option<Standing> {
+        let (life, length) = (self.life()?, self.number()?);
+        let role = match kind {
+            "outside" => Role::Outside,
+            "joining" => Role::Joining {
+                tail: self.number()?,
+                version: self.number()?,
+            },
+            "member" => Role::Member,
+            "tail" => Role::Tail(self.view(sender, servers)?),
+            _ => return None,
+        };
+        Some(Standing { life, length, role })
+    }
+}
+
+/// Parses a line of `sender`, in a grid of so many servers.
+pub(crate) fn parse(line: &str, sender: u32, servers: u32) -> Option<Line> {
+    let mut words = Words(line);
+    let line = match words.word() {
+        "snapshot" => Line::Snapshot,
+        kind @ ("update" | "copy" | "fetch" | "ack") => Line::Replica(words.message(kind)?),
+        kind => Line::Standing(words.standing(kind, sender, servers)?),
+    };
+    words.0.is_empty().then_some(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::string::ToString;
+
+    #[test]
+    fn lines_are_read_as_they_are_written() {
+        for line in [
+            "snapshot",
+            "update 7 0 add s http://u",
+            "copy 7 3 delete s",
+            "fetch 7 2",
+            "ack 7 4 3",
+            "outside 9 0 5",
+            "joining 9 1 0 2 6",
+            "member 9 1 4",
+            "tail 9 1 4 6 2 8 0 6 1 9 1 3",
+        ] {
+            assert_eq!(parse(line, 1, 3).expect(line).to_string(), line);
+        }
+    }
+
+    #[test]
+    fn other_lines_are_refused() {
+        for line in [
+            "snapshot 1",
+            "update 7 0 crash",
+            "ack 7 4",
+            "fetch 7 -1",
+            "head 9 1 4",
+            // No members, another tail, one that is not in the grid, and one twice.
+            "tail 9 1 4 6",
+            "tail 9 1 4 6 2 8 0 6",
+            "tail 9 1 4 6 3 8 0 6 1 9 1 3",
+            "tail 9 1 4 6 1 8 0 6 1 9 1 3",
+        ] {
+            assert_eq!(parse(line, 1, 3), None, "{line}");
+        }
+    }
+}

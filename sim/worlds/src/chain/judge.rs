@@ -1,0 +1,345 @@
+//! The properties of a chain. Only [`PROGRESS`] holds whatever the network does; the others are checked
+//! in plans whose servers do no more than crash, stop and restart.
+
+use chatroom_chain::{Broken, Chain, ChainEvent, Update};
+use chatroom_core::{Node, NodeEvent};
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::lines::LineObserver;
+use chatroom_sim::names::{Client, Host};
+use chatroom_sim::observer::{Context, Event, Violation};
+use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::sometimes::Sometimes;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// What is stable anywhere is in the history of every complete replica, at the same place.
+pub const PROPAGATION: &str = "update-propagation";
+/// A client is told `ack commit` only for an update that became stable after it was sent.
+pub const ACKNOWLEDGED: &str = "acknowledged";
+/// A query is answered from a history that was the stable one between its request and its reply.
+pub const LINEARIZABLE: &str = "linearizable";
+/// No chain is founded while a complete replica is alive.
+pub const ONE_CHAIN: &str = "one-chain";
+/// Once faults are over, all servers form one chain with one stable history, and requests are answered.
+pub const PROGRESS: &str = "progress";
+
+/// How long after the last fault the chain must be whole: the time to notice a silent death, to found a
+/// chain, and for all to join it.
+const REPAIR: Duration = Duration::from_millis(3_500);
+/// How long a whole chain may take to answer.
+const ANSWER: Duration = Duration::from_millis(800);
+
+const CASES: [&str; 7] = [
+    "acknowledged",
+    "answered a query",
+    "copied a history",
+    "lost all complete replicas",
+    "lost the head with updates under way",
+    "lost a middle with updates under way",
+    "lost the tail with updates under way",
+];
+
+type Server = Node<Chain<Broken>>;
+
+/// What the events of a live server tell.
+#[derive(Debug, Default)]
+struct Replica {
+    members: Vec<u32>,
+    history: Vec<Update>,
+    stable: usize,
+    is_complete: bool,
+}
+
+#[derive(Debug)]
+struct Request {
+    line: String,
+    step: u64,
+    /// How many updates were stable when it was sent.
+    stable: usize,
+}
+
+/// Observes a run and checks the properties.
+#[derive(Debug)]
+pub struct Judge {
+    crashes_only: bool,
+    is_damaged: bool,
+    replicas: BTreeMap<Host, Replica>,
+    /// The longest history that was stable since the chain was founded.
+    stable: Vec<Update>,
+    unanswered: BTreeMap<Client, VecDeque<Request>>,
+    /// Clients that asked for a snapshot, whose reply can't be told from snapshots that come unasked.
+    unjudged: BTreeSet<Client>,
+    last_fault: Instant,
+    last_request: Instant,
+    sometimes: Sometimes,
+}
+
+impl Judge {
+    /// Creates a judge for a run of this plan.
+    #[must_use]
+    pub fn new(plan: &Plan) -> Self {
+        let mut changes = plan.events.iter().map(|event| &event.change);
+        let is_crash = |change: &Change| {
+            matches!(
+                change,
+                Change::Start(_) | Change::Kill(..) | Change::Stop(_) | Change::Heal
+            )
+        };
+        let crashes_only = changes
+            .clone()
+            .all(|it| is_crash(it) || it.client().is_some());
+        let mut sometimes = Sometimes::new();
+        let kills = changes.clone().any(|it| matches!(it, Change::Kill(..)));
+        if crashes_only && kills {
+            CASES.into_iter().for_each(|case| sometimes.expect(case));
+        }
+        Self {
+            crashes_only,
+            is_damaged: changes.any(|it| matches!(it, Change::Damage(..))),
+            replicas: BTreeMap::new(),
+            stable: Vec::new(),
+            unanswered: BTreeMap::new(),
+            unjudged: BTreeSet::new(),
+            last_fault: if crashes_only {
+                Instant::ZERO
+            } else {
+                plan.phases.heal
+            },
+            last_request: Instant::ZERO,
+            sometimes,
+        }
+    }
+
+    /// Returns the interesting cases of the run.
+    pub fn sometimes(&mut self) -> Sometimes {
+        std::mem::take(&mut self.sometimes)
+    }
+
+    fn complete(&self) -> impl Iterator<Item = (&Host, &Replica)> {
+        self.replicas
+            .iter()
+            .filter(|(_, replica)| replica.is_complete)
+    }
+
+    fn emitted(&mut self, step: u64, host: Host, event: &ChainEvent) -> Result<(), Violation> {
+        let replica = self.replicas.entry(host).or_default();
+        match event {
+            ChainEvent::Founded => return self.founded(step, host),
+            ChainEvent::Configured(members) => replica.members.clone_from(members),
+            ChainEvent::Appended(update) => replica.history.push(update.clone()),
+            ChainEvent::Left => *replica = Replica::default(),
+            ChainEvent::Complete => {
+                replica.is_complete = true;
+                self.sometimes
+                    .add("copied a history", (!replica.history.is_empty()).into());
+                return self.check_propagation(step);
+            }
+            ChainEvent::Stable(count) => {
+                replica.stable = *count;
+                let new = replica.history.get(self.stable.len()..*count);
+                self.stable.extend_from_slice(new.unwrap_or_default());
+                return self.check_propagation(step);
+            }
+            other => unreachable!("the judge does not know the event {other}"),
+        }
+        Ok(())
+    }
+
+    fn founded(&mut self, step: u64, host: Host) -> Result<(), Violation> {
+        if let Some((other, _)) = self.complete().next().filter(|_| self.crashes_only) {
+            let text =
+                format!("server {host} founded a chain, but server {other} has the history of one");
+            return Violation::unless(false, ONE_CHAIN, [step], || text);
+        }
+        self.sometimes.add(
+            "lost all complete replicas",
+            (!self.stable.is_empty()).into(),
+        );
+        self.stable.clear();
+        self.unanswered
+            .values_mut()
+            .flatten()
+            .for_each(|request| request.stable = 0);
+        Ok(())
+    }
+
+    fn check_propagation(&self, step: u64) -> Result<(), Violation> {
+        for (host, replica) in self.complete().filter(|_| self.crashes_only) {
+            let mut stable = self.stable.iter().enumerate();
+            if let Some((number, update)) =
+                stable.find(|(at, it)| replica.history.get(*at) != Some(it))
+            {
+                let text =
+                    format!("update {number}, {update}, is stable, but server {host} lacks it");
+                return Violation::unless(false, PROPAGATION, [step], || text);
+            }
+        }
+        Ok(())
+    }
+
+    fn ended(&mut self, host: Host) {
+        let under_way = self.complete().any(|(_, it)| it.stable < it.history.len());
+        let members = self.replicas.remove(&host).unwrap_or_default().members;
+        let id = u32::from(host.0);
+        let case = match members[..] {
+            [] | [_] => return,
+            [head, ..] if head == id => "lost the head with updates under way",
+            [.., tail] if tail == id => "lost the tail with updates under way",
+            _ => "lost a middle with updates under way",
+        };
+        self.sometimes.add(case, under_way.into());
+    }
+
+    /// Checks the reply to a request.
+    fn answered(&mut self, step: u64, request: &Request, reply: &str) -> Result<(), Violation> {
+        let Request { line, stable, .. } = request;
+        let (holds, property) = if reply == "ack commit" {
+            self.sometimes.hit("acknowledged");
+            let mut since = self.stable[*stable..].iter();
+            (
+                since.any(|update| update.to_string() == *line),
+                ACKNOWLEDGED,
+            )
+        } else if let Some(url) = reply.strip_prefix("resp ") {
+            self.sometimes.hit("answered a query");
+            let song = line.strip_prefix("get ");
+            let url_after = |count: usize| {
+                let last = self.stable[..count]
+                    .iter()
+                    .rfind(|it| Some(&*it.song) == song);
+                last.and_then(|update| update.url.as_deref())
+                    .unwrap_or("NONE")
+            };
+            (
+                (*stable..=self.stable.len()).any(|count| url_after(count) == url),
+                LINEARIZABLE,
+            )
+        } else {
+            return Ok(());
+        };
+        Violation::unless(holds, property, [request.step, step], || {
+            format!("{line:?} was answered with {reply:?}, which the stable updates do not explain")
+        })
+    }
+
+    fn check_end(&self, now: Instant, step: u64) -> Result<(), Violation> {
+        if self.is_damaged || now < self.last_fault + REPAIR || now < self.last_request + ANSWER {
+            return Ok(());
+        }
+        let Some((one, first)) = self.replicas.first_key_value() else {
+            return Ok(());
+        };
+        for (host, replica) in &self.replicas {
+            let Replica {
+                members,
+                history,
+                stable,
+                is_complete,
+            } = replica;
+            let is_whole = members.len() == self.replicas.len() && *members == first.members;
+            let is_alike = *is_complete && *history == first.history && *stable == history.len();
+            Violation::unless(is_whole && is_alike, PROGRESS, [step], || {
+                format!(
+                    "server {host} ends in the chain {members:?} with {stable} of {} updates stable, server \
+                     {one} in {:?} with {} updates, and {} servers are up",
+                    history.len(),
+                    first.members,
+                    first.history.len(),
+                    self.replicas.len()
+                )
+            })?;
+        }
+        for (client, requests) in &self.unanswered {
+            if let Some(request) = requests
+                .front()
+                .filter(|_| self.replicas.contains_key(&client.host))
+            {
+                let text = format!("client {client} got no answer to {:?}", request.line);
+                return Violation::unless(false, PROGRESS, [request.step], || text);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl LineObserver<Server> for Judge {
+    fn client_sent(
+        &mut self,
+        context: &Context<'_, Server>,
+        client: Client,
+        line: &[u8],
+    ) -> Result<(), Violation> {
+        let line = String::from_utf8_lossy(line);
+        let line = line.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+        self.last_request = context.now;
+        if line == "snapshot" {
+            self.unjudged.insert(client);
+            self.unanswered.remove(&client);
+        }
+        // These get no reply, or one that can overtake others.
+        let silent = [
+            "",
+            "status",
+            "crash",
+            "crashAfterReceiving",
+            "crashAfterSending",
+        ];
+        if !silent.contains(&&*line) && !self.unjudged.contains(&client) {
+            let (step, stable) = (context.step, self.stable.len());
+            self.unanswered
+                .entry(client)
+                .or_default()
+                .push_back(Request { line, step, stable });
+        }
+        Ok(())
+    }
+
+    fn client_received(
+        &mut self,
+        context: &Context<'_, Server>,
+        client: Client,
+        line: &[u8],
+    ) -> Result<(), Violation> {
+        let reply = String::from_utf8_lossy(line);
+        if reply.starts_with("status ") || reply.starts_with("snapshot ") {
+            return Ok(());
+        }
+        match self
+            .unanswered
+            .get_mut(&client)
+            .and_then(VecDeque::pop_front)
+        {
+            Some(request) if self.crashes_only => self.answered(context.step, &request, &reply),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn observe(
+        &mut self,
+        context: &Context<'_, Server>,
+        event: &Event<'_, NodeEvent<ChainEvent>>,
+    ) -> Result<(), Violation> {
+        if let Event::Emitted {
+            who,
+            event: NodeEvent::Protocol(event),
+            ..
+        } = event
+        {
+            return self.emitted(context.step, who.host, event);
+        } else if let Event::Started { who } = event {
+            self.replicas.insert(who.host, Replica::default());
+            self.unanswered.retain(|client, _| client.host != who.host);
+            self.last_fault = self.last_fault.max(context.now);
+        } else if let Event::Ended { who, .. } = event {
+            self.ended(who.host);
+            self.last_fault = self.last_fault.max(context.now);
+        } else if let Event::ClientOpened { client, .. }
+        | Event::ClientClosed { client, .. }
+        | Event::ClientLost { client, .. } = event
+        {
+            self.unanswered.remove(client);
+        } else if let Event::Over = event {
+            return self.check_end(context.now, context.step);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,64 @@
+//! Chain replication of a playlist on the simulator: its plans and its judge.
+
+mod generate;
+mod judge;
+
+pub use chatroom_chain::Defect;
+pub use judge::{ACKNOWLEDGED, Judge, LINEARIZABLE, ONE_CHAIN, PROGRESS, PROPAGATION};
+
+use crate::advice::refused;
+use chatroom_chain::{Broken, Chain, Options};
+use chatroom_core::{Config, Node};
+use chatroom_sim::engine::{Spawn, World};
+use chatroom_sim::generate::Profile;
+use chatroom_sim::lines::ByLine;
+use chatroom_sim::plan::{Plan, PlanError};
+use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::subject::Subject;
+use chatroom_sim::trace::Record;
+
+/// The servers of a chain, all with the same defect or with none.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ChainServers(pub Option<Defect>);
+
+impl World for ChainServers {
+    type Machine = Node<Chain<Broken>>;
+
+    fn spawn(&self, args: &Spawn) -> Self::Machine {
+        let mut config = Config::<Options<Broken>>::new(args.host.0.into(), args.hosts.into());
+        (config.seed, config.incarnation) = (args.seed, u64::from(args.incarnation) + 1);
+        (config.observe, config.protocol.rules) = (true, Broken(self.0));
+        Node::new(config).expect("the defaults are within their bounds")
+    }
+}
+
+impl Subject for ChainServers {
+    type World = Self;
+    type Judge = ByLine<Judge>;
+
+    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+        generate::generate(seed, profile)
+    }
+
+    fn prepare(&self, plan: &Plan) -> Result<(Self, Self::Judge), PlanError> {
+        Ok((*self, ByLine::new(Judge::new(plan))))
+    }
+
+    fn options(&self) -> String {
+        let broken = self.0.map(|defect| format!(" --broken {defect}"));
+        format!(" --protocol chain{}", broken.unwrap_or_default())
+    }
+
+    fn advice(plan: &Plan) -> Vec<String> {
+        refused::<Chain>(plan).into_iter().collect()
+    }
+
+    fn sometimes(mut judge: Self::Judge) -> Sometimes {
+        judge.observer().sometimes()
+    }
+
+    fn log(record: &Record) -> Option<String> {
+        let update = record.text.strip_prefix("appended ")?;
+        (record.kind == "event").then(|| update.to_owned())
+    }
+}
