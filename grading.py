@@ -346,7 +346,7 @@ def arguments(argv):
     parser.add_argument("dir", nargs="?", metavar="DIR", default=os.path.join(HERE, "tests"),
                         help="the folder of the cases (default: tests/ beside this file)")
     parser.add_argument("--runtime", choices=["std", "smol"], help="the servers' runtime")
-    parser.add_argument("--lab", choices=["chat", "commit", "ovid", "paxos"],
+    parser.add_argument("--lab", choices=["chain", "chat", "commit", "ovid", "paxos"],
                         help="the lab (default: the one that a script's commands belong to)")
     parser.add_argument("--vote", choices=["command", "length"],
                         help="how servers of the lab commit vote")

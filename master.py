@@ -79,7 +79,7 @@ HELP = """\
 Commands, one per line on standard input; the end of the input means `exit`, and
 a line that begins with # is a comment:
 %s
-The labs `commit`, `ovid` and `paxos` have other commands: `--lab commit --help` lists them.
+The labs `chain`, `commit`, `ovid` and `paxos` have other commands: `--lab commit --help` lists them.
 
 Only replies go to standard output. Errors go to standard error. The exit status
 is 0 only if there was no error.
@@ -1167,7 +1167,7 @@ def arguments(argv):
     parser.add_argument("-h", "--help", action="store_true", help="show this help message and exit")
     parser.add_argument("debug", nargs="?", choices=["debug"],
                         help="log events with their times on standard error, including the servers' logs")
-    parser.add_argument("--lab", choices=["chat", "commit", "ovid", "paxos"],
+    parser.add_argument("--lab", choices=["chain", "chat", "commit", "ovid", "paxos"],
                         help="the lab whose commands are used (default: CHATROOM_PROTOCOL, or the lab"
                              " that the script's commands belong to)")
     parser.add_argument("--vote", choices=["command", "length"],

@@ -15,6 +15,7 @@ import stat
 import master
 from master import (BLANKS, DISOBEYED, FAULTS, FAULT_COMMANDS, Command, Disconnected, LabError, Master, TimedOut, names,
                     now, number, poll, retry_on_eintr, still_runs)
+from chain_lab import Chain
 from ovid_lab import Ovid, is_address
 from paxos_lab import Paxos
 
@@ -290,7 +291,7 @@ class Commit(Master):
                 server.pid for server in due if not server.ended()), status=DISOBEYED)
 
 
-LABS = {"chat": Master, "commit": Commit, "ovid": Ovid, "paxos": Paxos}
+LABS = {"chain": Chain, "chat": Master, "commit": Commit, "ovid": Ovid, "paxos": Paxos}
 
 
 def verbs(script):
@@ -317,7 +318,7 @@ def choose(options, script):
     commands of the script that were read in advance."""
     given = options.lab or os.environ.get("CHATROOM_PROTOCOL")
     if given:
-        return LABS.get(given, Master)
+        return Paxos if given == "paxos-lab" else LABS.get(given, Master)
     return lab_of(script) or Master
 
 
