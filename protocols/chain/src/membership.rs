@@ -275,17 +275,19 @@ impl Membership {
             .find(|view| self.view.as_ref().is_none_or(|own| follows(own, view)))
     }
 
-    /// Returns whether its chain went on without it, or it is a tail and has met one that prevails.
+    /// Returns whether this server is a tail and has met one that prevails, or another member whose
+    /// fellows went on in a view that it can't follow.
     fn is_superseded(&self, own: &View) -> bool {
-        // Both tails compare what they have announced, so that only one of them yields.
-        let announced = self.announced.as_ref().filter(|it| it.view().is_some());
-        self.tails().any(|(id, standing, view)| match announced {
-            Some(it) => standing.precedence(id) > it.precedence(self.id),
-            None if own.tail().id == self.id => false,
-            None => {
-                let is_later = own.has(id, standing.life) && view.number() > own.number();
-                is_later && !view.has(self.id, self.life)
-            }
+        if own.tail().id == self.id {
+            // Both tails compare what they have announced, so that only one of them yields.
+            let announced = self.announced.as_ref().map(|it| it.precedence(self.id));
+            let best = self.tails().map(|(id, it, _)| it.precedence(id)).max();
+            return best > announced;
+        }
+        self.tails().any(|(_, _, view)| {
+            let is_related = view.members.iter().any(|it| own.members.contains(it));
+            let is_next = view.number() > own.number() && view.has(self.id, self.life);
+            is_related && view != own && !is_next
         })
     }
 
@@ -302,24 +304,22 @@ impl Membership {
         Some((id, standing.life))
     }
 
-    /// Asks a tail to admit it. It asks only one in each life, so that no two chains count on it.
+    /// Asks a tail to admit it. It asks only one in each life, so that no two chains count on it, and
+    /// none while it sees two, of which one is dead or about to yield.
     fn ask(&mut self) {
         let asked = self.asked.map(|(tail, _)| tail);
         if asked.is_some() && self.tails().all(|(id, ..)| Some(id) != asked) {
             self.leave();
         }
-        let tails = self
-            .tails()
-            .filter(|(id, ..)| self.asked.is_none_or(|(tail, _)| tail == *id));
-        let best = tails.max_by_key(|(id, standing, _)| standing.precedence(*id));
         let is_linked = |member: &Member| {
             self.standings()
                 .any(|(id, it)| (id, it.life) == (member.id, member.life))
         };
-        let linked = best.filter(|(_, _, view)| view.members.iter().all(is_linked));
-        self.asked = linked
-            .map(|(tail, _, view)| (tail, view.version))
-            .or(self.asked);
+        if let [(tail, _, view)] = self.tails().collect::<Vec<_>>()[..]
+            && view.members.iter().all(is_linked)
+        {
+            self.asked = Some((tail, view.version));
+        }
     }
 
     /// Founds a chain if there has been none for the grace period, and no peer has a better claim.

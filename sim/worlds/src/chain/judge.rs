@@ -57,11 +57,21 @@ struct Request {
     stable: usize,
 }
 
+/// Returns whether a change is or ends a fault that a chain is not made for.
+fn is_beyond_crashes(change: &Change) -> bool {
+    let is_crash = matches!(
+        change,
+        Change::Start(_) | Change::Kill(..) | Change::Stop(_) | Change::Heal
+    );
+    !is_crash && change.client().is_none()
+}
+
 /// Observes a run and checks the properties.
 #[derive(Debug)]
 pub struct Judge {
     crashes_only: bool,
-    is_damaged: bool,
+    /// Whether bytes are damaged, or faults begin after the heal and so may never end.
+    may_stay_broken: bool,
     replicas: BTreeMap<Host, Replica>,
     /// The longest history that was stable since the chain was founded.
     stable: Vec<Update>,
@@ -77,16 +87,8 @@ impl Judge {
     /// Creates a judge for a run of this plan.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
-        let mut changes = plan.events.iter().map(|event| &event.change);
-        let is_crash = |change: &Change| {
-            matches!(
-                change,
-                Change::Start(_) | Change::Kill(..) | Change::Stop(_) | Change::Heal
-            )
-        };
-        let crashes_only = changes
-            .clone()
-            .all(|it| is_crash(it) || it.client().is_some());
+        let changes = plan.events.iter().map(|event| &event.change);
+        let crashes_only = !changes.clone().any(is_beyond_crashes);
         let mut sometimes = Sometimes::new();
         let kills = changes.clone().any(|it| matches!(it, Change::Kill(..)));
         if crashes_only && kills {
@@ -94,7 +96,14 @@ impl Judge {
         }
         Self {
             crashes_only,
-            is_damaged: changes.any(|it| matches!(it, Change::Damage(..))),
+            may_stay_broken: plan.events.iter().any(|it| {
+                matches!(it.change, Change::Damage(..))
+                    || it.at >= plan.phases.heal
+                        && matches!(
+                            it.change,
+                            Change::Cut(_) | Change::Clog(_) | Change::Pause(_)
+                        )
+            }),
             replicas: BTreeMap::new(),
             stable: Vec::new(),
             unanswered: BTreeMap::new(),
@@ -222,7 +231,10 @@ impl Judge {
     }
 
     fn check_end(&self, now: Instant, step: u64) -> Result<(), Violation> {
-        if self.is_damaged || now < self.last_fault + REPAIR || now < self.last_request + ANSWER {
+        if self.may_stay_broken
+            || now < self.last_fault + REPAIR
+            || now < self.last_request + ANSWER
+        {
             return Ok(());
         }
         let Some((one, first)) = self.replicas.first_key_value() else {
