@@ -36,7 +36,7 @@ const handleAbout = (json) => {
     `${id}`, make("small")));
   $("servers").replaceChildren(...nodes);
   $("speaker").replaceChildren(...nodes.map((_, id) => make("option", { value: id, textContent: id })));
-  $("words").placeholder = { chat: "hello", paxos: "one word", commit: "add SONG URL, delete SONG, get SONG", kv: "put KEY VALUE, get KEY, scan PREFIX", agents: "a message to the first agent; agent NAME chooses another" }[about.protocol.split(" ")[0]];
+  $("words").placeholder = { chat: "hello", paxos: "one word", commit: "add SONG URL, delete SONG, get SONG", chain: "add SONG URL at the head, get SONG at the tail", kv: "put KEY VALUE, get KEY, scan PREFIX", agents: "a message to the first agent; agent NAME chooses another" }[about.protocol.split(" ")[0]];
   $("logs").hidden = !about.logs;
   $("agents").hidden = about.protocol !== "agents";
   $("meanings").hidden = about.protocol === "chat";
