@@ -45,6 +45,7 @@ def suites(long):
             {"CARGO_MANIFEST_DIR": folder, "RUST_TEST_THREADS": threads})
     if not long:
         found["documentation"] = (["nice"] + CARGO + ["--doc"], ROOT, {})
+        found["cli/python"] = ([sys.executable, "-m", "unittest", "discover", "tests"], ROOT / "cli/python", {})
         found["lab"] = ([sys.executable, "grading.py", "--jobs", str(2 * PROCESSORS)], ROOT, {})
     return found
 

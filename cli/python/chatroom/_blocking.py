@@ -1,0 +1,226 @@
+"""The clients whose calls block."""
+
+from __future__ import annotations
+
+import functools
+import os
+import threading
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from ._chat import AgentCore, ChatCore, Event, EventsCore, agent
+from ._connection import Service
+from ._errors import Error
+from ._link import Call, Core, Link, Servers, addresses
+from ._sockets import run
+from ._steps import Steps, T
+from ._store import Change, StoreCore, WatchCore
+from ._tls import Tls
+from ._words import Data
+
+if TYPE_CHECKING:
+    from typing_extensions import Concatenate, ParamSpec, Self
+
+    P = ParamSpec("P")
+
+C = TypeVar("C", bound=Core)
+
+
+def _blocking(steps: Callable[Concatenate[C, P], Steps[T]]) -> Callable[Concatenate[Any, P], T]:
+    """Turns a call of the core into a method."""
+
+    @functools.wraps(steps)
+    def method(client: _Client[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return client._call(lambda core: steps(core, *args, **kwargs))
+
+    return method
+
+
+class _Client(Generic[C]):
+    """Threads may share a client, and then take turns."""
+
+    def __init__(self, core: C, timeout: float) -> None:
+        self.timeout = timeout
+        """The time limit of each call with all its attempts, in seconds."""
+        self._core = core
+        self._turn = threading.Lock()
+        self._process = os.getpid()
+
+    def close(self) -> None:
+        """Ends the connection, after the call in progress. A further call opens another."""
+        with self._own_turn():
+            self._core.link.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _own_turn(self) -> threading.Lock:
+        # After a fork, two processes in one session would get the replies of each other.
+        if self._process != os.getpid():
+            self._core.forget()
+            self._process, self._turn = os.getpid(), threading.Lock()
+        return self._turn
+
+    def _call(self, steps: Callable[[C], Steps[T]]) -> T:
+        call, turn = Call(self.timeout, self._core.held), self._own_turn()
+        if not turn.acquire(timeout=call.left()):
+            raise call.busy()
+        try:
+            self._core.link.call = call
+            return run(steps(self._core))
+        except BaseException as error:
+            # The next call must not get the reply to one that was interrupted.
+            if not isinstance(error, Error):
+                self._core.link.close()
+            raise
+        finally:
+            turn.release()
+
+
+class _Stream(_Client[C], Generic[C, T]):
+    """An iterator that waits for its next item, and ends once it is closed."""
+
+    def __init__(self, core: C, timeout: float, take: Callable[[C], Steps[T | None]]) -> None:
+        super().__init__(core, timeout)
+        self._take = take
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Ends the connection and the iteration, also one that waits."""
+        self._is_closed = True
+        super().close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        while not self._is_closed:
+            if (item := self._call(self._take)) is not None:
+                return item
+        # The last call may have connected again.
+        self.close()
+        raise StopIteration
+
+
+class Watch(_Stream[WatchCore, Change]):
+    """The changes to keys with a prefix: in order, each once and without a gap.
+
+    As an iterator it waits for the next change, and can be continued after `UnavailableError`.
+    `ExpiredError` means that the store no longer has the next change: scan again.
+    """
+
+    poll = _blocking(WatchCore.poll)
+
+    @property
+    def revision(self) -> int:
+        """The revision up to which all changes were returned. A watch can continue after it."""
+        return self._core.revision()
+
+
+class Store(_Client[StoreCore]):
+    """A client of the replicated key-value store (`--protocol kv`).
+
+    `servers` are master ports, as in `"10000,10001"` or `["alpha:10000", "beta:10000"]`. Keys and
+    values are bytes, or text that is sent as UTF-8. All calls are linearizable. A change is
+    repeated in a session until it is answered, so it takes effect once.
+    """
+
+    def __init__(
+        self,
+        servers: Servers,
+        *,
+        timeout: float = 10.0,
+        tls: Tls | None = None,
+        follow_leader: bool = True,
+    ) -> None:
+        link = Link(addresses(servers), tls, Service(is_store=True), follows_leader=follow_leader)
+        super().__init__(StoreCore(link), timeout)
+
+    server = _blocking(StoreCore.server)
+    get = _blocking(StoreCore.get)
+    put = _blocking(StoreCore.put)
+    cas = _blocking(StoreCore.cas)
+    create = _blocking(StoreCore.create)
+    delete = _blocking(StoreCore.delete)
+    delete_if = _blocking(StoreCore.delete_if)
+    txn = _blocking(StoreCore.txn)
+    lease = _blocking(StoreCore.lease)
+    hold = _blocking(StoreCore.hold)
+    renew = _blocking(StoreCore.renew)
+    revoke = _blocking(StoreCore.revoke)
+    revision = _blocking(StoreCore.revision)
+    command = _blocking(StoreCore.command)
+    _page = _blocking(StoreCore.page)
+
+    def scan(self, prefix: Data = b"") -> Iterator[tuple[bytes, bytes]]:
+        """Yields the pairs whose keys begin with `prefix`, in the order of their keys.
+
+        They are read in pages of some 64 KiB, each a call of its own, so others may write in
+        between. To miss none of that, watch from a revision that was taken before the scan.
+        """
+        pairs, has_more = self._page(prefix)
+        yield from pairs
+        while has_more:
+            pairs, has_more = self._page(prefix, pairs[-1][0])
+            yield from pairs
+
+    def watch(self, prefix: Data = b"", after: int | None = None) -> Watch:
+        """Returns the changes after a revision, or from now on, on a connection of their own."""
+        after = self.revision() if after is None else after
+        core = WatchCore(self._core.link.for_watcher(), prefix, after)
+        return Watch(core, self.timeout, WatchCore.take)
+
+
+class Events(_Stream[EventsCore, Event]):
+    """The events of a chat. As an iterator it waits, and can be continued after an error."""
+
+    poll = _blocking(EventsCore.poll)
+    _subscribe = _blocking(EventsCore.subscribe)
+
+
+class Chat(_Client[ChatCore]):
+    """A client of a chat (`--protocol chat`), with the arguments of `Store`."""
+
+    def __init__(
+        self,
+        servers: Servers,
+        *,
+        timeout: float = 10.0,
+        tls: Tls | None = None,
+        follow_leader: bool = True,
+    ) -> None:
+        link = Link(addresses(servers), tls, Service(), follows_leader=follow_leader)
+        super().__init__(ChatCore(link), timeout)
+
+    server = _blocking(ChatCore.server)
+    say = _blocking(ChatCore.say)
+    log = _blocking(ChatCore.log)
+    alive = _blocking(ChatCore.alive)
+
+    def watch(self, past: int = 0) -> Events:
+        """Returns the last `past` events and all further ones, on a connection of their own."""
+        events = Events(EventsCore(self._core.link.for_watcher()), self.timeout, EventsCore.poll)
+        events._subscribe(past)
+        return events
+
+
+class Agent(_Client[AgentCore]):
+    """A client of the agent with this name, with the other arguments of `Store`."""
+
+    def __init__(
+        self,
+        servers: Servers,
+        name: str,
+        *,
+        timeout: float = 10.0,
+        tls: Tls | None = None,
+        follow_leader: bool = True,
+    ) -> None:
+        link = Link(addresses(servers), tls, agent(name), follows_leader=follow_leader)
+        super().__init__(AgentCore(link), timeout)
+
+    server = _blocking(AgentCore.server)
+    ask = _blocking(AgentCore.ask)

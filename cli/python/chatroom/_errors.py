@@ -1,0 +1,82 @@
+"""Why a call failed: one class for each code of the protocol."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+
+class Error(Exception):
+    """A call failed. It had no effect, unless this is an `UncertainError`."""
+
+    code: ClassVar[str]
+
+
+class InvalidError(Error):
+    """There is no such command or agent, or an argument is wrong."""
+
+    code = "invalid"
+
+
+class TooLongError(Error):
+    """The command is longer than a server accepts."""
+
+    code = "too-long"
+
+
+class ForbiddenError(Error):
+    """A certificate is not accepted, or its role does not allow this."""
+
+    code = "forbidden"
+
+
+class FullError(Error):
+    """There is no room for what the command would add."""
+
+    code = "full"
+
+
+class UnavailableError(Error):
+    """No server could answer within the time limit."""
+
+    code = "unavailable"
+
+
+class UncertainError(Error):
+    """The call may have taken effect, or may still do so."""
+
+    code = "uncertain"
+
+
+class RejectedError(Error):
+    """The command does not fit the state, or an agent answered with an error."""
+
+    code = "rejected"
+
+
+class ExpiredError(Error):
+    """The lease or the revision is not there any more."""
+
+    code = "expired"
+
+
+# After these, another attempt may succeed.
+TRANSIENT = (UnavailableError, UncertainError)
+_BY_CODE = {kind.code: kind for kind in Error.__subclasses__()}
+
+
+def parse(text: str, *, has_codes: bool) -> Error:
+    """Parses what follows `error`. Servers of the first release send no codes, nor do agents."""
+    code, _, message = text.partition(" ")
+    if has_codes:
+        return _BY_CODE[code](message) if code in _BY_CODE else RejectedError(text)
+    if text.startswith("no session"):
+        return ExpiredError(text)
+    if text.startswith(("no quorum", "the reply is lost")):
+        return UncertainError(text)
+    return RejectedError(text)
+
+
+def unexpected(reply: bytes | bytearray) -> Error:
+    """Returns the error for a reply that the command does not have."""
+    begin = bytes(reply[:40])
+    return InvalidError(f"unexpected reply {begin!r}: is this the right kind of server?")

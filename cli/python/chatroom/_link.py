@@ -1,0 +1,286 @@
+"""Which server a client uses, and when it repeats a request."""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Callable, Iterable
+from time import monotonic
+from typing import NamedTuple, Union
+
+from ._connection import Connection, Service, from_os
+from ._errors import (
+    TRANSIENT,
+    Error,
+    ForbiddenError,
+    InvalidError,
+    TooLongError,
+    UnavailableError,
+    UncertainError,
+)
+from ._steps import Dial, Pause, Steps, T
+from ._tls import Tls
+
+# All times are in seconds.
+# How long the first attempt of a call waits, or a quarter of the time limit if that is less. By
+# then the servers suspect a silent one too. It doubles whenever it has run out.
+_PATIENCE = 1.0
+# The pause after all servers have failed, which doubles up to the second one.
+_PAUSES = (0.01, 0.16)
+# After this time a call first asks whether its server still leads.
+_RECHECK = 5.0
+# In the search for the leader, a server may take four times as long to greet as the current one,
+# and this much more.
+_SEARCH = 0.05
+# A call gives up this much before its limit, or a twentieth of it if that is less: waking takes
+# time.
+_MARGIN = 0.05
+# The longest time limit, which every system can wait for at once.
+_MAX_TIMEOUT = 14 * 24 * 3600.0
+
+_ADDRESS = re.compile(
+    r"(?:\[([^\]]+)\]:|((?:[\w-]{1,63}\.)*[\w-]{1,63}\.?):)?([0-9]{1,5})", re.ASCII
+)
+_PORTS = range(1, 1 << 16)
+
+# `HOST:PORT`, or `PORT` on this machine: in a list, or in one text with commas.
+Servers = Union[str, Iterable[Union[str, int]]]
+
+
+class Address(NamedTuple):
+    """The master port of a server."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+def addresses(servers: Servers) -> list[Address]:
+    """Parses addresses, without looking up names."""
+    found = []
+    for server in servers.split(",") if isinstance(servers, str) else servers:
+        parts = _ADDRESS.fullmatch(str(server).strip())
+        if parts is None or int(parts[3]) not in _PORTS:
+            raise InvalidError(f"server {server!r}: expected HOST:PORT, or a port of this machine")
+        found.append(Address(parts[1] or parts[2] or "127.0.0.1", int(parts[3])))
+    if not found:
+        raise InvalidError("no servers: expected at least one address")
+    return found
+
+
+class Repeat(enum.Enum):
+    """What may be done with a request that got no answer."""
+
+    FREELY = "it has no effect that matters"
+    IN_SESSION = "its session lets it take effect once"
+    NEVER = "it could take effect twice"
+
+
+class Call:
+    """A call in progress, which may consist of several requests. A server may hold it back."""
+
+    def __init__(self, timeout: float, held: float = 0.0) -> None:
+        if not timeout >= 0:
+            raise InvalidError(f"timeout {timeout}: expected a number of seconds, at least 0")
+        self.timeout = timeout = min(timeout, _MAX_TIMEOUT)
+        self.limit = timeout + held
+        # How long an attempt may take, and when the current one ends.
+        self.patience = held + min(_PATIENCE, timeout / 4)
+        self.attempt_ends = monotonic()
+        self.deadline = self.attempt_ends + self.limit - min(_MARGIN, timeout / 20)
+        # Whether a request may have taken effect without an answer.
+        self.is_in_doubt = False
+
+    def attempt(self) -> float:
+        """Begins a wait for one server, and returns its deadline."""
+        self.attempt_ends = min(self.deadline, monotonic() + self.patience)
+        return self.attempt_ends
+
+    def left(self) -> float:
+        """Returns the time until the deadline."""
+        return max(0.0, self.deadline - monotonic())
+
+    def busy(self) -> Error:
+        """Returns the error for a call whose turn did not come."""
+        return UnavailableError(f"other calls have used this client for {self.limit:g} s")
+
+
+class Link:
+    """The servers of a client, and the connection to one of them. Makes one call at a time."""
+
+    def __init__(
+        self, servers: list[Address], tls: Tls | None, service: Service, *, follows_leader: bool
+    ) -> None:
+        self.connection: Connection | None = None
+        # The driver sets this before each call.
+        self.call = Call(0)
+        self._servers = servers
+        self._tls = tls
+        self._service = service
+        self._follows_leader = follows_leader
+        # The index of the server that is in use, or is tried next.
+        self._server = 0
+        # When the leader was last looked for.
+        self._checked = 0.0
+
+    def for_watcher(self) -> Link:
+        """Returns a link for a watcher, which gains nothing from the leader."""
+        return Link(self._servers, self._tls, self._service, follows_leader=False)
+
+    def close(self) -> None:
+        """Ends the connection. The next call opens another."""
+        if self.connection is not None:
+            self.connection.channel.close()
+            self.connection = None
+
+    def leave(self) -> None:
+        """Gives up the current server."""
+        self.close()
+        self._server = (self._server + 1) % len(self._servers)
+
+    def server(self) -> Steps[str]:
+        """Connects if necessary, and returns the server's address."""
+
+        def address(_: Connection) -> Steps[str]:
+            yield from ()
+            return str(self._servers[self._server])
+
+        return self.retry(Repeat.FREELY, address)
+
+    def ask(self, request: bytes, repeat: Repeat) -> Steps[bytes]:
+        """Sends a request until it is answered, and returns the reply."""
+
+        def attempt(connection: Connection) -> Steps[bytes]:
+            deadline = self.call.deadline if repeat is Repeat.NEVER else self.call.attempt()
+            try:
+                reply = yield from connection.receive(request, deadline)
+            except Error as error:
+                raise UncertainError(str(error)) from error
+            try:
+                return connection.accept(reply)
+            except UnavailableError as error:
+                # After a broadcast, this may answer the query that was to confirm it.
+                if repeat is Repeat.NEVER:
+                    raise UncertainError(str(error)) from None
+                raise
+
+        return self.retry(repeat, attempt)
+
+    def retry(self, repeat: Repeat, attempt: Callable[[Connection], Steps[T]]) -> Steps[T]:
+        """Makes an attempt on one server after the other, until its outcome is final."""
+        call, count = self.call, len(self._servers)
+        failures: dict[int, Error] = {}
+        failed, pause, attempts = None, _PAUSES[0], 0
+        # A request that is not repeated must not be lost on a connection that has already ended.
+        if repeat is Repeat.NEVER and self.connection and not self.connection.is_quiet():
+            self.close()
+        while call.left():
+            connection = None
+            try:
+                connection = yield from self._connect(failed)
+                return (yield from attempt(connection))
+            except Error as error:
+                if connection is not None and not isinstance(error, TRANSIENT):
+                    raise self._refusal(error) from None
+                if connection is not None and repeat is not Repeat.FREELY:
+                    call.is_in_doubt |= isinstance(error, UncertainError)
+                failed, failures[self._server] = self._server, error
+            self.leave()
+            if repeat is Repeat.NEVER and call.is_in_doubt:
+                break
+            if sum(not isinstance(it, TRANSIENT) for it in failures.values()) == count:
+                raise self._give_up(type(failures[0]), failures)
+            if monotonic() >= call.attempt_ends:
+                call.patience = min(call.limit, 2 * call.patience)
+            attempts += 1
+            if attempts % count == 0:
+                yield Pause(min(pause, call.left()))
+                pause = min(_PAUSES[1], 2 * pause)
+        raise self._give_up(UnavailableError, failures)
+
+    def _refusal(self, error: Error) -> Error:
+        """Returns the outcome of a call that a server has refused."""
+        # In a chat, the reply to what followed the refused line is still to come.
+        if self._service == Service():
+            self.close()
+        # One server decides these alone, so another one may have accepted the request.
+        is_local = isinstance(error, (InvalidError, TooLongError, ForbiddenError))
+        return UncertainError(str(error)) if is_local and self.call.is_in_doubt else error
+
+    def _give_up(self, kind: type[Error], failures: dict[int, Error]) -> Error:
+        reasons = [] if self.call.left() else [f"no answer within {self.call.limit:g} s"]
+        reasons += [f"{self._servers[at]}: {error}" for at, error in sorted(failures.items())]
+        return (UncertainError if self.call.is_in_doubt else kind)("; ".join(reasons))
+
+    def _open(self, server: int, deadline: float) -> Steps[Connection]:
+        began = monotonic()
+        try:
+            channel = yield Dial(*self._servers[server], self._tls, deadline)
+        except OSError as error:
+            raise from_os(error) from error
+        connection = Connection(channel, self._service)
+        try:
+            if self._tls is not None:
+                self._tls.check(channel.certificate())
+            yield from connection.greet(deadline)
+        except BaseException:
+            channel.close()
+            raise
+        connection.greeting = monotonic() - began
+        return connection
+
+    def _connect(self, failed: int | None) -> Steps[Connection]:
+        """Returns the connection to use: that to the leader, unless it has just `failed`."""
+        if self.connection is None:
+            self.connection = yield from self._open(self._server, self.call.attempt())
+        elif monotonic() - self._checked < _RECHECK:
+            return self.connection
+        else:
+            yield from self.connection.check(self.call.attempt())
+        connection = self.connection
+        if self._follows_leader and not connection.leads:
+            connection = yield from self._seek_leader(connection, failed)
+        self.connection, self._checked = connection, monotonic()
+        return connection
+
+    def _seek_leader(self, current: Connection, failed: int | None) -> Steps[Connection]:
+        count, patience = len(self._servers), 4 * current.greeting + _SEARCH
+        ends = monotonic() + min(self.call.patience, self.call.left() / 2)
+        for step in range(1, count):
+            server = (self._server + step) % count
+            if server == failed:
+                continue
+            try:
+                other = yield from self._open(server, min(ends, monotonic() + patience))
+            except Error:
+                continue
+            if other.leads:
+                current.channel.close()
+                self._server = server
+                return other
+            other.channel.close()
+        return current
+
+
+class Core:
+    """The calls of a service, as steps."""
+
+    # How long a server may hold back a call, in seconds, which is added to its time limit.
+    held = 0.0
+
+    def __init__(self, link: Link) -> None:
+        self.link = link
+
+    def cancel(self) -> None:
+        """Handles a call that ended in a wait. The next one must not get its reply."""
+        self.link.close()
+
+    def forget(self) -> None:
+        """Gives up what can't be shared with another process."""
+        self.link.close()
+
+    def server(self) -> Steps[str]:
+        """Connects if necessary, and returns the address of the server in use."""
+        return self.link.server()

@@ -1,0 +1,113 @@
+"""Plays the server of each dialogue that the client in Rust is tested with too."""
+
+import contextlib
+import socket
+import socketserver
+import threading
+import time
+from unittest import mock
+
+import chatroom
+import support
+
+DIALOGUES = (support.ROOT / "cli/client/tests/dialogues.txt").read_text().split("\n\n")[1:]
+CALLS = {
+    "put": ("Store", lambda store: store.put("k", "v") is None),
+    "get": ("Store", lambda store: store.get("k") == b"v"),
+    "renew": ("Store", lambda store: store.renew(3) is None),
+    "say": ("Chat", lambda chat: chat.say("hi") is None),
+}
+
+
+class Handler(socketserver.StreamRequestHandler):
+    disable_nagle_algorithm = True
+
+    def requests(self, is_framed):
+        if not is_framed:
+            yield from self.rfile
+        while length := b"".join(iter(lambda: self.rfile.read(1).strip(b"-"), b"")):
+            yield self.rfile.read(int(length))
+
+    def handle(self):
+        with contextlib.suppress(ConnectionError):
+            is_framed = self.rfile.peek(1)[:1].isdigit()
+            for request in self.requests(is_framed):
+                reply = self.server.answer(request.decode().strip())
+                if reply == "(closes)":
+                    return
+                if reply not in {"(silence)", "(nothing)"}:
+                    for char in f"{len(reply)}-{reply}" if is_framed else reply + "\n":
+                        self.wfile.write(char.encode())
+
+
+class Server(socketserver.ThreadingTCPServer):
+    daemon_threads = True
+
+    def __init__(self, script, has_codes):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.left, self.unexpected, self.has_codes = script, [], has_codes
+        threading.Thread(target=self.serve_forever, args=[0.01]).start()
+
+    def answer(self, request):
+        if request == "codes":
+            return "codes" if self.has_codes else "error unknown command"
+        if request == "status":
+            return "status id=0 role=leader"
+        if not self.left or self.left[0][0] != request:
+            self.unexpected.append(request)
+            return "error rejected unexpected"
+        return "(silence)" if self.left[0][1] == "(silence)" else self.left.pop(0)[1]
+
+
+class Dialogues:
+    def play(self, dialogue):
+        (call, title), *script = (line.split(" => ") for line in dialogue.splitlines())
+        server = Server(script, "first release" not in title)
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+        waits = "(silence)" in dialogue
+        kind, perform = CALLS[call]
+        client = self.client(kind, [server.server_address[1]], timeout=2 if waits else 60)
+        began = time.monotonic()
+        try:
+            outcome = "ok" if perform(client) else "wrong"
+        except chatroom.Error as error:
+            outcome = error.code
+        self.assertLess(time.monotonic() - began, 2 * client.timeout)
+        expected = (title.partition(":")[0], [], waits)
+        self.assertEqual((outcome, server.unexpected, len(server.left)), expected)
+
+    def test_client_plays_its_part(self):
+        self.assertGreater(len(DIALOGUES), 10)
+        for dialogue in DIALOGUES:
+            with self.subTest(dialogue.partition("\n")[0]):
+                self.play(dialogue)
+
+    def test_wrong_arguments_are_named(self):
+        for wrong in ["", "host", ":1", "a:0", "a:65536", "::1", "http://a:1", "a..b:1"]:
+            with self.assertRaises(chatroom.InvalidError) as caught:
+                self.client("Store", [wrong])
+            self.assertIn(repr(wrong), str(caught.exception))
+        self.assertRaises(chatroom.InvalidError, self.client, "Agent", "1", "a\ncrash")
+
+    def test_lookup_that_hangs_ends_with_the_time_limit(self):
+        released = threading.Event()
+        self.addCleanup(released.set)
+
+        def look_up(host, port, family=0, type=0, proto=0, flags=0):
+            if not flags & socket.AI_NUMERICHOST:
+                released.wait(support.TIMEOUT)
+            raise socket.gaierror
+
+        began, store = time.monotonic(), self.client("Store", "slow.invalid:1", timeout=0.1)
+        with mock.patch("socket.getaddrinfo", look_up):
+            self.assertRaises(chatroom.UnavailableError, store.get, "k")
+        self.assertLess(time.monotonic() - began, support.TIMEOUT / 2)
+
+
+class TestBlocking(Dialogues, support.Blocking):
+    pass
+
+
+class TestAsyncio(Dialogues, support.Asyncio):
+    pass

@@ -1,0 +1,189 @@
+"""Both kinds of clients against real servers, and the examples in the documentation."""
+
+import asyncio
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import chatroom
+import support
+from chatroom import Event, Txn
+from support import Grid, eventually, status
+
+KV = 'protocol = "kv"'
+
+
+class Services:
+    def test_store_takes_any_bytes_and_splits_scans(self):
+        store = self.client("Store", Grid(self, KV).addresses)
+        for word in [b"-", b"%-", b"3-a", b" a b ", b"\n", bytes(range(256))]:
+            self.assertEqual([store.create(word, word), store.create(word, "")], [True, False])
+            self.assertEqual([store.cas(word, word, ""), store.cas(word, word, "x")], [True, False])
+            self.assertEqual(store.get(word), b"")
+            self.assertEqual([store.cas(word, "", word), store.delete_if(word, "")], [True, False])
+            self.assertEqual(list(store.scan(word)), [(word, word)])
+            self.assertEqual([store.delete_if(word, word), store.delete(word)], [True, False])
+            self.assertIsNone(store.get(word))
+        pairs = [(bytes([10, n]), bytes([n]) * 20_000) for n in range(30, 42)]
+        for key, value in pairs:
+            store.put(key, value)
+        self.assertEqual(list(store.scan()), pairs)
+        self.assertEqual(store.command("put", "é b", ""), b"ok")
+        self.assertRaises(chatroom.InvalidError, store.put, "", "x")
+        self.assertRaises(chatroom.TooLongError, store.put, "x", "x" * 70_000)
+        self.assertRaisesRegex(TypeError, "5: expected bytes or str", store.put, "x", 5)
+        self.assertTrue(store.delete("é b".encode()))
+
+    def test_watch_sees_transactions_and_leases_across_servers(self):
+        grid = Grid(self, KV)
+        store = self.client("Store", grid.addresses)
+        watch, lease = self.closing(store.watch()), store.lease(300)
+        txn = Txn().put("b", "").if_absent("a").hold(lease, "a", "1")
+        self.assertEqual([store.txn(txn), store.txn(txn)], [True, False])
+        first = next(watch)
+        self.assertLess(watch.revision, first.revision, "one change of it is left")
+        self.assertEqual([next(watch).revision, watch.revision], [first.revision] * 2)
+        grid.kill(grid.addresses[0])
+        store.renew(lease)
+        store.revoke(lease)
+        self.assertRaises(chatroom.ExpiredError, store.hold, lease, "a", "2")
+        self.assertTrue(store.txn(Txn().if_equal("b", "").delete("b")))
+        self.assertEqual([next(watch)[1:], next(watch)[1:]], [(b"a", None), (b"b", None)])
+        watch.close()
+        self.assertEqual(list(watch), [])
+
+    def test_client_follows_the_leader_and_leaves_a_stopped_one(self):
+        grid = Grid(self, KV)
+        all_ = grid.addresses
+        for order in [all_, all_[1:] + all_[:1], all_[::-1]]:
+
+            def finds_leader(order=order):
+                store = self.client("Store", order)
+                leader = store.server()
+                store.close()
+                return "role=leader" in status(leader)
+
+            eventually(finds_leader)
+        store = self.client("Store", ",".join(all_))
+        self.assertTrue(store.create("a", "1"))
+        first = store.server()
+        grid.servers[first].send_signal(signal.SIGSTOP)
+        self.assertTrue(store.cas("a", "1", "2"))
+        self.assertNotEqual(store.server(), first)
+
+    def test_chats_go_on_at_another_server(self):
+        for head in ["", 'order = "total"']:
+            grid = Grid(self, head)
+            chat = self.client("Chat", grid.addresses, follow_leader=False)
+            self.assertEqual(chat.alive(), [0, 1, 2])
+            chat.say("one, two")
+            self.assertRaises(chatroom.InvalidError, chat.say, "a\ncrash")
+            self.assertRaises(chatroom.TooLongError, chat.say, "x" * 70_000)
+            self.assertEqual(chat.log(), "one, two")
+            events = (it for it in self.closing(chat.watch(100)) if it.kind not in {"up", "down"})
+            self.assertEqual(next(events), Event("delivered", 0, "one, two"))
+            grid.kill(chat.server())
+            self.assertEqual(next(events), Event("reconnected"))
+            chat.say("three")
+            self.assertEqual(next(events), Event("delivered", 1, "three"))
+
+    def test_agents_answer_with_codes(self):
+        grid = Grid(self, tail='[agent.a]\ntype = "kv"\n[agent.b]\ntype = "kv"\nvoters = 3\n')
+        agent = self.client("Agent", grid.addresses, "b")
+        self.assertEqual(agent.ask("put tea 3"), "ok")
+        self.assertRaises(chatroom.RejectedError, agent.ask, "brew tea")
+        self.assertRaises(chatroom.InvalidError, agent.ask, " agent a")
+        self.assertRaises(chatroom.InvalidError, self.client("Agent", grid.addresses, "c").server)
+        self.assertRaises(chatroom.InvalidError, self.client("Chat", grid.addresses).server)
+        grid.kill(agent.server())
+        self.assertEqual(agent.ask("get tea"), "value 3")
+
+    def test_tls_needs_a_role_and_the_same_grid(self):
+        grid = Grid(self, KV, tls=True)
+        at = grid.folder
+        for end in ["pem", "key"]:
+            shutil.copy(at / f"test-ca.{end}", at / f"other-ca.{end}")
+        grid.cert("ca", "strange")
+
+        def store(name, role, ca="test", **options):
+            grid.cert("client", name, role, "--renew")
+            own = at / f"{name}-client-{role}"
+            tls = chatroom.Tls(f"{own}.pem", f"{own}.key", at / f"{ca}-ca.pem", **options)
+            return self.client("Store", grid.addresses, tls=tls)
+
+        store("test", "speak").put("a", "x" * 50_000)
+        reader = store("test", "read")
+        self.assertEqual(reader.get("a"), b"x" * 50_000)
+        self.assertRaises(chatroom.ForbiddenError, reader.delete, "a")
+        plain = self.client("Store", grid.addresses)
+        self.assertRaisesRegex(
+            chatroom.ForbiddenError, "server of other", store("other", "read").server
+        )
+        for refused in [store("test", "read", "strange"), plain]:
+            self.assertRaises(chatroom.ForbiddenError, refused.server)
+        for n in range(2):
+            grid.cert("revoke", "test", at / f"test-node-{n}.pem")
+        self.assertEqual(store("test", "read", crl=at / "test-crl.pem").server(), grid.addresses[2])
+        self.assertRaisesRegex(chatroom.InvalidError, "none-ca.pem", store, "test", "read", "none")
+
+
+class TestBlocking(Services, support.Blocking):
+    def test_threads_and_forks_share_a_client(self):
+        store = self.client("Store", Grid(self, KV).addresses)
+        with ThreadPoolExecutor(4) as pool:
+            self.assertEqual(sum(pool.map(lambda n: store.create(str(n % 10), ""), range(40))), 10)
+        child = os.fork()
+        if child == 0:
+            try:
+                store.put("child", "1")
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        store.put("parent", "2")
+        self.assertEqual([store.get("child"), store.get("parent")], [b"1", b"2"])
+
+    def test_documentation_shows_what_happens(self):
+        servers = ",".join(Grid(self, KV).addresses)
+        path = f"{support.PROGRAM.parent}:{os.environ['PATH']}"
+
+        def printed(*command):
+            variables = {"PATH": path, "CHATROOM_SERVERS": servers}
+            return subprocess.check_output(command, env=variables, text=True).splitlines()
+
+        page = (support.ROOT / "README.md").read_text()
+        example = re.search(r"```python\n(import chatroom\n.*?)```", page, re.DOTALL)[1]
+        example = example.replace("10000,10001,10002", servers)
+        shown = re.findall(r"print\(.*# (.*)", example)
+        self.assertEqual(printed(sys.executable, "-c", example), shown)
+        page = (support.ROOT / "docs/CLIENTS.md").read_text()
+        lines = re.search(r"```\n(\$ .*?)```", page, re.DOTALL)[1].splitlines()
+        script = "\n".join(line[2:] for line in lines if line.startswith("$ "))
+        self.assertEqual(printed("sh", "-c", script), [it for it in lines if it[:2] != "$ "])
+
+
+class TestAsyncio(Services, support.Asyncio):
+    def test_tasks_share_a_client_and_may_be_cancelled(self):
+        store = self.client("Store", Grid(self, KV).addresses).inner
+
+        async def share():
+            created = await asyncio.gather(*(store.create(str(n % 9), str(n)) for n in range(27)))
+            self.assertEqual(created, [True] * 9 + [False] * 18)
+            tasks = [asyncio.ensure_future(store.get(str(n))) for n in range(4)]
+            await asyncio.sleep(0)
+            # The first one has sent its query, and the third one waits for its turn.
+            self.assertTrue(tasks[0].cancel() and tasks[2].cancel())
+            self.assertEqual([await tasks[1], await tasks[3]], [b"1", b"3"])
+
+        self.loop.run_until_complete(share())
+
+    def test_watcher_of_a_chat_loses_nothing_when_it_is_cancelled(self):
+        chat = self.client("Chat", Grid(self).addresses)
+        events = self.closing(chat.watch())
+        with self.assertRaises(asyncio.TimeoutError):
+            self.loop.run_until_complete(asyncio.wait_for(events.inner.__anext__(), 0.01))
+        chat.say("hi")
+        self.assertEqual(next(it for it in events if it.kind not in {"up", "down"}).text, "hi")
