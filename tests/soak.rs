@@ -37,7 +37,9 @@ fn store_is_linearizable_under_faults() {
             binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
             servers: 3,
             runtime: runtime.into(),
-            clients: 4,
+            clients: 5,
+            pause: Duration::from_millis(2),
+            python: "python3".into(),
             time: Duration::from_secs(5),
             seed: 3,
         })
@@ -49,5 +51,9 @@ fn store_is_linearizable_under_faults() {
             "{runtime}: {report}"
         );
         assert!(report.kills > 0 && report.cuts > 0, "{runtime}: {report}");
+        assert!(
+            report.rolling > 0 && report.watched > 0,
+            "{runtime}: {report}"
+        );
     }
 }

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Run a replicated key-value store under kills, stops and cuts of links, and check that the
-/// history of its clients is linearizable.
+/// Run a replicated key-value store under kills, stops, cuts of links and rolling restarts. Check that
+/// the history of its clients is linearizable, and that watchers see each write once.
 #[derive(Debug, Parser)]
 #[command(
     version,
@@ -28,9 +28,15 @@ struct Arguments {
     /// The number of servers.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=9))]
     servers: u16,
-    /// The number of concurrent clients. Every second one has a session.
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=64))]
+    /// The number of concurrent clients: of Rust, of Python, of asyncio, and of plain lines.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=64))]
     clients: u16,
+    /// The pause of each client between two operations, in milliseconds.
+    #[arg(long, default_value_t = 0)]
+    pause: u16,
+    /// The program that runs the clients in Python.
+    #[arg(long, default_value = "python3")]
+    python: PathBuf,
     /// The duration, such as 90s, 60m or 8h.
     #[arg(long, default_value = "10m", value_parser = duration)]
     time: Duration,
@@ -49,6 +55,8 @@ fn main() -> ExitCode {
         servers: arguments.servers.into(),
         runtime: arguments.runtime,
         clients: arguments.clients.into(),
+        pause: Duration::from_millis(arguments.pause.into()),
+        python: arguments.python,
         time: arguments.time,
         seed: arguments.seed,
     };

@@ -1,27 +1,83 @@
-//! A client of the store. It sends one command after another, and changes to another server if its
-//! own does not answer.
+//! The clients of the store, each of which sends one command after another.
 
 use super::history::History;
+use super::python::Python;
 use crate::incarnation::lock;
+use chatroom_client::{Config, Error, ErrorCode, Store};
+use chatroom_worlds::kv::{Operation, parse_operation};
 use fastrand::Rng;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+/// The time limit of a call. Some faults last longer, so that calls reach it.
+pub(super) const LIMIT: Duration = Duration::from_secs(2);
+/// How much later a call may end on a busy machine. The report has the exact time.
+const SLACK: Duration = Duration::from_secs(1);
 const DIAL: Duration = Duration::from_millis(200);
 /// A server without a quorum says so within 2 s. One that does not answer by then may be paused.
 const ANSWER: Duration = Duration::from_millis(2_500);
-/// How long a client repeats the same command.
-const RETRIES: Duration = Duration::from_secs(20);
+/// The pause after a failure, which may come at once.
 const PAUSE: Duration = Duration::from_millis(20);
 
-struct Client<'a> {
-    addresses: &'a [SocketAddr],
-    rng: Rng,
-    connection: Option<BufReader<TcpStream>>,
+/// How a client talks to the store.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Kind<'a> {
+    Rust,
+    /// The same without following the leader, so that followers have clients too.
+    Staying,
+    /// With this interpreter, in this mode of client.py.
+    Python(&'a Path, &'static str),
+    /// Each command once, without a session.
+    Lines,
+}
+
+/// How an operation ended.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    Answered(String),
+    /// It may have taken effect, or may still do so.
+    Uncertain,
+    /// The client promises that it has no effect.
+    NoEffect,
+}
+
+/// What all clients and watchers share.
+pub(super) struct Shared<'a> {
+    pub(super) addresses: &'a [SocketAddr],
+    pause: Duration,
+    seed: u64,
+    pub(super) history: Mutex<History>,
+    pub(super) ends: AtomicBool,
+}
+
+impl<'a> Shared<'a> {
+    pub(super) fn new(addresses: &'a [SocketAddr], pause: Duration, seed: u64) -> Self {
+        Self {
+            addresses,
+            pause,
+            seed,
+            history: Mutex::default(),
+            ends: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the addresses in the order of the client with this number.
+    pub(super) fn servers(&self, number: usize) -> Vec<String> {
+        let all = self.addresses.iter().cycle().skip(number);
+        all.take(self.addresses.len())
+            .map(ToString::to_string)
+            .collect()
+    }
+
+    pub(super) fn config(&self, number: usize) -> io::Result<Config> {
+        let config = Config::new(self.servers(number)).map_err(io::Error::other)?;
+        Ok(config.timeout(LIMIT))
+    }
 }
 
 fn connect(address: SocketAddr) -> Option<BufReader<TcpStream>> {
@@ -44,67 +100,91 @@ pub(super) fn ask_once(address: SocketAddr, line: &str) -> Option<String> {
     ask(&mut connect(address)?, line)
 }
 
-impl Client<'_> {
-    /// Returns the answer, unless it is an error. After an error or no answer, the next command
-    /// goes to a random server.
-    fn ask(&mut self, line: &str) -> Option<String> {
-        if self.connection.is_none() {
-            self.connection = connect(self.addresses[self.rng.usize(..self.addresses.len())]);
-        }
-        let connection = self.connection.as_mut()?;
-        let answer = ask(connection, line).filter(|answer| !answer.starts_with("error"));
-        if answer.is_none() {
-            self.connection = None;
-        }
-        answer
-    }
+/// Makes the call for a line, and returns what the server must have answered.
+fn call(store: &mut Store, key: &str, operation: Operation) -> Result<String, Error> {
+    let word = |is_done, otherwise: &str| String::from(if is_done { "ok" } else { otherwise });
+    Ok(match operation {
+        Operation::Get => match store.get(key)? {
+            Some(value) => format!("value {}", value.escape_ascii()),
+            None => "none".into(),
+        },
+        Operation::Put(new) => store.put(key, new).map(|()| "ok".into())?,
+        Operation::Cas(Some(old), new) => word(store.cas(key, old, new)?, "differs"),
+        Operation::Cas(None, new) => word(store.create(key, new)?, "differs"),
+        Operation::Delete => word(store.delete(key)?, "none"),
+    })
+}
 
-    /// Repeats a command until it is answered.
-    fn ask_until_answered(&mut self, line: &str, stop: &AtomicBool) -> Option<String> {
-        let began = Instant::now();
-        while began.elapsed() < RETRIES && !stop.load(Ordering::Acquire) {
-            if let Some(answer) = self.ask(line) {
-                return Some(answer);
+enum Client {
+    Rust(Box<Store>),
+    Python(Python),
+    Lines(Option<BufReader<TcpStream>>),
+}
+
+impl Client {
+    /// Returns the outcome of a line, and how long the call of a library took. An error is one that no
+    /// fault explains.
+    fn perform(&mut self, line: &str, any: SocketAddr) -> io::Result<(Outcome, Duration)> {
+        let wrong = |what: &str| io::Error::other(format!("{line}: {what}"));
+        let (answer, time) = match self {
+            Self::Rust(store) => {
+                let (key, operation) = parse_operation(line).ok_or_else(|| wrong("unknown"))?;
+                let began = Instant::now();
+                let answer = call(store, key, operation);
+                let failed =
+                    |error: Error| format!("error {} {}", error.code.name(), error.message);
+                (answer.unwrap_or_else(failed), began.elapsed())
             }
-            sleep(PAUSE);
-        }
-        None
+            Self::Python(python) => python.call(line)?,
+            Self::Lines(kept) => {
+                let mut connection = kept.take().or_else(|| connect(any));
+                let answer = connection.as_mut().and_then(|it| ask(it, line));
+                let answer = answer.filter(|answer| !answer.starts_with("error"));
+                *kept = connection.filter(|_| answer.is_some());
+                let outcome = answer.map_or(Outcome::Uncertain, Outcome::Answered);
+                return Ok((outcome, Duration::ZERO));
+            }
+        };
+        let outcome = match answer.strip_prefix("error ").map(ErrorCode::split) {
+            None => Outcome::Answered(answer),
+            Some(Some((ErrorCode::Uncertain, _))) => Outcome::Uncertain,
+            Some(Some((ErrorCode::Unavailable, _))) => Outcome::NoEffect,
+            Some(_) => return Err(wrong(&answer)),
+        };
+        Ok((outcome, time))
     }
 }
 
-/// Sends commands until `stop` is set. Every second client has a session, in which a repeated
-/// command takes effect once.
-pub(super) fn run(
-    addresses: &[SocketAddr],
-    history: &Mutex<History>,
-    stop: &AtomicBool,
-    number: usize,
-    seed: u64,
-) {
-    let mut client = Client {
-        addresses,
-        rng: Rng::with_seed(seed),
-        connection: None,
+/// Sends commands until the soak ends.
+pub(super) fn run(shared: &Shared<'_>, kind: Kind<'_>, number: usize) -> io::Result<()> {
+    let rust = |config| Client::Rust(Box::new(Store::new(config)));
+    let mut client = match kind {
+        Kind::Rust => rust(shared.config(number)?),
+        Kind::Staying => rust(shared.config(number)?.follow_leader(false)),
+        Kind::Python(program, mode) => {
+            Client::Python(Python::start(program, mode, &shared.servers(number))?)
+        }
+        Kind::Lines => Client::Lines(None),
     };
-    let (mut session, mut command) = (None, 0);
-    while !stop.load(Ordering::Acquire) {
-        if number % 2 == 1 && session.is_none() {
-            let answer = client.ask_until_answered("session", stop);
-            session = answer.and_then(|answer| Some(answer.strip_prefix("session ")?.to_owned()));
-            continue;
+    let mut rng = Rng::with_seed(shared.seed.wrapping_mul(1 << 16) + number as u64);
+    while !shared.ends.load(Ordering::Acquire) {
+        let (id, line) = lock(&shared.history).call(&mut rng);
+        let any = shared.addresses[rng.usize(..shared.addresses.len())];
+        let (outcome, time) = client.perform(&line, any)?;
+        let is_answered = matches!(outcome, Outcome::Answered(_));
+        let mut history = lock(&shared.history);
+        history.end(id, outcome);
+        history.longest = history.longest.max(time);
+        if time > LIMIT + SLACK {
+            let text = format!("{kind:?}: {line} took {time:?}, but its limit is {LIMIT:?}");
+            history.violations.push(text);
         }
-        let (id, line) = lock(history).call(&mut client.rng);
-        let answer = match &session {
-            _ if line.starts_with("get") => client.ask_until_answered(&line, stop),
-            Some(session) => {
-                command += 1;
-                client.ask_until_answered(&format!("@{session} {command} {line}"), stop)
-            }
-            None => client.ask(&line),
-        };
-        if answer.is_none() {
-            sleep(PAUSE);
-        }
-        lock(history).end(id, answer);
+        drop(history);
+        sleep(if is_answered {
+            shared.pause
+        } else {
+            PAUSE.max(shared.pause)
+        });
     }
+    Ok(())
 }

@@ -1,8 +1,11 @@
 //! The commands of clients and the answers to them, checked key by key.
 
+use super::client::Outcome;
+use super::writes::Writes;
 use chatroom_worlds::kv::{Call, Operation, Verdict, check_linearizable, parse_operation};
 use fastrand::Rng;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The number of keys in use at one time.
 const KEYS: usize = 8;
@@ -31,6 +34,9 @@ pub(super) struct History {
     last: u64,
     pub(super) answered: u64,
     pub(super) unanswered: u64,
+    pub(super) refused: u64,
+    pub(super) longest: Duration,
+    pub(super) writes: Writes,
     pub(super) judged: u64,
     pub(super) unjudged: u64,
     pub(super) violations: Vec<String>,
@@ -74,16 +80,19 @@ impl History {
         ((number, key.ops.len() - 1), line)
     }
 
-    /// Ends an operation. Without an answer it may have taken effect, or may still do so.
-    pub(super) fn end(&mut self, (number, index): OperationId, answer: Option<String>) {
+    /// Ends an operation.
+    pub(super) fn end(&mut self, (number, index): OperationId, outcome: Outcome) {
         let now = self.now();
         let Some(key) = self.keys.get_mut(&number) else {
             return;
         };
         key.open -= 1;
         let op = &mut key.ops[index];
-        match &answer {
-            Some(answer) => {
+        if let Operation::Put(new) | Operation::Cas(_, new) = &op.operation {
+            self.writes.end(new, &outcome);
+        }
+        match outcome {
+            Outcome::Answered(answer) => {
                 self.answered += 1;
                 key.value = match (&op.operation, answer.strip_prefix("value ")) {
                     (Operation::Put(new) | Operation::Cas(_, new), _) if answer == "ok" => {
@@ -92,10 +101,15 @@ impl History {
                     (Operation::Get, Some(value)) => Some(value.into()),
                     _ => None,
                 };
+                op.returned = Some((now, answer));
             }
-            None => self.unanswered += 1,
+            Outcome::Uncertain => self.unanswered += 1,
+            Outcome::NoEffect => {
+                // A read without an answer explains nothing.
+                op.operation = Operation::Get;
+                self.refused += 1;
+            }
         }
-        op.returned = answer.map(|answer| (now, answer));
         self.judge_if_complete(number);
     }
 

@@ -1,20 +1,22 @@
-//! The replicated key-value store under kills, stops and cuts of links, while clients record a
-//! history that is checked for linearizability.
+//! The replicated key-value store under kills, stops, cuts of links and rolling restarts, while clients
+//! record a history that is checked for linearizability, and watchers see each write once.
 
 mod client;
 mod grid;
 mod history;
+mod python;
+mod watcher;
+mod writes;
 
 use crate::incarnation::lock;
+use client::{Kind, LIMIT, Shared};
 use fastrand::Rng;
 use grid::Grid;
-use history::History;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
@@ -22,6 +24,8 @@ use std::time::{Duration, Instant};
 const CHECKPOINT: Duration = Duration::from_secs(10);
 /// How long after the heal every server may take to decide something.
 const PROGRESS: Duration = Duration::from_secs(15);
+/// Every so many checkpoints begin with a rolling restart.
+const ROLLING: u64 = 3;
 /// The interval between checks for due repairs.
 const TICK: Duration = Duration::from_millis(10);
 
@@ -34,8 +38,13 @@ pub struct Settings {
     pub servers: usize,
     /// The runtime of the servers, a value of `--runtime`.
     pub runtime: String,
-    /// The number of concurrent clients.
+    /// The number of concurrent clients. In turn they are those of Rust, of Python and of asyncio, one of
+    /// Rust that does not follow the leader, and plain lines without a session.
     pub clients: usize,
+    /// The pause of each client between two operations.
+    pub pause: Duration,
+    /// The program that runs the clients in Python.
+    pub python: PathBuf,
     /// The duration.
     pub time: Duration,
     /// The seed of all random actions. It does not determine their outcome.
@@ -51,6 +60,12 @@ pub struct Report {
     pub answered: u64,
     /// Operations that were not answered, and may have taken effect.
     pub unanswered: u64,
+    /// Operations that failed with the promise that they had no effect.
+    pub refused: u64,
+    /// The longest call of a client library.
+    pub longest: Duration,
+    /// Writes that a watcher saw, summed over the watchers.
+    pub watched: u64,
     /// Keys whose history was judged.
     pub judged: u64,
     /// Keys whose history takes too long to judge.
@@ -59,6 +74,8 @@ pub struct Report {
     pub kills: u64,
     /// How often all servers were killed at once.
     pub all_at_once: u64,
+    /// How often all servers were restarted one after the other.
+    pub rolling: u64,
     /// Servers stopped.
     pub stops: u64,
     /// Directions of links that were cut or slowed.
@@ -79,10 +96,13 @@ impl fmt::Display for Report {
         for (name, count) in [
             ("operations with an answer", self.answered),
             ("operations without an answer", self.unanswered),
+            ("operations that failed without an effect", self.refused),
+            ("writes that watchers saw", self.watched),
             ("keys with a linearizable history", self.judged),
             ("keys whose history takes too long to judge", self.unjudged),
             ("servers killed", self.kills),
             ("simultaneous kills of all servers", self.all_at_once),
+            ("rolling restarts", self.rolling),
             ("servers stopped", self.stops),
             ("directions of links cut or slowed", self.cuts),
             ("checkpoints", self.checkpoints),
@@ -91,8 +111,9 @@ impl fmt::Display for Report {
         }
         writeln!(
             f,
-            "\nAfter each checkpoint began, every server decided something within {:.1?}.",
-            self.slowest
+            "\nAfter each checkpoint began, every server decided something within {:.1?}. The longest call \
+             took {:.3?}; its limit was {LIMIT:?}.",
+            self.slowest, self.longest
         )
     }
 }
@@ -112,13 +133,13 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
         let found = format!("{violation}: does `chatroom up --protocol kv` work?");
         return Err(io::Error::other(found));
     }
-    with_clients(
-        &grid.addresses,
-        settings.clients,
-        settings.seed,
-        &mut report,
-        |report| inject_faults(settings, &grid, report),
-    )?;
+    let python = |mode| Kind::Python(&settings.python, mode);
+    let libraries = [Kind::Rust, python("blocking"), python("asyncio")];
+    let kinds = libraries.into_iter().chain([Kind::Staying, Kind::Lines]);
+    let clients: Vec<_> = kinds.cycle().take(settings.clients).collect();
+    let shared = Shared::new(&grid.addresses, settings.pause, settings.seed);
+    let act = |report: &mut Report| inject_faults(settings, &grid, report);
+    with_clients(&shared, &clients, &libraries, &mut report, act)?;
     Ok(report)
 }
 
@@ -126,50 +147,60 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
 #[must_use]
 pub fn judge(addresses: &[SocketAddr], clients: usize, time: Duration, seed: u64) -> Report {
     let mut report = Report::default();
-    with_clients(addresses, clients, seed, &mut report, |report| {
+    let kinds = [Kind::Lines, Kind::Staying, Kind::Rust].into_iter().cycle();
+    let clients: Vec<_> = kinds.take(clients).collect();
+    let shared = Shared::new(addresses, Duration::ZERO, seed);
+    with_clients(&shared, &clients, &[], &mut report, |report| {
         sleep(time);
         check_progress(addresses, report);
     });
     report
 }
 
-/// Runs clients while `act` runs, and judges their history.
+/// Runs clients and watchers while `act` runs, and judges what they saw.
 fn with_clients<T>(
-    addresses: &[SocketAddr],
-    clients: usize,
-    seed: u64,
+    shared: &Shared<'_>,
+    clients: &[Kind<'_>],
+    watchers: &[Kind<'_>],
     report: &mut Report,
     act: impl FnOnce(&mut Report) -> T,
 ) -> T {
-    let history = Mutex::new(History::default());
-    let ends = AtomicBool::new(false);
+    let mut failures = Vec::new();
+    let mut join = |thread: thread::ScopedJoinHandle<'_, io::Result<()>>| match thread.join() {
+        Ok(outcome) => failures.extend(outcome.err().map(|error| error.to_string())),
+        Err(_) => failures.push("a client panicked".into()),
+    };
     let result = thread::scope(|scope| {
-        let clients = (0..clients).map(|number| {
-            let seed = seed.wrapping_mul(1 << 16) + number as u64;
-            let (history, ends) = (&history, &ends);
-            scope.spawn(move || client::run(addresses, history, ends, number, seed))
-        });
+        let watchers = watcher::start(scope, shared, watchers);
+        let clients = clients.iter().zip(0..);
+        let clients = clients.map(|(kind, at)| scope.spawn(move || client::run(shared, *kind, at)));
         let clients: Vec<_> = clients.collect();
         let result = act(report);
-        ends.store(true, Ordering::Release);
-        for client in clients {
-            if client.join().is_err() {
-                report.violations.push("a client panicked".into());
-            }
+        shared.ends.store(true, Ordering::Release);
+        clients.into_iter().for_each(&mut join);
+        if !watchers.is_empty() {
+            join(scope.spawn(|| watcher::stop(shared)));
         }
+        watchers.into_iter().for_each(&mut join);
         result
     });
-    let mut history = lock(&history);
+    let mut history = lock(&shared.history);
     history.finish();
     (report.answered, report.unanswered) = (history.answered, history.unanswered);
+    (report.refused, report.longest) = (history.refused, history.longest);
     (report.judged, report.unjudged) = (history.judged, history.unjudged);
+    report.watched = history.writes.watched;
+    report.violations.append(&mut failures);
     report.violations.append(&mut history.violations);
+    report
+        .violations
+        .extend(history.writes.judge(watchers.len()));
     result
 }
 
 fn inject_faults(settings: &Settings, grid: &Grid, report: &mut Report) -> io::Result<()> {
     let mut rng = Rng::with_seed(settings.seed);
-    let end = Instant::now() + settings.time;
+    let (mut end, mut rounds) = (Instant::now() + settings.time, 0);
     let mut repairs: Vec<Repair> = Vec::new();
     let (mut next_action, mut next_checkpoint) = (Instant::now(), Instant::now());
     loop {
@@ -181,6 +212,12 @@ fn inject_faults(settings: &Settings, grid: &Grid, report: &mut Report) -> io::R
             if now >= end {
                 return Ok(());
             }
+            if rounds % ROLLING == 0 {
+                restart_in_turn(grid, report)?;
+                // The time is that of the other faults, however slowly servers start.
+                end += now.elapsed();
+            }
+            rounds += 1;
             next_checkpoint = Instant::now() + CHECKPOINT;
         }
         let (due, later) = repairs.into_iter().partition(|(at, _)| *at <= now);
@@ -194,6 +231,16 @@ fn inject_faults(settings: &Settings, grid: &Grid, report: &mut Report) -> io::R
         }
         sleep(TICK);
     }
+}
+
+/// Restarts one server after the other, each once the one before serves again.
+fn restart_in_turn(grid: &Grid, report: &mut Report) -> io::Result<()> {
+    for id in 0..grid.addresses.len() {
+        grid.perform(&format!("restart {id}"))?;
+        wait_for_progress(&grid.addresses, report);
+    }
+    report.rolling += 1;
+    Ok(())
 }
 
 /// Performs one random action, and schedules its repair.
@@ -244,8 +291,16 @@ fn perform_random_action(
     }
 }
 
-/// Waits until every server has decided something.
+/// Passes a checkpoint.
 fn check_progress(addresses: &[SocketAddr], report: &mut Report) {
+    if let Some(time) = wait_for_progress(addresses, report) {
+        report.checkpoints += 1;
+        report.slowest = report.slowest.max(time);
+    }
+}
+
+/// Waits until every server has decided something, and returns how long that took.
+fn wait_for_progress(addresses: &[SocketAddr], report: &mut Report) -> Option<Duration> {
     let began = Instant::now();
     for (id, address) in addresses.iter().enumerate() {
         while client::ask_once(*address, "put progress 1").as_deref() != Some("ok")
@@ -263,9 +318,8 @@ fn check_progress(addresses: &[SocketAddr], report: &mut Report) {
                 states.collect::<Vec<_>>().join("; ")
             );
             report.violations.push(text);
-            return;
+            return None;
         }
     }
-    report.checkpoints += 1;
-    report.slowest = report.slowest.max(began.elapsed());
+    Some(began.elapsed())
 }
