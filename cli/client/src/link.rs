@@ -17,7 +17,7 @@ const RECHECK: Duration = Duration::from_secs(5);
 /// this much more.
 const SEARCH: Duration = Duration::from_millis(50);
 /// A call gives up this much before its limit, or a twentieth of it if that is less: waking takes time.
-const MARGIN: Duration = Duration::from_millis(50);
+const MARGIN: Duration = Duration::from_millis(100);
 
 /// What may be done with a request that got no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -34,7 +34,7 @@ _RECHECK = 5.0
 _SEARCH = 0.05
 # A call gives up this much before its limit, or a twentieth of it if that is less: waking takes
 # time.
-_MARGIN = 0.05
+_MARGIN = 0.1
 # The longest time limit, which every system can wait for at once.
 _MAX_TIMEOUT = 14 * 24 * 3600.0
 
