@@ -246,6 +246,19 @@ fn chats_go_on_at_another_server() -> Result<(), Error> {
 }
 
 #[test]
+fn watcher_of_a_chat_leaves_a_stopped_server() -> Result<(), Error> {
+    let grid = Grid::start("", "", false);
+    for server in &grid.servers {
+        server.master().wait_for("alive", "alive 0,1,2");
+    }
+    let config = grid.config().timeout(Duration::from_secs(4));
+    let mut events = Chat::new(config).watch(0)?;
+    grid.servers[0].signal("STOP");
+    eventually(|| events.poll() == Ok(Some(Event::Reconnected)));
+    Ok(())
+}
+
+#[test]
 fn agents_answer_with_codes() -> Result<(), Error> {
     let agents = "[agent.a]\ntype = \"kv\"\n[agent.b]\ntype = \"kv\"\nvoters = 3\n";
     let mut grid = Grid::start("", agents, false);

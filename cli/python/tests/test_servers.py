@@ -132,6 +132,25 @@ class Services:
 
 
 class TestBlocking(Services, support.Blocking):
+    def test_only_servers_of_the_grid_are_accepted(self):
+        grid = Grid(self, tls=True)
+        grid.cert("client", "test", "read")
+        files = ["test-client-read.pem", "test-client-read.key", "test-ca.pem"]
+        tls = chatroom.Tls(*(grid.folder / name for name in files), names=["A.example", "b"])
+        node, named = ("URI", "spiffe://x/grid/test/node/1"), ("DNS", "a.EXAMPLE")
+        for names in [[node], [named]]:
+            tls.check({"subjectAltName": names})
+        client = ("URI", "spiffe://x/grid/test/client/admin")
+        for names in [[], [client, named], [node, ("URI", "urn:a")], [named, ("DNS", "b")]]:
+            self.assertRaises(chatroom.ForbiddenError, tls.check, {"subjectAltName": names})
+
+    def test_watcher_of_a_chat_leaves_a_stopped_server(self):
+        grid = Grid(self)
+        events = self.closing(self.client("Chat", grid.addresses).watch())
+        events.timeout = 4
+        grid.servers[grid.addresses[0]].send_signal(signal.SIGSTOP)
+        self.assertIn(Event("reconnected"), events)
+
     def test_threads_and_forks_share_a_client(self):
         store = self.client("Store", Grid(self, KV).addresses)
         with ThreadPoolExecutor(4) as pool:
