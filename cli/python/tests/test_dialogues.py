@@ -7,8 +7,9 @@ import threading
 import time
 from unittest import mock
 
-import chatroom
 import support
+
+import chatroom
 
 DIALOGUES = (support.ROOT / "cli/client/tests/dialogues.txt").read_text().split("\n\n")[1:]
 CALLS = {

@@ -9,10 +9,11 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-import chatroom
 import support
-from chatroom import Event, Txn
 from support import Grid, eventually, status
+
+import chatroom
+from chatroom import Event, Txn
 
 KV = 'protocol = "kv"'
 
