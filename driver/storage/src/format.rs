@@ -1,10 +1,10 @@
 //! Encodes and decodes files. The crate's front page documents the layout.
 
+use crate::checksum::crc32c;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{RECORD_MAX, Volume, VolumeKind};
 use core::fmt;
-use crc::{CRC_32_ISCSI, Crc, Digest, Table};
 
 /// The version of the format that is written, and the only one that can be read.
 pub const VERSION: u8 = 3;
@@ -24,8 +24,6 @@ const BATCHES: u64 = 15;
 const MAGIC: &[u8; 8] = b"chatvol\n";
 /// The size of a header before its checksum.
 const HEADER: usize = MAGIC.len() + 2 + NAME_MAX + 8;
-
-static CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
 /// The last byte of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,32 +72,24 @@ fn encode_length(record: &[u8]) -> [u8; 4] {
 }
 
 /// The checksum of a record, of which only a part was read so far.
-#[derive(Clone)]
-pub(crate) struct Checksum(Digest<'static, u32, Table<16>>);
-
-impl fmt::Debug for Checksum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Checksum")
-    }
-}
+#[derive(Clone, Debug)]
+pub(crate) struct Checksum(u32);
 
 impl Checksum {
     /// Begins with nothing of a record.
     pub(crate) fn of(number: u64, record: &[u8]) -> Self {
-        let mut digest = CRC.digest();
-        digest.update(&number.to_le_bytes());
-        digest.update(&encode_length(record));
-        Self(digest)
+        let sum = crc32c(0, &number.to_le_bytes());
+        Self(crc32c(sum, &encode_length(record)))
     }
 
     /// Adds the next part.
     pub(crate) fn add(&mut self, part: &[u8]) {
-        self.0.update(part);
+        self.0 = crc32c(self.0, part);
     }
 
     /// Returns what precedes a record, all of which was added.
     pub(crate) fn head(self, record: &[u8]) -> [u8; RECORD_OVERHEAD] {
-        let sum = self.0.finalize().to_le_bytes();
+        let sum = self.0.to_le_bytes();
         let ([a, b, c, d], [e, f, g, h]) = (encode_length(record), sum);
         [a, b, c, d, e, f, g, h]
     }
@@ -121,7 +111,7 @@ pub fn encode_header(volume: &Volume, first: u64, out: &mut Vec<u8>) {
     name[..volume.name.len()].copy_from_slice(volume.name.as_bytes());
     header.extend_from_slice(&name);
     header.extend_from_slice(&first.to_le_bytes());
-    let checksum = CRC.checksum(&header);
+    let checksum = crc32c(0, &header);
     header.extend_from_slice(&checksum.to_le_bytes());
     encode_batch(0, &header, out);
 }
@@ -271,7 +261,7 @@ impl<'a> Scan<'a> {
         }
         let (fields, rest) = header.split_at(HEADER);
         let (checksum, padding) = rest.split_at(4);
-        if checksum != CRC.checksum(fields).to_le_bytes() || padding.iter().any(|byte| *byte != 0) {
+        if checksum != crc32c(0, fields).to_le_bytes() || padding.iter().any(|byte| *byte != 0) {
             return Err(corrupt("the header's checksum is wrong"));
         }
         let kind = match fields[9] {

@@ -70,6 +70,7 @@ extern crate alloc;
 extern crate std;
 
 mod batch;
+mod checksum;
 mod disk;
 mod error;
 mod extent;

@@ -17,8 +17,9 @@ use chatroom_machine::{Volume, VolumeId, VolumeKind};
 pub const SEGMENT_SIZE: u64 = 8 << 20;
 
 /// The zeros that are written ahead of a log's end, in bytes. Overwriting them needs no change to the
-/// file system's metadata, which makes a sync faster.
-const RESERVE: u64 = 64 << 10;
+/// file system's metadata, which makes a sync faster. A batch gets the first amount that is enough for
+/// four like it. The largest batches get none: the cost of their sync is that of their bytes.
+const RESERVES: [u64; 2] = [64 << 10, 1 << 20];
 
 /// The suffix of a file that will replace another, until it is renamed.
 const NEW: &str = ".new";
@@ -481,9 +482,9 @@ impl<D: Disk> Store<D> {
         log.batches += 1;
         if log.length > log.reserved {
             log.reserved = log.length;
-            // The cost of syncing a large batch is that of its bytes.
-            if bytes.len() as u64 <= RESERVE / 4 {
-                log.reserved += RESERVE.min(self.segment.saturating_sub(log.length));
+            let is_enough = |reserve: &u64| bytes.len() as u64 <= reserve / 4;
+            if let Some(reserve) = RESERVES.into_iter().find(is_enough) {
+                log.reserved += reserve.min(self.segment.saturating_sub(log.length));
                 bytes.resize((log.reserved - offset) as usize, 0);
             }
         }
