@@ -219,6 +219,14 @@ pub(crate) fn trimmed(mut line: &[u8]) -> &[u8] {
     line
 }
 
+/// Returns whether `bytes` are UTF-8, apart from a last character that is cut short. Then every complete
+/// line in them is.
+#[inline]
+pub(crate) fn has_valid_lines(bytes: &[u8]) -> bool {
+    // The first check is several times as fast.
+    bytes.is_ascii() || !core::str::from_utf8(bytes).is_err_and(|it| it.error_len().is_some())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

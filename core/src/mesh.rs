@@ -570,6 +570,7 @@ impl Mesh {
             out.timers.set(Timer::Redial, next);
         }
         if out.timers.fired(Timer::Heartbeat, now) {
+            self.log.free_spares();
             for slot in 0..self.links.len() {
                 let Some(link) = self.links[slot].as_mut().filter(|l| l.peer().is_some()) else {
                     continue;

@@ -11,7 +11,7 @@ use crate::counters::{Counters, Gauges, Session};
 use crate::error_code::ErrorCode;
 use crate::event::{CloseReason, NodeEvent};
 use crate::foreign::{self, HTTP_PREFIX};
-use crate::frame::{NoFrame, TooLong, trimmed};
+use crate::frame::{NoFrame, TooLong, has_valid_lines, trimmed};
 use crate::mesh::{Mesh, Report};
 use crate::outputs::Outputs;
 use crate::protocol::{Context, Protocol, Receipt};
@@ -26,7 +26,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{
-    Action, ApiMisuse, Conn, Duration, Halt, Instant, ListenerId, Rights, Role, Volume, VolumeId,
+    Action, ApiMisuse, Conn, Duration, Halt, Instant, ListenerId, Memory, Rights, Role, Volume,
+    VolumeId,
 };
 
 /// The listener for other servers.
@@ -131,6 +132,14 @@ impl<P: Protocol> Node<P> {
         let least = P::longest_message() as u64;
         ConfigError::limit("text", config.limits.text as u64, least, TEXT_MAX as u64)?;
         P::check(&config.protocol)
+    }
+
+    /// Gives the protocol a source of memory for state that grows large, such as `huge_pages` of
+    /// `chatroom-driver`. This changes nothing but the speed.
+    #[must_use]
+    pub fn with_memory(mut self, memory: Memory) -> Self {
+        self.protocol.use_memory(memory);
+        self
     }
 
     /// Makes the server ignore how old its files and those of its peers are, and speak version 0 of its
@@ -357,12 +366,12 @@ impl<P: Protocol> Node<P> {
         let Some(mut reader) = self.mesh.reader(conn) else {
             return;
         };
-        // Usually all of `bytes` is valid UTF-8, and messages that lie within it need no check of
-        // their own.
-        let (whole, mut clean) = (bytes, None);
+        // Usually all lines that begin in `bytes` are valid UTF-8, and need no check of their own.
+        let mut clean = None;
+        let mut are_clean = |rest| P::BYTES || *clean.get_or_insert_with(|| has_valid_lines(rest));
         let mut cut = false;
         let reason = loop {
-            let within = reader.framer.is_empty();
+            let (within, rest) = (reader.framer.is_empty(), bytes);
             let is_frame = P::BYTES && reader.framer.is_frame_next;
             let mut fault = CloseReason::TooLong;
             let next = match is_frame {
@@ -396,10 +405,7 @@ impl<P: Protocol> Node<P> {
                         .add_contender(&mut self.out, conn, peer, unprocessed);
                 }
             }
-            let is_clean = || {
-                let is_utf8 = || core::str::from_utf8(whole).is_ok();
-                P::BYTES || within && *clean.get_or_insert_with(is_utf8)
-            };
+            let is_clean = || P::BYTES || within && are_clean(rest);
             let result = match is_frame {
                 true => self.mesh.handle_frame(&mut self.out, conn, line),
                 false => (self.mesh).handle_line(&mut self.out, conn, line, is_clean),
@@ -428,6 +434,12 @@ impl<P: Protocol> Node<P> {
                         reader.framer.is_frame_next = is_frame_next;
                         reader.framer.extend(self.mesh.longest_on(conn));
                     }
+                    if P::TAKES_RUNS && !bytes.is_empty() && !is_frame_next && are_clean(bytes) {
+                        bytes = &bytes[self.read_run(conn, bytes)..];
+                        if self.phase == Phase::Halted {
+                            return;
+                        }
+                    }
                 }
                 Err(reason) => break reason,
             }
@@ -438,6 +450,25 @@ impl<P: Protocol> Node<P> {
             return self.read_link(conn, bytes);
         }
         self.mesh.end(&mut self.out, conn, reason, false);
+    }
+
+    /// Offers the protocol the messages at the start of `bytes`, which begin with a line and have only
+    /// valid ones. Returns how many bytes it took.
+    #[inline(never)]
+    fn read_run(&mut self, conn: Conn, bytes: &[u8]) -> usize {
+        let Some((peer, mut run)) = self.mesh.run(conn, bytes) else {
+            return 0;
+        };
+        let (offered, mark) = (run.max_bytes(), self.mesh.output_mark());
+        self.with(|protocol, cx| protocol.messages(cx, peer, conn, &mut run));
+        assert!(
+            self.mesh.output_mark() == mark,
+            "a message to peers during a run"
+        );
+        let length = offered - run.max_bytes();
+        self.out.counters.deliveries += run.taken();
+        self.mesh.record_run(conn, run.taken(), length);
+        length
     }
 
     /// Handles a client's input until the client is backpressured or has to wait for a place.

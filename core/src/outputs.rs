@@ -116,6 +116,14 @@ impl<E> Outputs<E> {
         self.actions.push_back(action);
     }
 
+    /// Moves the sends on open links behind all other actions, and keeps their order.
+    pub(crate) fn send_to_peers_last(&mut self) {
+        let slots = &self.slots;
+        self.actions.make_contiguous().sort_by_key(
+            |action| matches!(action, Action::Send(conn) if slots.owner(*conn) == Ok(Owner::Mesh)),
+        );
+    }
+
     pub(crate) fn emit(&mut self, event: NodeEvent<E>) {
         self.push(Action::Event(event));
     }

@@ -8,6 +8,7 @@ use crate::error_code::ErrorCode;
 use crate::event::{CloseReason, NodeEvent};
 use crate::mesh::Mesh;
 use crate::outputs::Outputs;
+use crate::run::Run;
 use crate::volumes::Volumes;
 use crate::warning::Warning;
 use alloc::borrow::ToOwned;
@@ -17,8 +18,8 @@ use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::{
-    Action, ApiMisuse, Conn, Disconnect, Duration, Event, Incoming, Instant, Rights, Role, Volume,
-    VolumeId,
+    Action, ApiMisuse, Conn, Disconnect, Duration, Event, Incoming, Instant, Memory, Rights, Role,
+    Volume, VolumeId,
 };
 use core::fmt;
 use core::hash::Hash;
@@ -79,6 +80,9 @@ pub trait Protocol: Sized {
     /// Whether [`flush`](Self::flush) is called.
     const FLUSHES: bool = false;
 
+    /// Whether [`messages`](Self::messages) is called.
+    const TAKES_RUNS: bool = false;
+
     /// Whether [`connected`](Self::connected) is called.
     const GREETS: bool = false;
 
@@ -106,6 +110,12 @@ pub trait Protocol: Sized {
 
     /// Creates the state of a server that has not started yet. `config` has been checked.
     fn new(config: &Config<Self::Options>) -> Self;
+
+    /// Handles a source of memory for state that grows large: see
+    /// [`Node::with_memory`](crate::Node::with_memory).
+    fn use_memory(&mut self, memory: Memory) {
+        let _ = memory;
+    }
 
     /// Returns the length in bytes of the longest message that the protocol sends regardless of its
     /// limits: the minimum of [`Limits::text`].
@@ -243,6 +253,23 @@ pub trait Protocol: Sized {
         conn: Conn,
         body: &[u8],
     ) -> Result<Receipt, CloseReason>;
+
+    /// Handles messages from `peer` that arrived together, faster than one by one. Each that is taken
+    /// from `run` counts as [kept](Receipt::Kept), and must have the effect that it would have in
+    /// [`message`](Self::message), which gets the others. Called only if
+    /// [`TAKES_RUNS`](Self::TAKES_RUNS) is set.
+    ///
+    /// Nothing may be sent to peers here, since that can end the link in the middle of the run: the
+    /// node panics if it is.
+    fn messages(
+        &mut self,
+        cx: &mut Context<'_, Self::Event>,
+        peer: u32,
+        conn: Conn,
+        run: &mut Run<'_>,
+    ) {
+        let _ = (cx, peer, conn, run);
+    }
 
     /// Handles a new client, which has sent nothing yet. Called only if [`GREETS`](Self::GREETS) is
     /// set.
@@ -551,6 +578,13 @@ impl<E> Context<'_, E> {
     /// While more than [`Limits::replies`] bytes are queued for a client, it is not read from.
     pub fn reply(&mut self, client: Conn, bytes: &[u8]) {
         self.clients.queue(self.out, client, bytes);
+    }
+
+    /// Lets the replies that are queued so far leave before the messages to peers; otherwise
+    /// connections are served in the order in which they got something to send. For a reply that a
+    /// client waits for, while the peers wait for nothing.
+    pub fn reply_first(&mut self) {
+        self.out.send_to_peers_last();
     }
 
     /// Returns whether a client is still connected. One that has only closed its sending side is, as

@@ -1,17 +1,24 @@
 //! The log of what a server broadcasts, encoded once and shared by all its links: each link reads
 //! it from its own offset. Blocks that every link has passed are freed.
 
+use crate::config::ACK_EVERY;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// The size of a block in bytes.
 pub(crate) const BLOCK: usize = 64 << 10;
 
+/// The maximum number of blocks that are kept for reuse: more than an `ack` frees at once.
+const SPARES: usize = 2 * ACK_EVERY as usize / BLOCK;
+
 /// A byte log whose beginning is freed. Offsets count from the first byte of the incarnation.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct SendLog {
     /// All blocks but the last are full.
     blocks: VecDeque<Vec<u8>>,
+    /// Empty blocks. The allocator would return them to the system, and each of their pages would cost
+    /// a fault again a moment later.
+    spares: Vec<Vec<u8>>,
     /// The offset of the first block's first byte.
     base: u64,
     start: u64,
@@ -29,7 +36,8 @@ impl SendLog {
         self.start
     }
 
-    /// Returns the number of retained bytes. Less than one [`BLOCK`] more is in memory.
+    /// Returns the number of retained bytes. Less than one [`BLOCK`] more is in memory, beside the
+    /// [`SPARES`].
     pub(crate) const fn retained(&self) -> u64 {
         self.end - self.start
     }
@@ -65,7 +73,9 @@ impl SendLog {
             if room == 0 {
                 // The first block grows as needed, because most idle servers send little.
                 let start = if self.blocks.is_empty() { 0 } else { BLOCK };
-                self.blocks.push_back(Vec::with_capacity(start));
+                let block = self.spares.pop();
+                self.blocks
+                    .push_back(block.unwrap_or_else(|| Vec::with_capacity(start)));
                 continue;
             }
             let (now, later) = bytes.split_at(room.min(bytes.len()));
@@ -99,16 +109,32 @@ impl SendLog {
         self.start = self.start.max(offset);
         if offset == self.end {
             // One empty block remains, so that the next broadcast needs no allocation.
-            self.blocks.truncate(1);
+            while self.blocks.len() > 1 {
+                self.recycle_first();
+            }
             if let Some(block) = self.blocks.front_mut() {
                 block.clear();
             }
             self.base = self.end;
         }
         while self.base + BLOCK as u64 <= offset {
-            self.blocks.pop_front();
+            self.recycle_first();
             self.base += BLOCK as u64;
         }
+    }
+
+    fn recycle_first(&mut self) {
+        if let Some(mut block) = self.blocks.pop_front()
+            && self.spares.len() < SPARES
+        {
+            block.clear();
+            self.spares.push(block);
+        }
+    }
+
+    /// Frees the blocks that are kept for reuse.
+    pub(crate) fn free_spares(&mut self) {
+        self.spares.clear();
     }
 }
 
@@ -148,6 +174,20 @@ mod tests {
         let from = log.end();
         log.append(b"more");
         assert_eq!(read(&log, from), b"more");
+    }
+
+    #[test]
+    fn some_freed_blocks_are_reused() {
+        let mut log = SendLog::default();
+        log.append(&vec![1; 2 * SPARES * BLOCK]);
+        log.trim(log.end());
+        assert_eq!(log.spares.len(), SPARES);
+        let from = log.end();
+        log.append(&vec![2; 3 * BLOCK]);
+        assert_eq!(log.spares.len(), SPARES - 2);
+        assert!(read(&log, from) == vec![2; 3 * BLOCK]);
+        log.free_spares();
+        assert!(log.spares.is_empty());
     }
 
     #[test]

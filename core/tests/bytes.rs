@@ -2,7 +2,7 @@
 //! whenever the link breaks.
 
 use chatroom_core::{
-    CloseReason, Config, Context, LINKS, Limits, MASTERS, NoEvent, Node, Protocol, Receipt,
+    CloseReason, Config, Context, LINKS, Limits, MASTERS, NoEvent, Node, Protocol, Receipt, Run,
 };
 use chatroom_machine::{
     Action, Checked, Checks, Conn, Dialled, Disconnect, Duration, Incoming, Instant, Machine,
@@ -11,21 +11,23 @@ use chatroom_machine::{
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// Broadcasts each frame of a client, and keeps what it receives.
+/// Broadcasts each frame of a client and confirms it. Keeps what it receives, and how much of that came
+/// in runs.
 #[derive(Clone, Debug, Hash)]
-struct Relay(Vec<Vec<u8>>);
+struct Relay(Vec<Vec<u8>>, usize);
 
 impl Protocol for Relay {
     const WORD: &'static str = "relay";
     const BYTES: bool = true;
     const RESUMES: bool = true;
     const FRAMES: bool = true;
+    const TAKES_RUNS: bool = true;
     type Event = NoEvent;
     type Options = ();
     type Command<'a> = &'a [u8];
 
     fn new(_: &Config) -> Self {
-        Self(Vec::new())
+        Self(Vec::new(), 0)
     }
 
     fn longest_command(_: &Limits) -> usize {
@@ -51,8 +53,19 @@ impl Protocol for Relay {
         Ok(Receipt::Kept)
     }
 
-    fn command(&mut self, cx: &mut Context<'_, NoEvent>, _: Conn, body: &[u8]) {
+    fn messages(&mut self, _: &mut Context<'_, NoEvent>, _: u32, _: Conn, run: &mut Run<'_>) {
+        for body in run.take(3) {
+            self.0.push(body.to_vec());
+            self.1 += 1;
+        }
+    }
+
+    fn command(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn, body: &[u8]) {
         cx.broadcast(body);
+        cx.reply(client, b"ok\n");
+        if body == b"urgent" {
+            cx.reply_first();
+        }
     }
 }
 
@@ -176,9 +189,8 @@ proptest! {
     }
 }
 
-/// A peer whose protocol knows only lines reads those of a protocol that sends any bytes.
-#[test]
-fn lines_stay_lines() {
+/// Returns a server with a link and a client, whose actions were all taken.
+fn linked() -> (Server, Conn, Conn) {
     let (now, mut server) = (Instant::ZERO, server(0));
     server.handle_start(now);
     let remote = Incoming::default();
@@ -187,13 +199,60 @@ fn lines_stay_lines() {
         let conn = server.handle_accepted(now, listener, remote);
         conn.expect("there is room")
     });
-    for (conn, bytes) in [
-        (link, &b"ping 1\nhello relay 1 2 9\n"[..]),
-        (client, b"5-hello3-a\nb"),
-    ] {
-        while server.poll().is_some() {}
-        server.handle_bytes(now, conn, bytes).expect("it is open");
+    while server.poll().is_some() {}
+    receive(&mut server, link, b"ping 1\nhello relay 1 2 9\n");
+    (server, link, client)
+}
+
+/// Returns the connections on which the server sends after these bytes, in order.
+fn receive(server: &mut Server, conn: Conn, bytes: &[u8]) -> Vec<Conn> {
+    let handled = server.handle_bytes(Instant::ZERO, conn, bytes);
+    handled.expect("it is open");
+    let mut sends = Vec::new();
+    while let Some(action) = server.poll() {
+        if let Action::Send(conn) = action {
+            sends.push(conn);
+        }
     }
+    sends
+}
+
+#[test]
+fn run_is_taken_in_part_and_ends_at_a_frame() {
+    let (mut server, link, _) = linked();
+    let mut bodies: Vec<_> = (0..6).map(|at| format!("the text number {at}")).collect();
+    let lines: String = bodies.iter().map(|it| format!("relay 1 {it}\n")).collect();
+    // The frame looks like a message.
+    let input = lines + "relay 1 \n25-relay 1 inside a frame\n!\n";
+    bodies.push("relay 1 inside a frame\n!".into());
+    receive(&mut server, link, input.as_bytes());
+    let Relay(received, in_runs) = server.machine().protocol();
+    assert!(received.iter().eq(bodies.iter().map(String::as_bytes)));
+    assert_eq!((*in_runs, server.machine().counters().deliveries), (4, 7));
+}
+
+#[test]
+fn reply_leaves_first_on_request() {
+    for (command, is_first) in [(b"6-normal", false), (b"6-urgent", true)] {
+        let (mut server, link, client) = linked();
+        let greeting = gather(&server, link, usize::MAX).len();
+        let sent = server.handle_sent(Instant::ZERO, link, greeting);
+        sent.expect("it was pending");
+        while server.poll().is_some() {}
+        let order = if is_first {
+            [client, link]
+        } else {
+            [link, client]
+        };
+        assert_eq!(receive(&mut server, client, command), order);
+    }
+}
+
+/// A peer whose protocol knows only lines reads those of a protocol that sends any bytes.
+#[test]
+fn lines_stay_lines() {
+    let (mut server, link, client) = linked();
+    receive(&mut server, client, b"5-hello3-a\nb");
     let sent = gather(&server, link, usize::MAX).into_owned();
     let sent = String::from_utf8_lossy(&sent);
     assert!(

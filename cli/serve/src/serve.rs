@@ -456,6 +456,7 @@ impl Serve {
             Some(protocol) => Some(state::directory(self, &site, protocol)?),
         };
         let server = Node::<P>::new(config.clone()).map_err(config_failure)?;
+        let server = server.with_memory(chatroom_driver::huge_pages);
         let server = match &self.record {
             None => server.boxed(),
             Some(path) => {
@@ -486,7 +487,7 @@ impl Serve {
         let server = make(site.id, site.servers(), process::incarnation())
             .map_err(|error| Failure::usage(error, "`serve --help` describes ID and N"))?;
         process::abort_on_panic();
-        let server = server.boxed();
+        let server = server.with_memory(chatroom_driver::huge_pages).boxed();
         self.launch(server, site, state, None, Times::default(), Vec::new())
     }
 

@@ -2,8 +2,9 @@
 
 use super::{Mesh, Message, Report};
 use crate::event::{CloseReason, NodeEvent};
-use crate::link::{Resumes, Role};
+use crate::link::{NO_LINE, Resumes, Role};
 use crate::outputs::Outputs;
+use crate::run::Run;
 use crate::wire::{self, Line};
 use chatroom_machine::Conn;
 
@@ -34,6 +35,31 @@ impl Mesh {
             return Ok(Some((peer, body)));
         }
         self.handle_other_line(out, conn, line)
+    }
+
+    /// Returns the lines at the start of `bytes` that are simply the next messages of a session, and
+    /// their sender. The message after which an `ack` is due is not among them.
+    #[inline]
+    pub(crate) fn run<'a>(&self, conn: Conn, bytes: &'a [u8]) -> Option<(u32, Run<'a>)> {
+        let link = self.links[conn.slot()].as_ref()?;
+        let Role::Peer(peer) = link.role else {
+            return None;
+        };
+        if link.expected_prefix == NO_LINE || self.has_reports() {
+            return None;
+        }
+        let before_ack = link.ack_at.checked_sub(link.received.offset + 1)?;
+        let bytes = &bytes[..before_ack.min(bytes.len() as u64) as usize];
+        Some((peer, Run::new(bytes, &link.expected_prefix, link.plain)?))
+    }
+
+    /// Records that `count` messages of a [run](Self::run) were taken, in lines of `length` bytes in all.
+    #[inline]
+    pub(crate) fn record_run(&mut self, conn: Conn, count: u64, length: usize) {
+        if let Some(link) = self.links[conn.slot()].as_mut() {
+            link.received.count += count;
+            link.received.offset += length as u64;
+        }
     }
 
     /// Handles a line that is not simply the next message of a session.

@@ -80,6 +80,11 @@ impl Mesh {
         }
     }
 
+    /// Returns a value that changes whenever something is queued for peers.
+    pub(crate) const fn output_mark(&self) -> (u64, usize) {
+        (self.log.end(), self.unicast)
+    }
+
     /// Returns the number of bytes queued for a peer.
     pub(crate) fn queued(&self, peer: u32) -> u64 {
         let link = self.peers.get(peer as usize).and_then(|peer| peer.link);

@@ -1,7 +1,6 @@
 //! The most recent lines sent to watchers, which a new watcher can request.
 
 use crate::log::Log;
-use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
@@ -19,6 +18,11 @@ pub(crate) enum Notification {
 }
 
 impl Notification {
+    pub(crate) const fn delivered(sender: u32, text: &[u8]) -> Self {
+        let length = text.len() as u64;
+        Self::Delivered { sender, length }
+    }
+
     /// Returns the line without its text and newline.
     pub(crate) fn head(self) -> Vec<u8> {
         match self {
@@ -80,10 +84,13 @@ impl Entry {
     }
 }
 
-/// The lines sent to watchers, oldest first.
+/// The lines sent to watchers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    entries: VecDeque<Entry>,
+    /// A ring, once it has [`HISTORY`] entries.
+    entries: Vec<Entry>,
+    /// The index of the next entry, which replaces the oldest one.
+    next: usize,
 }
 
 /// Hashes nothing: only replies to `watch COUNT` depend on the history, so the explorer treats
@@ -95,10 +102,16 @@ impl Hash for History {
 impl History {
     #[inline]
     pub(crate) fn push(&mut self, notification: Notification) {
-        if self.entries.len() == HISTORY {
-            self.entries.pop_front();
+        let entry = Entry::new(notification);
+        match self.entries.get_mut(self.next) {
+            Some(oldest) => *oldest = entry,
+            None => self.entries.push(entry),
         }
-        self.entries.push_back(Entry::new(notification));
+        self.next = if self.next == HISTORY - 1 {
+            0
+        } else {
+            self.next + 1
+        };
     }
 
     /// Returns the last `count` lines, or as many of them as fit into `bytes`. `log` must end with
@@ -106,7 +119,8 @@ impl History {
     pub(crate) fn last(&self, log: &Log, count: usize, bytes: usize) -> Vec<u8> {
         let (mut size, mut begins_at) = (0, log.len());
         let mut lines = Vec::new();
-        for entry in self.entries.iter().rev().take(count) {
+        let (newer, older) = self.entries.split_at(self.next);
+        for entry in older.iter().chain(newer).rev().take(count) {
             let notification = entry.notification();
             let (head, end) = (notification.head(), begins_at);
             let mut text = end..end;
@@ -137,8 +151,7 @@ mod tests {
 
     fn deliver(history: &mut History, log: &mut Log, sender: u32, text: &str) {
         log.append(text.as_bytes());
-        let length = text.len() as u64;
-        history.push(Notification::Delivered { sender, length });
+        history.push(Notification::delivered(sender, text.as_bytes()));
     }
 
     #[test]

@@ -102,7 +102,7 @@ use crate::log::Log;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_machine::{Conn, Duration, Instant, Role};
+use chatroom_machine::{Conn, Duration, Instant, Memory, Role};
 
 /// One server of a chat grid.
 pub type ChatServer = Node<Chat>;
@@ -190,27 +190,8 @@ impl Chat {
             return false;
         }
         self.log.append(text);
-        if cx.observes()
-            && let Ok(text) = core::str::from_utf8(text)
-        {
-            cx.emit(ChatEvent::Delivered {
-                sender,
-                conn,
-                text: text.into(),
-            });
-        }
-        let length = text.len() as u64;
-        self.notify(cx, Notification::Delivered { sender, length }, text);
+        announce(&mut self.history, cx, sender, conn, text);
         true
-    }
-
-    /// Sends a line to the current watchers and records it for later ones.
-    #[inline]
-    fn notify(&mut self, cx: &mut Cx<'_>, notification: Notification, text: &[u8]) {
-        self.history.push(notification);
-        if cx.has_subscribers() {
-            cx.publish(&[&notification.head(), text, b"\n"]);
-        }
     }
 
     /// Counts a dropped message of a peer.
@@ -237,8 +218,34 @@ impl Chat {
                 continue;
             }
             cx.emit(ChatEvent::Gap { peer, count });
-            self.notify(cx, Notification::Gap { peer, count }, b"");
+            notify(
+                &mut self.history,
+                cx,
+                Notification::Gap { peer, count },
+                b"",
+            );
         }
+    }
+}
+
+/// Tells checkers and watchers of a text that was appended to the log.
+#[inline]
+fn announce(history: &mut History, cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) {
+    if cx.observes()
+        && let Ok(text) = core::str::from_utf8(text)
+    {
+        let text = text.into();
+        cx.emit(ChatEvent::Delivered { sender, conn, text });
+    }
+    notify(history, cx, Notification::delivered(sender, text), text);
+}
+
+/// Sends a line to the current watchers and records it for later ones.
+#[inline]
+fn notify(history: &mut History, cx: &mut Cx<'_>, notification: Notification, text: &[u8]) {
+    history.push(notification);
+    if cx.has_subscribers() {
+        cx.publish(&[&notification.head(), text, b"\n"]);
     }
 }
 
@@ -246,6 +253,7 @@ impl Protocol for Chat {
     const WORD: &'static str = "msg";
     const RESUMES: bool = true;
     const RESIZES: bool = true;
+    const TAKES_RUNS: bool = true;
 
     type Event = ChatEvent;
     type Options = Options;
@@ -266,6 +274,10 @@ impl Protocol for Chat {
             gaps: Vec::new(),
             announces_at: None,
         }
+    }
+
+    fn use_memory(&mut self, memory: Memory) {
+        self.log.use_memory(memory);
     }
 
     fn longest_command(limits: &Limits) -> usize {
@@ -289,15 +301,20 @@ impl Protocol for Chat {
     }
 
     fn peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        self.notify(cx, Notification::Up(peer), b"");
+        notify(&mut self.history, cx, Notification::Up(peer), b"");
     }
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        self.notify(cx, Notification::Down(peer), b"");
+        notify(&mut self.history, cx, Notification::Down(peer), b"");
     }
 
     fn lost(&mut self, cx: &mut Cx<'_>, peer: u32, count: u64) {
-        self.notify(cx, Notification::Gap { peer, count }, b"");
+        notify(
+            &mut self.history,
+            cx,
+            Notification::Gap { peer, count },
+            b"",
+        );
     }
 
     #[inline]
@@ -314,6 +331,18 @@ impl Protocol for Chat {
         }
         self.count_dropped(cx.now(), peer);
         Ok(Receipt::Missed)
+    }
+
+    fn messages(&mut self, cx: &mut Cx<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
+        // Near the limit, each message needs a decision of its own.
+        if self.log.len() + run.max_bytes() as u64 > self.limit || !self.gaps.is_empty() {
+            return;
+        }
+        let (history, is_heard) = (&mut self.history, cx.observes() || cx.has_subscribers());
+        self.log.extend(run, |text| match is_heard {
+            true => announce(history, cx, peer, Some(conn), text),
+            false => history.push(Notification::delivered(peer, text)),
+        });
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {

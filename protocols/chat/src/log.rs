@@ -1,21 +1,47 @@
 //! The log of one incarnation: every text received, in order, stored in the format of a `get`
 //! reply, so that a reply is a range of the log and needs no copy.
 
-use alloc::vec::Vec;
+mod block;
 
-/// The size of a block in bytes: large enough that its overhead is negligible, small enough that an
-/// almost empty log stays small.
-const BLOCK: usize = 64 << 10;
+use alloc::vec::Vec;
+use block::Block;
+use chatroom_machine::{Memory, PAGES_SIZE};
+use core::hash::{Hash, Hasher};
+
+/// The size of the first blocks in bytes: large enough that their overhead is negligible, small enough
+/// that an almost empty log stays small.
+const SMALL: usize = 64 << 10;
+/// The size of the later ones. The small blocks together are as large, so a log never takes more than
+/// twice its size.
+const LARGE: usize = PAGES_SIZE;
 
 /// Texts joined by commas, in blocks that are never reallocated once full.
-#[derive(Clone, Debug, Default, Hash)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
-    blocks: Vec<Vec<u8>>,
+    blocks: Vec<Block>,
     len: u64,
+    /// The size at which the last block is full.
+    capacity: u64,
     count: u64,
+    /// Where large blocks come from, if not from the heap.
+    memory: Option<Memory>,
+}
+
+/// Hashes the contents, wherever they are.
+impl Hash for Log {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.count.hash(state);
+        for block in &self.blocks {
+            block.bytes().hash(state);
+        }
+    }
 }
 
 impl Log {
+    pub(crate) fn use_memory(&mut self, memory: Memory) {
+        self.memory = Some(memory);
+    }
+
     /// Returns the size in bytes, commas included.
     pub(crate) const fn len(&self) -> u64 {
         self.len
@@ -36,9 +62,9 @@ impl Log {
     pub(crate) fn append(&mut self, text: &[u8]) {
         match self.blocks.last_mut() {
             // Fast path: the comma and the text fit into the last block.
-            Some(block) if self.count > 0 && block.len() + text.len() < BLOCK => {
-                block.push(b',');
-                block.extend_from_slice(text);
+            Some(block) if self.count > 0 && self.len + (text.len() as u64) < self.capacity => {
+                block.append(b",");
+                block.append(text);
                 self.len += 1 + text.len() as u64;
             }
             _ => {
@@ -51,25 +77,77 @@ impl Log {
         self.count += 1;
     }
 
-    fn push(&mut self, mut bytes: &[u8]) {
-        self.len += bytes.len() as u64;
-        while !bytes.is_empty() {
-            let room = match self.blocks.last() {
-                Some(block) => BLOCK - block.len(),
-                None => 0,
+    /// Appends texts, and calls `each` after every one.
+    #[inline]
+    pub(crate) fn extend<'a>(
+        &mut self,
+        texts: &mut impl Iterator<Item = &'a [u8]>,
+        mut each: impl FnMut(&[u8]),
+    ) {
+        while let Some(text) = self.fill_pages(texts, &mut each) {
+            self.append(text);
+            each(text);
+        }
+    }
+
+    /// Appends texts for as long as they fit into a last block that came from outside, whose address
+    /// would otherwise cost a call for each. Returns the text that is next.
+    #[inline]
+    fn fill_pages<'a>(
+        &mut self,
+        texts: &mut impl Iterator<Item = &'a [u8]>,
+        each: &mut impl FnMut(&[u8]),
+    ) -> Option<&'a [u8]> {
+        let Some(Block::Outside { pages, len }) = self.blocks.last_mut() else {
+            return texts.next();
+        };
+        let (bytes, mut end, mut count) = (pages.bytes_mut(), *len, 0);
+        let next = loop {
+            let Some(text) = texts.next() else {
+                break None;
             };
-            if room == 0 {
-                // The first block grows on demand, since most idle servers hold little.
-                let start = if self.blocks.is_empty() { 0 } else { BLOCK };
-                self.blocks.push(Vec::with_capacity(start));
-                continue;
+            let Some([comma, place @ ..]) = bytes.get_mut(end..end + 1 + text.len()) else {
+                break Some(text);
+            };
+            *comma = b',';
+            place.copy_from_slice(text);
+            (end, count) = (end + 1 + text.len(), count + 1);
+            each(text);
+        };
+        self.len += (end - *len) as u64;
+        self.count += count;
+        *len = end;
+        next
+    }
+
+    fn push(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            if self.len == self.capacity {
+                self.add_block();
             }
+            let room = (self.capacity - self.len) as usize;
             let (now, later) = bytes.split_at(room.min(bytes.len()));
             if let Some(block) = self.blocks.last_mut() {
-                block.extend_from_slice(now);
+                block.append(now);
             }
+            self.len += now.len() as u64;
             bytes = later;
         }
+    }
+
+    fn add_block(&mut self) {
+        let heap = |size| Block::Heap(Vec::with_capacity(size));
+        let (block, size) = if self.blocks.is_empty() {
+            // It grows on demand, since most idle servers hold little.
+            (heap(0), SMALL)
+        } else if self.capacity < LARGE as u64 {
+            (heap(SMALL), SMALL)
+        } else {
+            let pages = self.memory.and_then(|memory| memory());
+            (pages.map_or_else(|| heap(LARGE), Block::outside), LARGE)
+        };
+        self.blocks.push(block);
+        self.capacity += size as u64;
     }
 
     /// Appends the bytes in `from..to` to `out`.
@@ -83,11 +161,11 @@ impl Log {
 
     /// Returns the first contiguous piece of the bytes in `from..to`.
     pub(crate) fn piece(&self, from: u64, to: u64) -> &[u8] {
-        let (block, at) = (
-            (from / BLOCK as u64) as usize,
-            (from % BLOCK as u64) as usize,
-        );
-        match self.blocks.get(block) {
+        let (block, at) = match (from / LARGE as u64, (from % LARGE as u64) as usize) {
+            (0, at) => (at / SMALL, at % SMALL),
+            (large, at) => (LARGE / SMALL - 1 + large as usize, at),
+        };
+        match self.blocks.get(block).map(Block::bytes) {
             Some(block) => {
                 let end = block.len().min(at + (to - from) as usize);
                 &block[at..end]
@@ -100,7 +178,9 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::boxed::Box;
     use alloc::vec;
+    use chatroom_machine::Pages;
 
     fn read(log: &Log, from: u64, to: u64) -> Vec<u8> {
         let mut out = vec![];
@@ -121,21 +201,67 @@ mod tests {
         assert_eq!(read(&log, 2, 4), b",c");
     }
 
-    #[test]
-    fn texts_may_span_blocks() {
-        let mut log = Log::default();
-        let text = vec![b'x'; BLOCK / 2 + 1];
-        let mut whole = vec![];
-        for i in 0..9 {
-            if i > 0 {
-                whole.push(b',');
-            }
-            whole.extend_from_slice(&text);
-            log.append(&text);
+    struct Used(Vec<u8>);
+
+    impl Pages for Used {
+        fn bytes(&self) -> &[u8] {
+            &self.0
         }
-        assert_eq!(read(&log, 0, log.len()), whole);
-        assert_eq!(read(&log, 7, log.len()), whole[7..]);
-        let held: usize = log.blocks.iter().map(Vec::capacity).sum();
-        assert!(held <= whole.len() + BLOCK);
+
+        fn bytes_mut(&mut self) -> &mut [u8] {
+            &mut self.0
+        }
+    }
+
+    const GIVES: Memory = || Some(Box::new(Used(vec![b'?'; PAGES_SIZE])));
+    const REFUSES: Memory = || None;
+
+    #[test]
+    fn texts_may_span_blocks_of_any_kind_one_by_one_and_in_runs() {
+        // With their commas, texts of 1023 bytes end just before the end of a block, and after a longer
+        // first text at it or behind it.
+        let cases = [
+            (1023, 1023),
+            (1024, 1023),
+            (1025, 1023),
+            (LARGE + 9, 40_001),
+        ];
+        for (first, length) in cases {
+            let mut texts = vec![vec![b'x'; first]];
+            texts.extend((0..5 * LARGE / 2 / length).map(|at| vec![at as u8; length]));
+            let whole = texts.join(&b',');
+            for (memory, run) in [(GIVES, 1), (GIVES, 100), (REFUSES, 100)] {
+                let (mut log, mut seen) = (Log::default(), Vec::new());
+                log.use_memory(memory);
+                for run in texts.chunks(run) {
+                    log.append(&run[0]);
+                    seen.push(run[0].clone());
+                    let mut rest = run[1..].iter().map(Vec::as_slice);
+                    log.extend(&mut rest, |text| seen.push(text.to_vec()));
+                }
+                assert!(seen == texts);
+                assert_eq!(
+                    (log.len(), log.count()),
+                    (whole.len() as u64, texts.len() as u64)
+                );
+                assert!(read(&log, 0, log.len()) == whole);
+                assert!(read(&log.clone(), 7, log.len() - 1) == whole[7..whole.len() - 1]);
+                let is_outside = matches!(log.blocks.last(), Some(Block::Outside { .. }));
+                assert_eq!(is_outside, memory().is_some());
+                assert!(log.capacity < log.len() + LARGE as u64);
+            }
+        }
+    }
+
+    #[test]
+    fn small_log_stays_small() {
+        let mut log = Log::default();
+        log.use_memory(|| panic!("a large block"));
+        log.append(b"first");
+        assert!(matches!(&log.blocks[..], [Block::Heap(first)] if first.capacity() < 64));
+        while log.len_with(&[0; 999]) <= LARGE as u64 {
+            log.append(&[0; 999]);
+            assert!(log.capacity < log.len() + SMALL as u64);
+        }
     }
 }

@@ -15,6 +15,7 @@ mod model;
 mod order;
 mod places;
 mod resume;
+mod runs;
 mod suspension;
 mod texts;
 mod timing;

@@ -32,7 +32,14 @@ fn link_bytes() -> impl Strategy<Value = Vec<u8>> {
         1 => Just(b"msg 3 \xff\n".to_vec()),
         1 => "(p|ping |msg 3 )".prop_map(String::into_bytes),
     ];
-    prop::collection::vec(line, 1..4).prop_map(|lines| lines.concat())
+    // Several messages of one peer, which a node takes as a run.
+    let run =
+        (0..6u32, prop::collection::vec("[a-c ,\u{e4}]{1,12}", 3..9)).prop_map(|(id, texts)| {
+            let lines = texts.iter().map(|text| format!("msg {id} {text}\n"));
+            lines.collect::<String>().into_bytes()
+        });
+    let part = prop_oneof![4 => line, 1 => run];
+    prop::collection::vec(part, 1..4).prop_map(|parts| parts.concat())
 }
 
 fn master_bytes() -> impl Strategy<Value = Vec<u8>> {
@@ -287,7 +294,7 @@ proptest! {
     #[test]
     fn node_behaves_like_the_reference_model(
         steps in steps(),
-        log in prop_oneof![3 => Just(1u64 << 30), 1 => 5..40u64],
+        log in prop_oneof![3 => Just(1u64 << 30), 1 => 5..40u64, 1 => 40..400u64],
     ) {
         let mut pair = Pair::new(log);
         for step in steps {
