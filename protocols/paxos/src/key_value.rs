@@ -171,6 +171,7 @@ fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
 impl StateMachine for KeyValue {
     const WORD: &'static str = "kv";
     const FRAMES: bool = true;
+    const REPLIES_FIRST: bool = true;
     const FULL: &'static str = "the store is full: delete some keys first";
 
     /// Writes each key and value as `LENGTH-BYTES`.

@@ -55,6 +55,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                     cx.emit(PaxosEvent::Decided { slot, value });
                 }
                 self.apply(cx, &value);
+                // Many replies would hold up the next proposal.
+                if S::REPLIES_FIRST && value.commands().nth(1).is_none() {
+                    cx.reply_first();
+                }
             }
             Output::Leading(ballot) => {
                 cx.emit(PaxosEvent::Leading { ballot });

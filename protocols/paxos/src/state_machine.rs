@@ -69,6 +69,11 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// quorum. `None` means no limit.
     const COMMAND_TIMEOUT: Option<Duration> = Some(Duration::from_millis(2_000));
 
+    /// Whether the reply to a single command is sent before its decision is announced to the other
+    /// servers, which is faster. Its client then more often finds the command missing in a
+    /// [local](Consistency::Local) query at another server.
+    const REPLIES_FIRST: bool = false;
+
     /// Whether clients may let a server crash at a certain [step](crate::CrashPoint) of the protocol,
     /// as the lab does.
     const CRASH_POINTS: bool = false;
