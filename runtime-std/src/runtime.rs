@@ -1,6 +1,6 @@
 //! The threads, and the state that they share under a lock.
 
-use crate::waiting::{BATCH, Token, Waiting, until_readable};
+use crate::waiting::{BATCH, Token, Waiting, stays, until_readable};
 use chatroom_driver::{
     self as driver, Change, Driver, Error, Events, Files, Interest, Observer, Outcome, Progress,
     Stop,
@@ -58,6 +58,9 @@ struct Watched {
     /// Whether the polling thread waits until the socket is writable.
     writes: bool,
     reader: Reader,
+    /// What the poller waits for.
+    armed: Interest,
+    socket: Arc<TcpStream>,
 }
 
 /// Which thread reads from a connection.
@@ -98,16 +101,23 @@ impl<M, O> State<M, O> {
         (watched.conn == conn).then_some(watched)
     }
 
-    fn watched_or_new(&mut self, conn: Conn) -> &mut Watched {
-        let slot = conn.slot();
+    /// Returns `None` if the connection is already closed.
+    fn watched_or_new(&mut self, conn: Conn) -> Option<&mut Watched>
+    where
+        M: Machine,
+        O: Observer<M>,
+    {
+        let (slot, socket) = (conn.slot(), self.driver.socket(conn)?);
         if self.watched.len() <= slot {
             self.watched.resize_with(slot + 1, || None);
         }
-        self.watched[slot].get_or_insert(Watched {
+        Some(self.watched[slot].get_or_insert_with(|| Watched {
             conn,
             writes: false,
             reader: Reader::Unassigned,
-        })
+            armed: Interest::NONE,
+            socket: Arc::clone(socket),
+        }))
     }
 }
 
@@ -260,17 +270,17 @@ where
         let Some(watched) = state.watched(conn) else {
             return;
         };
-        let writes = watched.writes && (event.broken || event.ready.write);
-        if writes {
+        if !stays(watched.armed) {
+            watched.armed = Interest::NONE;
+        }
+        if watched.writes && (event.broken || event.ready.write) {
             watched.writes = false;
             state.driver.writable(conn);
             self.settle(state);
         }
-        let polls = |state: &mut State<M, O>| {
-            let watched = state.watched(conn);
-            watched.is_some_and(|watched| matches!(watched.reader, Reader::PollingThread(_)))
-        };
-        if (event.broken || event.ready.read) && polls(state) {
+        let watched = state.watched(conn);
+        let polls = watched.is_some_and(|it| matches!(it.reader, Reader::PollingThread(_)));
+        if (event.broken || event.ready.read) && polls {
             let progress = state.driver.readable(conn);
             self.apply_changes(state);
             let is_busy = progress == Progress::More || state.store_due;
@@ -288,11 +298,7 @@ where
                 watched.reader = Reader::Unassigned;
             }
         }
-        // The poller reports an interest only once. After a write, the driver has already requested
-        // another event if it needs one.
-        if !writes || polls(state) {
-            self.watch(state, conn);
-        }
+        self.watch(state, conn);
     }
 
     /// Runs the reader thread of a connection.
@@ -371,15 +377,14 @@ where
     fn apply_change(&self, state: &mut State<M, O>, change: Change) {
         match change {
             Change::Opened(conn) => {
-                // The connection may already be closed.
-                if state.driver.socket(conn).is_some() {
-                    state.watched_or_new(conn).reader = Reader::PollingThread(Polled::default());
+                if let Some(watched) = state.watched_or_new(conn) {
+                    watched.reader = Reader::PollingThread(Polled::default());
                     self.watch(state, conn);
                 }
             }
             Change::Write(conn) => {
-                if state.driver.socket(conn).is_some() {
-                    state.watched_or_new(conn).writes = true;
+                if let Some(watched) = state.watched_or_new(conn) {
+                    watched.writes = true;
                     self.watch(state, conn);
                 }
             }
@@ -393,12 +398,13 @@ where
                 Some(Reader::Unassigned) | None => {}
             },
             Change::Closed(conn) => {
-                self.waiting.forget(Token::Conn(conn));
                 if state.watched(conn).is_some()
                     && let Some(watched) = state.watched[conn.slot()].take()
-                    && let Reader::OwnThread(gate) = watched.reader
                 {
-                    gate.notify_one();
+                    self.waiting.unwatch(conn, &watched.socket);
+                    if let Reader::OwnThread(gate) = watched.reader {
+                        gate.notify_one();
+                    }
                 }
             }
             Change::Store => state.store_due = true,
@@ -425,9 +431,8 @@ where
             read: matches!(watched.reader, Reader::PollingThread(_)) && !paused,
             write: watched.writes,
         };
-        if !interest.is_none()
-            && let Some(socket) = state.driver.socket(conn)
-            && self.waiting.watch(conn, socket, interest).is_err()
+        if std::mem::replace(&mut watched.armed, interest) != interest
+            && self.waiting.watch(conn, &watched.socket, interest).is_err()
         {
             state.driver.abandon(conn);
         }

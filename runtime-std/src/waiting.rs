@@ -65,20 +65,30 @@ impl Waiting {
         self.poller.modify(socket, key, interest, always)
     }
 
-    /// Waits once for `interest` on `socket`. Replaces any earlier interest.
+    /// Waits for `interest` on `socket`: once, unless it [`stays`]. Replaces any earlier interest.
     pub(crate) fn watch(
         &self,
         conn: Conn,
         socket: &Arc<TcpStream>,
         interest: Interest,
     ) -> io::Result<()> {
-        let (key, once) = (Token::Conn(conn).key(), PollMode::Oneshot);
-        match self.poller.modify(socket, key, interest, once) {
+        let key = Token::Conn(conn).key();
+        let mode = match stays(interest) {
+            true => PollMode::Level,
+            false => PollMode::Oneshot,
+        };
+        match self.poller.modify(socket, key, interest, mode) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.poller.add(socket, key, interest, once)
+                self.poller.add(socket, key, interest, mode)
             }
             done => done,
         }
+    }
+
+    /// Stops waiting for a connection. Its socket may linger, and would be reported again and again.
+    pub(crate) fn unwatch(&self, conn: Conn, socket: &Arc<TcpStream>) {
+        // This fails only if it was never watched.
+        let _ = self.poller.delete(socket, Token::Conn(conn).key());
     }
 
     /// Stops waiting for a source that is closed, or is about to be.
@@ -131,6 +141,12 @@ impl Token {
             _ => Self::Conn(Conn::new(slot, generation)),
         }
     }
+}
+
+/// Returns whether the poller goes on waiting for `interest` after an event. It does for input alone,
+/// which saves a system call for each heartbeat and each rare message.
+pub(crate) fn stays(interest: Interest) -> bool {
+    interest == Interest::READ
 }
 
 /// Blocks until `socket` has input or has ended. Returns `false` if it is broken.
