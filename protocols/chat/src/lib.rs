@@ -229,7 +229,7 @@ impl Chat {
 }
 
 /// Tells checkers and watchers of a text that was appended to the log.
-#[inline]
+#[inline(always)]
 fn announce(history: &mut History, cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) {
     if cx.observes()
         && let Ok(text) = core::str::from_utf8(text)
@@ -241,7 +241,7 @@ fn announce(history: &mut History, cx: &mut Cx<'_>, sender: u32, conn: Option<Co
 }
 
 /// Sends a line to the current watchers and records it for later ones.
-#[inline]
+#[inline(always)]
 fn notify(history: &mut History, cx: &mut Cx<'_>, notification: Notification, text: &[u8]) {
     history.push(notification);
     if cx.has_subscribers() {
@@ -338,11 +338,15 @@ impl Protocol for Chat {
         if self.log.len() + run.max_bytes() as u64 > self.limit || !self.gaps.is_empty() {
             return;
         }
-        let (history, is_heard) = (&mut self.history, cx.observes() || cx.has_subscribers());
-        self.log.extend(run, |text| match is_heard {
-            true => announce(history, cx, peer, Some(conn), text),
-            false => history.push(Notification::delivered(peer, text)),
-        });
+        let (log, history) = (&mut self.log, &mut self.history);
+        // Decided once for the run, which keeps the usual loop short.
+        if cx.observes() || cx.has_subscribers() {
+            log.extend(run, |text| announce(history, cx, peer, Some(conn), text));
+        } else {
+            log.extend(run, |text| {
+                history.push(Notification::delivered(peer, text))
+            });
+        }
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {

@@ -58,21 +58,15 @@ impl Log {
     }
 
     /// Appends a text.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn append(&mut self, text: &[u8]) {
         match self.blocks.last_mut() {
             // Fast path: the comma and the text fit into the last block.
             Some(block) if self.count > 0 && self.len + (text.len() as u64) < self.capacity => {
-                block.append(b",");
-                block.append(text);
+                block.append_after_comma(text);
                 self.len += 1 + text.len() as u64;
             }
-            _ => {
-                if self.count > 0 {
-                    self.push(b",");
-                }
-                self.push(text);
-            }
+            _ => self.append_in_pieces(text),
         }
         self.count += 1;
     }
@@ -120,6 +114,14 @@ impl Log {
         next
     }
 
+    #[cold]
+    fn append_in_pieces(&mut self, text: &[u8]) {
+        if self.count > 0 {
+            self.push(b",");
+        }
+        self.push(text);
+    }
+
     fn push(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.len == self.capacity {
@@ -161,15 +163,23 @@ impl Log {
 
     /// Returns the first contiguous piece of the bytes in `from..to`.
     pub(crate) fn piece(&self, from: u64, to: u64) -> &[u8] {
-        let (block, at) = match (from / LARGE as u64, (from % LARGE as u64) as usize) {
-            (0, at) => (at / SMALL, at % SMALL),
-            (large, at) => (LARGE / SMALL - 1 + large as usize, at),
-        };
-        match self.blocks.get(block).map(Block::bytes) {
-            Some(block) => {
-                let end = block.len().min(at + (to - from) as usize);
-                &block[at..end]
+        let length = (to - from) as usize;
+        match self.blocks.get((from / SMALL as u64) as usize) {
+            Some(Block::Heap(block)) if from < LARGE as u64 => {
+                let at = from as usize % SMALL;
+                &block[at..block.len().min(at + length)]
             }
+            _ => self.large_piece(from, length),
+        }
+    }
+
+    // Kept out of the usual case, which would otherwise save registers for it.
+    #[inline(never)]
+    fn large_piece(&self, from: u64, length: usize) -> &[u8] {
+        let index = LARGE / SMALL - 1 + (from / LARGE as u64) as usize;
+        let at = (from % LARGE as u64) as usize;
+        match self.blocks.get(index).map(Block::bytes) {
+            Some(block) => &block[at..block.len().min(at + length)],
             None => &[],
         }
     }

@@ -32,8 +32,24 @@ impl Block {
         }
     }
 
+    /// Appends a comma and a text, for which there is room.
+    #[inline(always)]
+    pub(super) fn append_after_comma(&mut self, text: &[u8]) {
+        match self {
+            Self::Heap(block) => {
+                block.push(b',');
+                block.extend_from_slice(text);
+            }
+            Self::Outside { pages, len } => {
+                let place = &mut pages.bytes_mut()[*len..][..=text.len()];
+                place[0] = b',';
+                place[1..].copy_from_slice(text);
+                *len += place.len();
+            }
+        }
+    }
+
     /// Appends bytes for which there is room.
-    #[inline]
     pub(super) fn append(&mut self, bytes: &[u8]) {
         match self {
             Self::Heap(block) => block.extend_from_slice(bytes),
