@@ -13,6 +13,7 @@ it is slower. The files of the store and of commit are in the working directory,
 """
 import argparse
 import ctypes
+import mmap
 import os
 import pathlib
 import signal
@@ -27,8 +28,6 @@ import time
 MASTERS = 10000
 CLONE_NEWNET = 0x40000000
 LIBC = ctypes.CDLL(None, use_errno=True)
-# A burst is over when the grid has used less than this share of a processor for IDLE seconds.
-IDLE_SHARE, IDLE = 0.5, 0.02
 
 
 class Grid:
@@ -107,17 +106,6 @@ class Grid:
                     total += int(line.split()[1])
         return total / self.n
 
-    def settle(self):
-        """Waits until the servers are idle. Returns when they became so."""
-        busy, used = time.perf_counter(), self.cpu()
-        while True:
-            time.sleep(0.002)
-            now, cpu = time.perf_counter(), self.cpu()
-            if cpu - used > IDLE_SHARE * (now - busy):
-                busy, used = now, cpu
-            elif now - busy > IDLE:
-                return busy
-
 
 def ask(master, command):
     """Returns the reply to a command."""
@@ -129,6 +117,19 @@ def ask(master, command):
             sys.exit("beside.py: a server closed the connection instead of answering %r." % command)
         reply += piece
     return reply.decode().rstrip("\n")
+
+
+def count_texts(master: socket.socket) -> int:
+    """Returns the number of texts in a server's log."""
+    return int(ask(master, "status").split(" texts=")[1].split()[0])
+
+
+def warm_memory(size: int) -> None:
+    """Touches and frees memory for a burst: a virtual machine pays much for what was free for long."""
+    with mmap.mmap(-1, size + size // 4, flags=mmap.MAP_PRIVATE) as memory:
+        memory.madvise(mmap.MADV_HUGEPAGE)
+        for offset in range(0, len(memory), mmap.PAGESIZE):
+            memory[offset] = 1
 
 
 def paced(grid, texts=250, interval=0.001):
@@ -167,12 +168,17 @@ def burst(size, speakers):
         texts = int(3_000_000 / (grid.n * (8 + size / 16)) / len(speaking))
         lines = b"".join(b"broadcast %0*d\n" % (size, i) for i in range(texts))
         threads = [threading.Thread(target=master.sendall, args=(lines,)) for master in speaking]
+        expected = count_texts(speaking[0]) + texts * len(speaking)
+        warm_memory(len(lines) * len(speaking) * grid.n)
         used, began = grid.cpu(), time.perf_counter()
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
-        took = grid.settle() - began
+        for master in grid.masters:
+            while count_texts(master) < expected:
+                time.sleep(0.001)
+        took = time.perf_counter() - began
         deliveries = texts * len(speaking) * grid.n
         return {"deliveries": deliveries / took, "CPU": (grid.cpu() - used) / deliveries}
     return run

@@ -1,18 +1,21 @@
-//! Throughput: all broadcasts are sent at once, and the run ends when the servers are idle.
+//! Throughput: all broadcasts are sent at once, and the run ends when every server has them.
 
 use crate::Res;
-use crate::floor;
+use crate::floor::FanOut;
 use crate::grid::Grid;
 use crate::probe::Cpu;
 use crate::results::{Case, Entry, Results};
+use crate::sink::warm_memory;
 use crate::subject::Subject;
 use crate::text;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-/// How often the servers' CPU time is checked.
+/// How often a server is asked for its number of texts.
+const ASKING: Duration = Duration::from_millis(1);
+/// How often the CPU time of servers is checked that can't be asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A grid is done once it has used less than nine tenths of a processor for this long. This exceeds
+/// These are done once they have used less than nine tenths of a processor for this long. This exceeds
 /// the first retransmission timeout (200 ms), and heartbeats use less CPU time.
 const QUIET: Duration = Duration::from_millis(300);
 /// The time limit for a run.
@@ -44,59 +47,64 @@ pub(crate) fn measure(
         let lines = text::broadcasts(id, 0, own, case.bytes);
         said.push((grid.masters[id].socket()?, lines));
     }
-    let used = cpu.used()?;
-    let begin = Instant::now();
-    let (busy_until, busy_used) = std::thread::scope(|scope| -> Res<_> {
+    // On a connection of its own, which a server that does not know the command may close.
+    let can_count = matches!(grid.connect(0)?.texts(), Ok(Some(_)));
+    warm_memory(count * case.n * (case.bytes + 1));
+    let (used, begin) = (cpu.used()?, Instant::now());
+    let (end, used_at_end) = std::thread::scope(|scope| -> Res<_> {
         let writers: Vec<_> = said
-            .into_iter()
-            .map(|(mut socket, lines)| scope.spawn(move || socket.write_all(&lines)))
+            .iter_mut()
+            .map(|(socket, lines)| scope.spawn(move || socket.write_all(lines)))
             .collect();
-        let (mut last, mut last_used) = (begin, used);
-        let (mut busy_until, mut busy_used) = (begin, used);
-        loop {
-            std::thread::sleep(POLL_INTERVAL);
-            let (now, now_used) = (Instant::now(), cpu.used()?);
-            if (now_used - last_used) * 10 > (now - last) * 9 {
-                (busy_until, busy_used) = (now, now_used);
-            }
-            (last, last_used) = (now, now_used);
-            if writers.iter().all(|w| w.is_finished()) && now - busy_until > QUIET {
-                break;
-            }
-            if now - begin > TIMEOUT {
-                return Err("the servers were still busy after two minutes".into());
-            }
-        }
+        let is_said = || writers.iter().all(|writer| writer.is_finished());
+        let idle = (!can_count)
+            .then(|| until_idle(&cpu, is_said))
+            .transpose()?;
         for writer in writers {
             writer.join().map_err(|_| "a writer panicked")??;
         }
-        Ok((busy_until, busy_used))
+        idle.map_or_else(|| until_delivered(&mut grid, &cpu, count), Ok)
     })?;
     grid.check_logs(&per, case.bytes)?;
-    let done = (count * case.n) as f64;
-    let at = Entry {
-        section: "throughput",
-        subject: &subject.name,
+    FanOut::of(count * case.n, end - begin, used_at_end - used).add_to(
+        results,
+        &subject.name,
         case,
-    };
-    let seconds = (busy_until - begin).as_secs_f64();
-    results.add(at, "deliveries", "1/s", done / seconds);
-    let cpu_us = (busy_used - used).as_secs_f64() * 1e6;
-    results.add(at, "CPU per delivery", "µs", cpu_us / done);
+    );
     Ok(())
 }
 
-/// Makes the same measurement with raw sockets.
-pub(crate) fn floor(results: &mut Results, case: Case, deliveries: usize) -> Res<()> {
-    let fan_out = floor::fan_out(case.n - 1, case.bytes, broadcasts(case, deliveries))?;
-    let at = Entry {
-        section: "throughput",
-        subject: "floor",
-        case,
-    };
-    results.add(at, "deliveries", "1/s", fan_out.rate);
-    results.add(at, "CPU per delivery", "µs", fan_out.cpu);
-    Ok(())
+/// Waits until every server has `count` texts. Returns the time, and the CPU time used until then.
+fn until_delivered(grid: &mut Grid, cpu: &Cpu, count: usize) -> Res<(Instant, Duration)> {
+    let begin = Instant::now();
+    for master in &mut grid.masters {
+        while master.texts()?.ok_or("a status without texts")? < count {
+            if begin.elapsed() > TIMEOUT {
+                return Err("texts were still missing after two minutes".into());
+            }
+            std::thread::sleep(ASKING);
+        }
+    }
+    Ok((Instant::now(), cpu.used()?))
+}
+
+/// Returns when the servers were last busy, and the CPU time used until then. On a busy machine this is
+/// too early.
+fn until_idle(cpu: &Cpu, is_said: impl Fn() -> bool) -> Res<(Instant, Duration)> {
+    let begin = (Instant::now(), cpu.used()?);
+    let (mut last, mut busy) = (begin, begin);
+    while !is_said() || last.0 - busy.0 <= QUIET {
+        std::thread::sleep(POLL_INTERVAL);
+        let now = (Instant::now(), cpu.used()?);
+        if (now.1 - last.1) * 10 > (now.0 - last.0) * 9 {
+            busy = now;
+        }
+        if now.0 - begin.0 > TIMEOUT {
+            return Err("the servers were still busy after two minutes".into());
+        }
+        last = now;
+    }
+    Ok(busy)
 }
 
 /// Measures the CPU time per delivery, in µs, beyond what the grid uses at rest. One server makes

@@ -2,6 +2,8 @@
 
 use crate::Res;
 use crate::probe::Cpu;
+use crate::results::{Case, Entry, Results};
+use crate::sink::{BATCH, Sink, warm_memory};
 use nix::poll::PollTimeout;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use std::io::{ErrorKind, Read, Write};
@@ -11,14 +13,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Bytes of each write and each read.
-const BATCH: usize = 64 * 1024;
-
 /// Deliveries per second, and CPU µs per delivery, of both sides together.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FanOut {
     pub(crate) rate: f64,
     pub(crate) cpu: f64,
+}
+
+impl FanOut {
+    pub(crate) fn of(deliveries: usize, took: Duration, used: Duration) -> Self {
+        Self {
+            rate: deliveries as f64 / took.as_secs_f64(),
+            cpu: used.as_secs_f64() * 1e6 / deliveries as f64,
+        }
+    }
+
+    pub(crate) fn add_to(self, results: &mut Results, subject: &str, case: Case) {
+        let section = "throughput";
+        let at = Entry {
+            section,
+            subject,
+            case,
+        };
+        results.add(at, "deliveries", "1/s", self.rate);
+        results.add(at, "CPU per delivery", "µs", self.cpu);
+    }
 }
 
 fn pair() -> Res<(TcpStream, TcpStream)> {
@@ -30,8 +49,8 @@ fn pair() -> Res<(TcpStream, TcpStream)> {
     Ok((near, far))
 }
 
-/// One thread writes `count` lines of `bytes` to each of `peers` sockets, in large batches; a
-/// thread for each socket reads and splits the lines.
+/// One thread keeps `count` lines of `bytes` and writes them to each of `peers` sockets, in large
+/// batches; a thread for each socket reads, counts and keeps them.
 pub(crate) fn fan_out(peers: usize, bytes: usize, count: usize) -> Res<FanOut> {
     let mut line = vec![b'x'; bytes];
     line.push(b'\n');
@@ -40,45 +59,42 @@ pub(crate) fn fan_out(peers: usize, bytes: usize, count: usize) -> Res<FanOut> {
     let rounds = count.div_ceil(lines);
     let pairs: Vec<_> = (0..peers).map(|_| pair()).collect::<Res<_>>()?;
     let (mut near, far): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
-    let cpu = Cpu::own();
-    let (used, begin) = (cpu.used()?, Instant::now());
-    let found = std::thread::scope(|scope| -> Res<usize> {
-        let readers: Vec<_> = far
-            .into_iter()
-            .map(|socket| scope.spawn(move || split(socket)))
-            .collect();
+    let (mut own, count) = (Sink::default(), rounds * lines);
+    let deliveries = count * (peers + 1);
+    warm_memory(deliveries * line.len());
+    deliver(&Cpu::own(), far, b'\n', count, deliveries, || {
         for _ in 0..rounds {
+            own.keep(&batch);
             for socket in &mut near {
                 socket.write_all(&batch)?;
             }
         }
-        near.clear();
-        let mut found = 0;
-        for reader in readers {
-            found += reader.join().map_err(|_| "a reader panicked")??;
-        }
-        Ok(found)
-    })?;
-    if found != rounds * lines * peers {
-        return Err("the baseline lost lines".into());
-    }
-    let deliveries = found as f64;
-    Ok(FanOut {
-        rate: deliveries / begin.elapsed().as_secs_f64(),
-        cpu: (cpu.used()? - used).as_secs_f64() * 1e6 / deliveries,
+        Ok(())
     })
 }
 
-/// Reads to the end of the stream and counts the lines.
-fn split(mut socket: TcpStream) -> Res<usize> {
-    let mut buffer = vec![0; BATCH];
-    let mut found = 0;
-    loop {
-        match socket.read(&mut buffer)? {
-            0 => return Ok(found),
-            count => found += memchr::memchr_iter(b'\n', &buffer[..count]).count(),
-        }
-    }
+/// Measures `deliveries`: from the start of `send` until every receiver has kept `count` texts, each of
+/// which has one `mark`.
+pub(crate) fn deliver(
+    cpu: &Cpu,
+    receivers: Vec<TcpStream>,
+    mark: u8,
+    count: usize,
+    deliveries: usize,
+    send: impl FnOnce() -> Res<()>,
+) -> Res<FanOut> {
+    let (used, begin) = (cpu.used()?, Instant::now());
+    // Freeing them is not measured.
+    let _sinks = std::thread::scope(|scope| -> Res<Vec<Sink>> {
+        let receive = |socket| scope.spawn(move || Sink::receive(socket, mark, count));
+        let readers: Vec<_> = receivers.into_iter().map(receive).collect();
+        send()?;
+        let ended = readers.into_iter().map(|reader| reader.join());
+        ended
+            .map(|end| end.map_err(|_| "a reader panicked")?)
+            .collect()
+    })?;
+    Ok(FanOut::of(deliveries, begin.elapsed(), cpu.used()? - used))
 }
 
 /// Returns the times of `count` round trips of a line between two processes.

@@ -51,7 +51,7 @@ impl Process {
         Ok(process)
     }
 
-    fn pid(&self) -> Pid {
+    pub(crate) fn pid(&self) -> Pid {
         Pid::from_raw(self.0.id().cast_signed())
     }
 
@@ -186,9 +186,14 @@ impl Grid {
 
     /// Checks that every log has exactly what each speaker sent.
     pub(crate) fn check_logs(&mut self, per: &[usize], bytes: usize) -> Res<()> {
+        let mut checked = None;
         for (id, master) in self.masters.iter_mut().enumerate() {
             let reply = master.ask(b"get\n")?;
-            text::check(&reply, per, bytes).map_err(|e| format!("the log of {id}: {e}"))?;
+            // With one speaker all are equal, and comparing is much faster.
+            if checked.as_ref() != Some(&reply) {
+                text::check(&reply, per, bytes).map_err(|e| format!("the log of {id}: {e}"))?;
+                checked = Some(reply);
+            }
         }
         Ok(())
     }

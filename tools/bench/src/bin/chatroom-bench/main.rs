@@ -1,6 +1,7 @@
 //! Benchmarks real grids and replicated logs through the command line, and other servers and raw
 //! sockets for comparison. Linux only.
 
+mod broker;
 mod flood;
 mod floor;
 mod grid;
@@ -11,10 +12,13 @@ mod master;
 mod probe;
 mod replicated;
 mod results;
+mod sink;
 mod subject;
 mod table;
 mod text;
 
+use broker::Broker;
+use clap::builder::RangedU64ValueParser;
 use clap::{Parser, ValueEnum};
 use nix::sys::signal::Signal;
 use replicated::Store;
@@ -49,6 +53,10 @@ struct Options {
     /// Grid sizes; above 16 only start and rest are measured
     #[arg(long, value_delimiter = ',', default_value = "3,8,16,64")]
     n: Vec<usize>,
+    /// Lengths of the texts whose throughput is measured
+    #[arg(long, value_delimiter = ',', default_value = "16,64,1024")]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(text::SHORTEST as u64..=65_536))]
+    bytes: Vec<usize>,
     /// How often to repeat each measurement
     #[arg(long, default_value_t = 5)]
     runs: usize,
@@ -78,12 +86,14 @@ struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Section {
-    /// Deliveries per second, and CPU time per delivery
+    /// Deliveries per second, and CPU time per delivery; also of NATS and Redis if they are installed
     Thr,
     /// CPU time per delivery when there is nothing to coalesce
     Paced,
     /// Latency until the last log has a broadcast
     Lat,
+    /// The quick part of `lat`: the latency that a client sees who polls with `get`
+    Get,
     /// Time from the start until all servers are connected
     Start,
     /// CPU time, wake-ups and memory at rest
@@ -238,18 +248,37 @@ impl Session<'_> {
         let quick = self.options.quick;
         let deliveries = if quick { 1_000_000 } else { 8_000_000 };
         for n in self.sizes(16) {
-            for bytes in [16, 64, 1024] {
+            for bytes in self.options.bytes.clone() {
                 for all in [false, true] {
                     let case = Case { n, bytes, all };
                     let name = format!("throughput, n {n}, {bytes} B, all {all}");
                     if !all {
-                        self.attempt(&name, |results| flood::floor(results, case, deliveries));
+                        self.baselines(&name, case, flood::broadcasts(case, deliveries));
                     }
                     self.each(&name, |results, subject| {
                         flood::measure(results, subject, case, deliveries)
                     });
                 }
             }
+        }
+    }
+
+    /// Measures how fast raw sockets and brokers deliver `count` texts of one speaker.
+    fn baselines(&mut self, name: &str, case: Case, count: usize) {
+        self.attempt(name, |results| {
+            floor::fan_out(case.n - 1, case.bytes, count)?.add_to(results, "floor", case);
+            Ok(())
+        });
+        let disk = self.options.disk.clone();
+        for broker in Broker::installed() {
+            self.attempt(&format!("{}, {name}", broker.name), |results| {
+                with_directory(&disk, |files| {
+                    // Fewer texts, so that the burst takes about as long as that of a grid.
+                    let fan_out = broker.fan_out(files, case, count / 4)?;
+                    fan_out.add_to(results, &broker.name, case);
+                    Ok(())
+                })
+            });
         }
     }
 
@@ -296,7 +325,8 @@ impl Session<'_> {
     }
 
     fn latency(&mut self) {
-        if !self.wants(Section::Lat) {
+        let watches = self.wants(Section::Lat);
+        if !watches && !self.wants(Section::Get) {
             return;
         }
         let count = if self.options.quick { 300 } else { 2000 };
@@ -305,7 +335,7 @@ impl Session<'_> {
             self.attempt(&name, |results| latency::floor(results, n, count));
             self.each(&name, |results, subject| {
                 latency::polled(results, subject, n, count / 4)?;
-                if subject.is_ours() {
+                if watches && subject.is_ours() {
                     latency::watched(results, subject, n, count)?;
                 }
                 Ok(())

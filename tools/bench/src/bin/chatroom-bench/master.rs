@@ -12,6 +12,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Master {
     socket: TcpStream,
     buffer: Vec<u8>,
+    /// Space for one read.
+    came: Vec<u8>,
 }
 
 impl Master {
@@ -22,6 +24,7 @@ impl Master {
         Ok(Self {
             socket,
             buffer: Vec::new(),
+            came: vec![0; 256 * 1024],
         })
     }
 
@@ -37,7 +40,6 @@ impl Master {
     /// Returns the next line, without its newline.
     pub(crate) fn line(&mut self) -> Res<Vec<u8>> {
         let mut searched = 0;
-        let mut came = vec![0; 256 * 1024];
         loop {
             if let Some(at) = memchr::memchr(b'\n', &self.buffer[searched..]) {
                 let rest = self.buffer.split_off(searched + at + 1);
@@ -46,9 +48,9 @@ impl Master {
                 return Ok(line);
             }
             searched = self.buffer.len();
-            match self.socket.read(&mut came) {
+            match self.socket.read(&mut self.came) {
                 Ok(0) => return Err("a server closed its master's connection".into()),
-                Ok(count) => self.buffer.extend_from_slice(&came[..count]),
+                Ok(count) => self.buffer.extend_from_slice(&self.came[..count]),
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) => return Err(format!("no reply from a server: {e}").into()),
             }
@@ -65,6 +67,21 @@ impl Master {
         let line = std::str::from_utf8(line)?;
         let ids = line.strip_prefix("alive ").ok_or("no answer to alive")?;
         Ok(ids.split(',').map(str::parse).collect::<Result<_, _>>()?)
+    }
+
+    /// Returns the number of texts in the server's log; `None` if it has no `status` that tells.
+    pub(crate) fn texts(&mut self) -> Res<Option<usize>> {
+        // Every server answers the second command.
+        self.send(b"status\nalive\n")?;
+        let mut texts = None;
+        loop {
+            let line = String::from_utf8(self.line()?)?;
+            if line.starts_with("alive ") {
+                return Ok(texts);
+            }
+            let field = line.split(' ').find_map(|it| it.strip_prefix("texts="));
+            texts = field.map(str::parse).transpose()?;
+        }
     }
 
     pub(crate) fn alive(&mut self) -> Res<Vec<usize>> {

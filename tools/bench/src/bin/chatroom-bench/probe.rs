@@ -1,9 +1,10 @@
-//! The resource usage of processes.
+//! The resource usage of processes, and the versions of programs.
 
 use crate::Res;
 use nix::time::{ClockId, clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 use procfs::process::Process;
+use std::process::Command;
 use std::time::Duration;
 
 /// The sum of the CPU clocks of some processes, exact to the nanosecond.
@@ -29,6 +30,14 @@ impl Cpu {
         }
         Ok(sum)
     }
+}
+
+/// Returns the version of a program; `None` if it is not installed.
+pub(crate) fn version(program: &str) -> Option<String> {
+    let response = Command::new(program).arg("--version").output().ok()?;
+    let response = String::from_utf8(response.stdout).ok()?;
+    let number = response.split([' ', '\n']).find(|w| w.contains('.'))?;
+    Some(number.trim_start_matches(['v', '=']).to_owned())
 }
 
 /// Returns how often the threads of a process have gone to sleep voluntarily.

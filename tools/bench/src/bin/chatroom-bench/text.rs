@@ -29,13 +29,13 @@ pub(crate) fn count(reply: &[u8]) -> usize {
 /// Checks that a reply to `get` has exactly `per[speaker]` texts of each speaker, whole and in
 /// order.
 pub(crate) fn check(reply: &[u8], per: &[usize], bytes: usize) -> Res<()> {
-    let mut next = vec![0; per.len()];
+    let (mut next, padding) = (vec![0; per.len()], vec![b'x'; bytes - SHORTEST]);
     let mut rest = reply.strip_prefix(b"messages ").ok_or("no answer to get")?;
     while !rest.is_empty() {
         let end = memchr::memchr(b',', rest).unwrap_or(rest.len());
         let text = &rest[..end];
         rest = rest.get(end + 1..).unwrap_or(&[]);
-        if text.len() != bytes || text[SHORTEST..].iter().any(|&b| b != b'x') {
+        if text.len() != bytes || text[SHORTEST..] != padding {
             return Err(format!(
                 "a text of {} bytes instead of {bytes}, or with other content",
                 text.len()

@@ -5,6 +5,7 @@ use super::etcd::Etcd;
 use super::nats::Nats;
 use crate::Res;
 use crate::grid::{Process, TIMEOUT};
+use crate::probe::version;
 use crate::subject::Subject;
 use nix::sys::signal::Signal;
 use std::fs;
@@ -51,12 +52,6 @@ impl Store {
                 },
             })
         });
-        let version = |program: &str| {
-            let response = Command::new(program).arg("--version").output().ok()?;
-            let response = String::from_utf8(response.stdout).ok()?;
-            let number = response.split([' ', '\n']).find(|w| w.contains('.'))?;
-            Some(number.trim_start_matches('v').to_owned())
-        };
         let etcd = version("etcd").map(|version| Self {
             name: format!("etcd {version}"),
             how: "",
