@@ -344,7 +344,11 @@ def arguments(argv):
         prog="grading.py", description="Runs every script of a folder through master.py.",
         epilog=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("dir", nargs="?", metavar="DIR", default=os.path.join(HERE, "tests"),
-                        help="the folder of the cases (default: tests/ beside this file)")
+                        help="the folder of the cases, here or else beside this file (default: tests/ beside"
+                             " this file)")
+    parser.add_argument("--output", default=KEPT, metavar="DIR", type=os.path.abspath,
+                        help="where the output is kept (default: test_output/ beside this file, or here for"
+                             " `chatroom grade`)")
     parser.add_argument("--runtime", choices=["std", "smol"], help="the servers' runtime")
     parser.add_argument("--lab", choices=["chat", "commit", "ovid", "paxos"],
                         help="the lab (default: the one that a script's commands belong to)")
@@ -384,6 +388,8 @@ def arguments(argv):
     marking.add_argument("--processes", type=at_least_one, default=512, metavar="N",
                          help="processes and threads that a case may have (default 512)")
     options = parser.parse_args(argv)
+    if not os.path.exists(options.dir) and os.path.isdir(os.path.join(HERE, options.dir)):
+        options.dir = os.path.join(HERE, options.dir)
     for path in options.report:
         if not path.endswith((".xml", ".json", ".csv")):
             parser.error("--report %s: expected a name that ends with .xml, .json or .csv" % path)
@@ -423,10 +429,10 @@ def collect(options):
     return names
 
 
-def kept_folder():
-    """Returns the folder for the output: test_output/, or another one if a grader uses that."""
+def kept_folder(wanted):
+    """Returns the folder for the output: the wanted one, or another one if a grader uses that."""
     for number in range(1, 1000):
-        path = KEPT if number == 1 else "%s-%d" % (KEPT, number)
+        path = wanted if number == 1 else "%s-%d" % (wanted, number)
         make_folder(path)
         held = os.open(path, os.O_RDONLY)   # stays open until this process ends
         try:
@@ -438,10 +444,10 @@ def kept_folder():
             continue
         fcntl.fcntl(held, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
         if number > 1:
-            print_text(u"grading.py: another grader uses test_output/, so the output is kept in %s/"
-                       % os.path.basename(path), 2)
+            print_text(u"grading.py: another grader uses %s/, so the output is kept in %s/"
+                       % (texts.label(os.path.basename(wanted)), texts.label(os.path.basename(path))), 2)
         return path
-    sys.exit("grading.py: %s and 998 more are in use by other graders" % KEPT)
+    sys.exit("grading.py: %s and 998 more are in use by other graders" % wanted)
 
 
 def run_folder(kept, number, options):
@@ -489,7 +495,7 @@ def main(argv):
         if subprocess.call([build], stdout=sys.stderr) != 0:
             sys.exit("grading.py: ./build failed: see its output above")
     names = collect(options)
-    kept = kept_folder()
+    kept = kept_folder(options.output)
     if not options.submission:
         return grade(names, kept, options)
     # submissions.py imports this file as `grading`, even if it runs as a script.

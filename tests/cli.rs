@@ -272,6 +272,7 @@ fn every_help_page_has_examples_and_exit_status() {
         "health",
         "status",
         "top",
+        "lab",
         "replay",
         "completions",
         "sim",

@@ -8,6 +8,8 @@ mod completions;
 #[cfg(unix)]
 mod irc;
 #[cfg(unix)]
+mod lab;
+#[cfg(unix)]
 mod programs;
 mod replay;
 #[cfg(unix)]
@@ -42,6 +44,12 @@ pub(crate) enum Tool {
     Get(talk::Get),
     #[cfg(unix)]
     Ovid(crate::ovid::Ovid),
+    #[cfg(unix)]
+    Master(lab::Master),
+    #[cfg(unix)]
+    Grade(lab::Grade),
+    #[cfg(unix)]
+    Lab(lab::Lab),
     Replay(replay::Replay),
     Sim(chatroom_sim_commands::Sim),
     Completions(completions::Completions),
@@ -68,6 +76,12 @@ impl Tool {
             Self::Get(get) => get.run(),
             #[cfg(unix)]
             Self::Ovid(ovid) => ovid.run(),
+            #[cfg(unix)]
+            Self::Master(master) => master.run(),
+            #[cfg(unix)]
+            Self::Grade(grade) => grade.run(),
+            #[cfg(unix)]
+            Self::Lab(lab) => lab.run(),
             Self::Replay(replay) => replay.run(),
             Self::Sim(sim) => sim.run(),
             Self::Completions(completions) => completions.run(),

@@ -1,0 +1,191 @@
+//! `chatroom lab`, `master` and `grade`: the lab without a checkout.
+//!
+//! The program carries the lab's files (src/build.rs), and writes them to a folder that looks like a
+//! built checkout. That folder gets a copy of the program: its `stopall` then ends only its own
+//! servers, and the grader's sandbox needs nothing outside it.
+
+use chatroom_cli::failure::Failure;
+use chatroom_cli::output;
+use clap::Args;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::{env, iter};
+
+static ARCHIVE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lab"));
+/// Where the lab's scripts expect the program.
+const PROGRAM: &str = "target/release/chatroom";
+
+/// Write the lab to a folder: master.py, grading.py, process, stopall, the cases and this program.
+///
+/// The lab's commands then work there as in a checkout. No file is replaced.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+EXAMPLE
+    chatroom lab course
+    cd course
+    python3 master.py < tests/message.input
+
+EXIT STATUS
+    0  written
+    1  a file could not be written, or exists with other contents
+    2  the command line is wrong")]
+pub(crate) struct Lab {
+    /// The folder, which is created if it is missing.
+    #[arg(value_name = "DIR")]
+    folder: PathBuf,
+}
+
+impl Lab {
+    pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
+        unpack(&self.folder, &program()?, "choose another folder")?;
+        let folder = self.folder.display();
+        output::print(format!("The lab is in {folder}, its cases in tests/ there\n").as_bytes())?;
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Run a lab's script from standard input on a real grid (master.py).
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Master {
+    /// The arguments of master.py.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<OsString>,
+}
+
+impl Master {
+    pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
+        run_script("master.py", &self.arguments)
+    }
+}
+
+/// Grade servers with a lab's cases (grading.py).
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct Grade {
+    /// The arguments of grading.py.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<OsString>,
+}
+
+impl Grade {
+    pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
+        // The default is beside the script, where nobody would look. A later --output wins.
+        let here = ["--output".into(), "test_output".into()];
+        run_script("grading.py", &[&here, &self.arguments[..]].concat())
+    }
+}
+
+/// Replaces this process with one of the lab's scripts, so that signals and the exit status are the
+/// script's.
+fn run_script(name: &str, arguments: &[OsString]) -> Result<ExitCode, Failure> {
+    let program = program()?;
+    let script = cached_lab(&program)?.join(name);
+    // A virtual environment has its interpreter beside the program, and need not be activated.
+    let beside = program.with_file_name("python3");
+    for python in [beside.as_path(), "python3".as_ref(), "python2".as_ref()] {
+        let error = Command::new(python).arg(&script).args(arguments).exec();
+        if error.kind() != io::ErrorKind::NotFound {
+            return Err(failed(python, "check your Python")(error));
+        }
+    }
+    Err(Failure::denied(
+        format!("{name} needs Python, and there is no python3 on the PATH"),
+        "install Python 3.8 or later",
+    ))
+}
+
+fn program() -> Result<PathBuf, Failure> {
+    env::current_exe().map_err(failed("this program".as_ref(), "is /proc mounted?"))
+}
+
+fn failed(path: &Path, hint: &str) -> impl FnOnce(io::Error) -> Failure {
+    move |error| Failure::denied(format!("{}: {error}", path.display()), hint)
+}
+
+/// Returns the lab's folder in the user's cache. Each installed program has one, which is written
+/// again after an upgrade.
+fn cached_lab(program: &Path) -> Result<PathBuf, Failure> {
+    const HINT: &str = "set XDG_CACHE_HOME to a folder that you may write to";
+    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let home = env::home_dir().map(|home| home.join(".cache"));
+    let cache = cache.into_iter().chain(home).find(|it| it.is_absolute());
+    let cache = cache.ok_or_else(|| Failure::denied("there is no home directory", HINT))?;
+    let cache = cache.join("chatroom");
+    let mut hasher = DefaultHasher::new();
+    program.hash(&mut hasher);
+    let folder = cache.join(format!("lab-{:016x}", hasher.finish()));
+
+    // Commands that start together wait for the one that unpacks.
+    let locked = || -> io::Result<File> {
+        fs::create_dir_all(&cache)?;
+        let lock = File::create(folder.with_extension("lock"))?;
+        lock.lock().map(|()| lock)
+    };
+    let _lock = locked().map_err(failed(&cache, HINT))?;
+    let file = fs::metadata(program).map_err(failed(program, "run the command again"))?;
+    // Installers may keep the time of modification, but can't set that of the last change.
+    let (size, seconds, nanoseconds) = (file.len(), file.ctime(), file.ctime_nsec());
+    let unpacked = folder.join(format!("unpacked-{size}-{seconds}-{nanoseconds}"));
+    if !unpacked.exists() {
+        if folder.exists() {
+            fs::remove_dir_all(&folder).map_err(failed(&folder, HINT))?;
+        }
+        unpack(&folder, program, HINT)?;
+        fs::write(&unpacked, "").map_err(failed(&unpacked, HINT))?;
+    }
+    Ok(folder)
+}
+
+/// Returns the path and the contents of each file in the archive.
+fn files<'a>() -> impl Iterator<Item = (&'a str, &'a [u8])> {
+    let mut rest = ARCHIVE;
+    iter::from_fn(move || {
+        let end = rest.iter().position(|byte| *byte == b'\n')?;
+        let header = str::from_utf8(&rest[..end]).expect("the build script wrote it");
+        let (length, path) = header.split_once(' ').expect("LENGTH PATH");
+        let bytes;
+        (bytes, rest) = rest[end + 1..].split_at(length.parse().expect("LENGTH PATH"));
+        Some((path, bytes))
+    })
+}
+
+/// Writes the files that a folder lacks, or nothing if it has other files with their names.
+fn unpack(folder: &Path, program: &Path, hint: &str) -> Result<(), Failure> {
+    let copy = fs::read(program).map_err(failed(program, "this program must be readable"))?;
+    let mut missing = Vec::new();
+    for (name, bytes) in files().chain([(PROGRAM, &copy[..])]) {
+        let path = folder.join(name);
+        match fs::read(&path) {
+            Ok(found) if found == bytes => {}
+            Ok(_) => {
+                let message = format!("{} exists, and is not the lab's", path.display());
+                return Err(Failure::denied(message, hint));
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                missing.push((path, bytes, name == PROGRAM || bytes.starts_with(b"#!")));
+            }
+            Err(error) => return Err(failed(&path, hint)(error)),
+        }
+    }
+    for (path, bytes, is_program) in missing {
+        create(&path, bytes, is_program).map_err(failed(&path, hint))?;
+    }
+    Ok(())
+}
+
+fn create(path: &Path, bytes: &[u8], is_program: bool) -> io::Result<()> {
+    fs::create_dir_all(path.parent().expect("a file in a folder"))?;
+    let mode = if is_program { 0o777 } else { 0o666 };
+    let mut options = File::options();
+    let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
+    // A part of a file would keep the next attempt from writing it.
+    file.write_all(bytes)
+        .inspect_err(|_| drop(fs::remove_file(path)))
+}
