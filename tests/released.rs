@@ -2,6 +2,8 @@
 //! this one lose nothing while one server after the other is replaced.
 #![cfg(unix)]
 
+#[path = "released/moved.rs"]
+mod moved;
 mod server;
 
 use serde_json::Value;

@@ -125,7 +125,7 @@ impl Script {
         })?;
         let drawn = script::record(&text, self.seeds.start);
         let printed = &drawn.printed;
-        print_errors(&text, printed, &drawn.error_lines);
+        print_errors(&text, printed, &script::check(&text, self.seeds.start).1);
         if let Some(save) = &self.save {
             if let [least, .., most] = drawn.sizes[..] {
                 return Err(Failure::denied(

@@ -47,8 +47,6 @@ pub struct Printed {
 pub struct RecordedScript {
     /// The script's output.
     pub printed: Printed,
-    /// The line of the script that caused each line of the errors, from 1.
-    pub error_lines: Vec<usize>,
     /// The script's actions as a plan.
     pub plan: Plan,
     /// The grid sizes given in `start` commands, ascending. The plan uses only the largest.
@@ -163,24 +161,24 @@ struct Master<'a> {
 /// Runs a script on a grid whose network is determined by `seed`.
 #[must_use]
 pub fn run(script: &[u8], seed: u64) -> Printed {
-    execute(script, seed, None).printed
+    check(script, seed).0
 }
 
 /// Runs a script as [`run()`] does, and also returns the line of the script that caused each line of
 /// the errors, from 1.
 #[must_use]
 pub fn check(script: &[u8], seed: u64) -> (Printed, Vec<usize>) {
-    let run = execute(script, seed, None);
-    (run.printed, run.error_lines)
+    let (run, error_lines) = execute(script, seed, None);
+    (run.printed, error_lines)
 }
 
 /// Runs a script as [`run()`] does, and also returns all events and the actions as a plan.
 #[must_use]
 pub fn record(script: &[u8], seed: u64) -> RecordedScript {
-    execute(script, seed, Some(Recorder::default()))
+    execute(script, seed, Some(Recorder::default())).0
 }
 
-fn execute(script: &[u8], seed: u64, recorder: Option<Recorder>) -> RecordedScript {
+fn execute(script: &[u8], seed: u64, recorder: Option<Recorder>) -> (RecordedScript, Vec<usize>) {
     let limit = Instant::ZERO + RUN_LIMIT;
     let mut plan = Plan::new(seed, MAX_HOSTS, limit);
     let choice = Choice::seed(seed).on("script");
@@ -251,13 +249,13 @@ fn execute(script: &[u8], seed: u64, recorder: Option<Recorder>) -> RecordedScri
         ..Setup::default()
     };
     setup.write(&mut plan);
-    RecordedScript {
+    let run = RecordedScript {
         printed,
-        error_lines,
         plan,
         sizes: grids.into_iter().collect(),
         recorder,
-    }
+    };
+    (run, error_lines)
 }
 
 /// Splits a line into its first word and the rest, without the white space between them.

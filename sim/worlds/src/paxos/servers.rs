@@ -37,11 +37,12 @@ pub trait Service: StateMachine + 'static {
 }
 
 /// Servers of a replicated service, all under the same rules.
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Servers<S> {
     rules: Broken,
     group: Group,
-    times: Times,
+    /// Whether the servers have the times for distant networks.
+    is_wan: bool,
     service: PhantomData<fn() -> S>,
 }
 
@@ -52,7 +53,7 @@ impl<S> Servers<S> {
         Self {
             rules: Broken(defect),
             group: Group::default(),
-            times: Times::default(),
+            is_wan: false,
             service: PhantomData,
         }
     }
@@ -94,7 +95,10 @@ impl<S: Service> World for Servers<S> {
         (config.protocol.snapshot, config.protocol.rules) = (SNAPSHOT, self.rules);
         config.protocol.initial_quorum = self.group.initial_quorum;
         config.ephemeral = self.group.forgets;
-        (config.observe, config.times) = (true, self.times.clone());
+        config.observe = true;
+        if self.is_wan {
+            config.times = Times::wan();
+        }
         match Node::new(config) {
             // Otherwise servers would notice that their states differ, and end, before the checkers do.
             Ok(server) if self.rules.0.is_some() => server.without_witness(),
@@ -115,7 +119,7 @@ impl<S: Service> Subject for Servers<S> {
     fn prepare(&self, plan: &Plan) -> Result<(Self, ByLine<S::Judge>), PlanError> {
         let servers = Self {
             group: Group::of(plan),
-            times: slow::times(plan),
+            is_wan: slow::times(plan) == Times::wan(),
             ..*self
         };
         Ok((servers, ByLine::new(S::judge(plan))))
