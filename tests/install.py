@@ -57,8 +57,9 @@ class Installation(unittest.TestCase):
         self.assertEqual(self.run_alone("bash", "-c", command), shown)
         self.assertEqual(list(self.work.iterdir()), [])
 
-        # A case of each lab, with our servers.
-        for folder, case in {os.path.dirname(it): os.path.basename(it) for it in tracked("tests/*/*.input")}.items():
+        # The shortest case of each lab, with our servers.
+        cases = sorted(tracked("tests/*/*.input"), key=lambda name: -(ROOT / name).stat().st_size)
+        for folder, case in dict(map(os.path.split, cases)).items():
             self.assertIn("1 passed, 0 failed", self.run_alone("chatroom", "grade", folder, "--case", case))
 
         # Servers that others wrote: one that works, and one that ends at once.

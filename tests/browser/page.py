@@ -33,7 +33,7 @@ requestAnimationFrame(() => requestAnimationFrame(() => done(performance.now() -
 
 def recording(name):
     page = (PAGES / name).read_text(encoding="utf-8")
-    return json.loads(re.search(r'id="recording">(.*?)</script>', page, re.S).group(1))
+    return json.loads(re.search(r'id="recording">(.*?)</script>', page, re.DOTALL).group(1))
 
 
 def groups(data):

@@ -17,14 +17,14 @@ done
 
 pages=$(mktemp -d)
 trap 'rm -rf "$pages"' EXIT
-cargo build --profile test --quiet --locked -p chatroom-worlds --example diagram
+# For the whole workspace, as `cargo test` built them: other features would compile everything again.
+cargo build --profile test --quiet --locked --workspace --example diagram --bin chatroom
 diagram=${CARGO_TARGET_DIR:-target}/debug/examples/diagram
 for file in small.html small.svg wide.html large.html large.svg; do
     "$diagram" "${file%.*}" "$pages/$file"
 done
 python3 tests/browser/page.py "$pages" "$@"
 
-cargo build --profile test --quiet --locked --bin chatroom
 python3 tests/browser/web.py "${CARGO_TARGET_DIR:-target}/debug/chatroom"
 
 # Accessibility rules, if npm is available to install them.

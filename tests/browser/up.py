@@ -264,7 +264,8 @@ class Page(PageTest):
         with tempfile.NamedTemporaryFile("w", suffix=".plan") as file:
             file.write(plan)
             file.flush()
-            done = subprocess.run([BINARY, "sim", "replay", file.name], capture_output=True, text=True, timeout=TIMEOUT)
+            done = subprocess.run([BINARY, "sim", "replay", file.name], capture_output=True, text=True, timeout=TIMEOUT,
+                                  check=False)
         self.assertIn("no violation", done.stdout, plan + done.stderr)
 
     def test_other_origins_have_no_access(self):
@@ -508,7 +509,8 @@ class Foreign(unittest.TestCase):
                 if content:
                     process.write_bytes(content.encode())
                     process.chmod(mode)
-                done = subprocess.run([BINARY, "up", "--servers", folder], capture_output=True, text=True, timeout=TIMEOUT)
+                done = subprocess.run([BINARY, "up", "--servers", folder], capture_output=True, text=True,
+                                      timeout=TIMEOUT, check=False)
                 self.assertEqual(done.returncode, 1)
                 self.assertRegex(done.stderr, "process: .*" + error)
 

@@ -16,7 +16,7 @@ class ChatroomController(BaseServerController, DirectoryBasedController):
     software_name = "Chatroom"
     # Messages come back through the grid.
     sync_sleep_time = 0.05
-    supported_sasl_mechanisms = set()
+    supported_sasl_mechanisms = frozenset()
     supports_sts = False
     capabilities = frozenset(
         [Capabilities.ECHO_MESSAGE, Capabilities.MESSAGE_TAGS, Capabilities.SERVER_TIME]

@@ -284,7 +284,7 @@ class Commands(Bench):
         running.wait()
         self.assertEqual((running.returncode, zombies), (0, []))
         running = self.running(inside)
-        os.kill(list(children(running.pid))[0], signal.SIGTERM)
+        os.kill(next(iter(children(running.pid))), signal.SIGTERM)
         running.wait()
         self.assertEqual(running.returncode, 128 + signal.SIGTERM)
 

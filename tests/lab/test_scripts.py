@@ -143,8 +143,8 @@ class Ending(unittest.TestCase):
     @unittest.skipUnless(possible("-m"), "no mount namespace can be made here (unshare -m)")
     def test_stopall_identifies_its_binary_by_the_file(self):
         other = self.make("two")
-        inside = ["unshare", "-m", "sh", "-c", 'mount --bind "$1" "$2" && cd "$2" && '
-                  'exec "$2/target/release/chatroom" serve', "sh"]
+        inside = ["unshare", "-m", "sh", "-c",
+                  'mount --bind "$1" "$2" && cd "$2" && exec "$2/target/release/chatroom" serve', "sh"]
         same_path = self.launch(inside + [other, self.checkout])
         same_file = self.launch(inside + [self.checkout, other])
         self.run_script("stopall")

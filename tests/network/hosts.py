@@ -103,7 +103,7 @@ class Server(object):
 class Grid(object):
     def __init__(self, options, times):
         self.network = emulator.Network(COUNT, options.seed)
-        file = tempfile.NamedTemporaryFile(mode='w', suffix='.toml')
+        file = tempfile.NamedTemporaryFile(mode='w', suffix='.toml')  # noqa: SIM115 (it lives as long as the grid)
         file.write('name = "hosts"\ntimes = "%s"\nmasters = "127.0.0.1:10000"\n' % times)
         file.write('expose = true\ninsecure = true\nruntime = "%s"\n' % options.runtime)
         for number, host in enumerate(self.network.hosts):

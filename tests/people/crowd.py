@@ -249,7 +249,7 @@ class Crowd:
         for one in self.people:
             if isinstance(one, Page):
                 one.browser.__exit__()
-        subprocess.run([*self.tmux.base, "kill-server"], capture_output=True)
+        subprocess.run([*self.tmux.base, "kill-server"], capture_output=True, check=False)
         for process in self.processes:
             process.kill()
             process.wait()

@@ -34,7 +34,7 @@ def median_time(*arguments):
 class Server:
     """A server and its only client."""
 
-    started = []
+    started = []  # noqa: RUF012 (of all servers)
 
     def __init__(self, grid, number):
         self.grid, self.number = grid, number

@@ -94,7 +94,7 @@ class Recorder:
         self.program = program
         self.called = {}
         self.servers = [
-            subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, preexec_fn=trace_me)
+            subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, preexec_fn=trace_me)  # noqa: PLW1509
             for command in commands]
         for server in self.servers:
             os.waitpid(server.pid, 0)

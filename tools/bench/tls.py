@@ -165,9 +165,9 @@ FIGURES = {
 
 def both(runtime, servers, measure):
     """Returns the figures of a grid without TLS and one with it, which run at the same time."""
-    with tempfile.TemporaryDirectory() as one, tempfile.TemporaryDirectory() as other:
-        with Grid(one, runtime, servers, False) as plain, Grid(other, runtime, servers, True) as secured:
-            return measure([plain, secured])
+    with tempfile.TemporaryDirectory() as one, tempfile.TemporaryDirectory() as other, \
+            Grid(one, runtime, servers, False) as plain, Grid(other, runtime, servers, True) as secured:
+        return measure([plain, secured])
 
 
 def started(runtime, servers=64):
