@@ -223,7 +223,7 @@ fn a_server_is_exposed_only_with_consent() {
 }
 
 #[test]
-fn the_simulator_finds_only_the_planted_bug() {
+fn the_simulator_finds_only_the_planted_bugs() {
     let sweep = |more: &[&str]| {
         let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("counter");
         let output = example("counter")
@@ -245,6 +245,36 @@ fn the_simulator_finds_only_the_planted_bug() {
         said.contains("\nreplay: counter sim replay --broken "),
         "{said}"
     );
+
+    // A violation of liveness shrinks to a plan that has its cause, and that correct servers pass.
+    let (status, said) = sweep(&["--no-timer"]);
+    assert_eq!(status, Some(1), "{said}");
+    assert!(said.contains("seed 0 violates agreement"), "{said}");
+    let plan = said.lines().find_map(|line| line.strip_prefix("plan: "));
+    let plan = plan.expect("a shrunk plan");
+    let text = fs::read_to_string(plan).expect("a shrunk plan");
+    assert!(text.contains("add"), "{text}");
+    let replayed = example("counter").args(["sim", "replay", plan]).output();
+    let replayed = replayed.expect("built by `cargo build --examples`");
+    assert!(replayed.status.success(), "{text}{replayed:?}");
+}
+
+/// The page's excerpts are compiled as part of the example.
+#[test]
+fn the_counters_page_quotes_its_code() {
+    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let code = words(concat!(
+        include_str!("../examples/counter/main.rs"),
+        include_str!("../examples/counter/world.rs"),
+        include_str!("../examples/services.rs"),
+    ));
+    let page = include_str!("../docs/BUILD-YOUR-OWN.md");
+    let blocks: Vec<_> = page.split("```rust\n").skip(1).collect();
+    assert!(!blocks.is_empty());
+    for block in blocks {
+        let (excerpt, _) = block.split_once("```").expect("the end of the block");
+        assert!(code.contains(&words(excerpt)), "{excerpt}");
+    }
 }
 
 #[test]

@@ -9,9 +9,13 @@
 
 mod world;
 
-use chatroom_core::{CloseReason, Config, Context, Limits, NoEvent, Protocol, Receipt};
-use chatroom_machine::Conn;
+use chatroom_core::{CloseReason, Config, Context, Limits, Protocol, Receipt};
+use chatroom_machine::{Conn, Duration, Event, Instant, Level};
+use std::fmt;
 use std::process::ExitCode;
+
+/// How long a server collects additions before it tells its peers, so that a burst is one message.
+const DELAY: Duration = Duration::from_millis(10);
 
 /// How much each server has added, as far as this one knows: a grow-only counter (Shapiro et al.,
 /// "Conflict-free Replicated Data Types", 2011).
@@ -19,7 +23,40 @@ use std::process::ExitCode;
 struct Counter {
     id: u32,
     added: Vec<u64>,
-    broken: bool,
+    /// When the peers are told of this server's additions, if there are new ones.
+    announce_at: Option<Instant>,
+    bug: Option<Bug>,
+}
+
+/// A deliberate bug, for the simulator to find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Bug {
+    /// Treats a total as an increment.
+    Increments,
+    /// Never sets the timer.
+    NoTimer,
+}
+
+/// The event that the sum has changed, with the new one.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Counted(u64);
+
+impl fmt::Display for Counted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "counted {}", self.0)
+    }
+}
+
+impl Event for Counted {
+    fn level(&self) -> Level {
+        Level::Debug
+    }
+}
+
+impl Counter {
+    fn sum(&self) -> u64 {
+        self.added.iter().sum()
+    }
 }
 
 enum Command {
@@ -30,17 +67,17 @@ enum Command {
 
 impl Protocol for Counter {
     const WORD: &'static str = "added";
-    type Event = NoEvent;
-    /// Whether the counter has a deliberate bug.
-    type Options = bool;
+    type Event = Counted;
+    type Options = Option<Bug>;
     type Command<'a> = Command;
 
-    fn new(config: &Config<bool>) -> Self {
+    fn new(config: &Config<Option<Bug>>) -> Self {
         let added = vec![0; config.servers as usize];
         Self {
             id: config.id,
             added,
-            broken: config.protocol,
+            announce_at: None,
+            bug: config.protocol,
         }
     }
 
@@ -60,7 +97,7 @@ impl Protocol for Counter {
     }
 
     /// Sends all totals to a peer that came up, because it may have missed some.
-    fn peer_up(&mut self, cx: &mut Context<'_, NoEvent>, peer: u32) {
+    fn peer_up(&mut self, cx: &mut Context<'_, Counted>, peer: u32) {
         for (server, total) in self.added.iter().enumerate() {
             cx.send(peer, format!("{server} {total}").as_bytes());
         }
@@ -69,7 +106,7 @@ impl Protocol for Counter {
     /// Handles `SERVER TOTAL`, and forwards it if it is new.
     fn message(
         &mut self,
-        cx: &mut Context<'_, NoEvent>,
+        cx: &mut Context<'_, Counted>,
         _: u32,
         _: Conn,
         body: &[u8],
@@ -80,27 +117,40 @@ impl Protocol for Counter {
         let server: usize = server.parse().map_err(|_| CloseReason::Malformed)?;
         let known = self.added.get_mut(server).ok_or(CloseReason::OutsideGrid)?;
         if total > *known {
-            // The deliberate bug treats a total as an increment.
-            *known = if self.broken { *known + total } else { total };
+            let increments = self.bug == Some(Bug::Increments);
+            *known = if increments { *known + total } else { total };
+            cx.emit(Counted(self.sum()));
             cx.broadcast(body.as_bytes());
         }
         Ok(Receipt::Kept)
     }
 
-    fn command(&mut self, cx: &mut Context<'_, NoEvent>, client: Conn, command: Command) {
+    fn command(&mut self, cx: &mut Context<'_, Counted>, client: Conn, command: Command) {
         let reply = match command {
             Command::Add => {
-                let total = &mut self.added[self.id as usize];
-                *total += 1;
-                return cx.broadcast(format!("{} {total}", self.id).as_bytes());
+                self.added[self.id as usize] += 1;
+                if self.bug != Some(Bug::NoTimer) {
+                    self.announce_at.get_or_insert(cx.now() + DELAY);
+                }
+                return cx.emit(Counted(self.sum()));
             }
-            Command::Get => format!("sum {}\n", self.added.iter().sum::<u64>()),
+            Command::Get => format!("sum {}\n", self.sum()),
             Command::Alive => format!("alive {:?}\n", cx.alive()),
         };
         cx.reply(client, reply.as_bytes());
     }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        self.announce_at
+    }
+
+    fn timeout(&mut self, cx: &mut Context<'_, Counted>) {
+        self.announce_at = None;
+        let total = self.added[self.id as usize];
+        cx.broadcast(format!("{} {total}", self.id).as_bytes());
+    }
 }
 
 fn main() -> ExitCode {
-    chatroom_cli::run::<world::Counters, Counter>("counter", false)
+    chatroom_cli::run::<world::Counters, Counter>("counter", None)
 }

@@ -1,26 +1,40 @@
 //! The counter on the simulator: what its clients send, and which properties must hold.
 
-use super::Counter;
-use chatroom_core::{Config, MASTERS, Node};
-use chatroom_machine::ListenerId;
+use super::{Bug, Counted, Counter};
+use chatroom_core::{Config, MASTERS, Node, NodeEvent};
+use chatroom_machine::{Duration, Instant, ListenerId};
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile, generate};
 use chatroom_sim::lines::{ByLine, LineObserver};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Violation};
-use chatroom_sim::plan::{Plan, PlanError};
+use chatroom_sim::plan::{Change, Plan, PlanError};
 use chatroom_sim::random::Choice;
 use chatroom_sim::subject::Subject;
 use std::collections::BTreeMap;
 
 type Server = Node<Counter>;
 
+/// How long a grid may take to agree after the last fault, start or request. Generated plans end
+/// 4.5 s after their faults.
+const SETTLING: Duration = Duration::from_millis(3_000);
+
 /// The grids to simulate.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Counters {
-    /// Run counters with a deliberate bug.
+    /// Run counters that treat a total as an increment.
     #[arg(long)]
     broken: bool,
+    /// Run counters that never set their timer.
+    #[arg(long, conflicts_with = "broken")]
+    no_timer: bool,
+}
+
+impl Counters {
+    fn bug(&self) -> Option<Bug> {
+        let increments = self.broken.then_some(Bug::Increments);
+        increments.or(self.no_timer.then_some(Bug::NoTimer))
+    }
 }
 
 impl World for Counters {
@@ -28,13 +42,14 @@ impl World for Counters {
 
     fn spawn(&self, args: &Spawn) -> Server {
         let mut config = Config::new(args.host.0.into(), args.hosts.into());
-        (config.seed, config.protocol) = (args.seed, self.broken);
+        (config.seed, config.protocol) = (args.seed, self.bug());
         config.incarnation = u64::from(args.incarnation) + 1;
         Node::new(config).expect("the defaults are within their bounds")
     }
 }
 
-/// Client 0 sends `add` and `get` while there are faults. Client 1 sends `get` at the end.
+/// Client 0 sends `add` and `get` while there are faults. After them client 1 adds, at each
+/// server another amount.
 impl Commands for Counters {
     const NAME: &'static str = "counter";
     const LISTENER: ListenerId = MASTERS;
@@ -55,17 +70,19 @@ impl Commands for Counters {
 
     fn add_final_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         let heal = builder.heal;
-        builder.open(host, 1, heal + 3_000 * MS);
-        builder.say(host, 1, heal + 4_000 * MS, b"get\n".to_vec());
+        builder.open(host, 1, heal + 300 * MS);
+        builder.say(host, 1, heal + 400 * MS, b"add\n".repeat(host.0.into()));
     }
 }
 
 /// Checks that no server counts more than was added, and that all counts agree in the end.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Judge {
     added: u64,
-    /// The final count of each host, and the step in which it was reported.
-    last: BTreeMap<Host, (u64, u64)>,
+    /// The sum of each server that runs, and the step in which it last changed.
+    sums: BTreeMap<Host, (u64, u64)>,
+    /// From when the servers must agree.
+    deadline: Instant,
 }
 
 impl LineObserver<Server> for Judge {
@@ -86,13 +103,10 @@ impl LineObserver<Server> for Judge {
         line: &[u8],
     ) -> Result<(), Violation> {
         let line = String::from_utf8_lossy(line);
-        let Some(sum) = line.strip_prefix("sum ").and_then(|sum| sum.parse().ok()) else {
+        let Some(Ok(sum)) = line.strip_prefix("sum ").map(str::parse::<u64>) else {
             return Ok(());
         };
         let (host, added) = (client.host, self.added);
-        if client.number == 1 {
-            self.last.insert(host, (sum, context.step));
-        }
         Violation::unless(sum <= added, "no-invention", [context.step], || {
             format!("server {host} counts {sum}, but only {added} were added")
         })
@@ -100,16 +114,25 @@ impl LineObserver<Server> for Judge {
 
     fn observe(
         &mut self,
-        _: &Context<'_, Server>,
-        event: &Event<'_, <Server as chatroom_machine::Machine>::Event>,
+        context: &Context<'_, Server>,
+        event: &Event<'_, NodeEvent<Counted>>,
     ) -> Result<(), Violation> {
-        let mut sums = self.last.values().map(|(sum, _)| sum);
-        let first = sums.next();
-        let agree = sums.all(|sum| Some(sum) == first);
-        let steps = self.last.values().map(|(_, step)| *step);
-        let over = matches!(event, Event::Over);
-        Violation::unless(agree || !over, "agreement", steps, || {
-            format!("in the end the servers count {:?}", self.last)
+        if let Event::Started { who } = event {
+            self.sums.insert(who.host, (0, context.step));
+        } else if let Event::Ended { who, .. } = event {
+            self.sums.remove(&who.host);
+        } else if let Event::Emitted { who, event, .. } = event
+            && let NodeEvent::Protocol(Counted(sum)) = event
+        {
+            self.sums.insert(who.host, (*sum, context.step));
+        }
+        if !matches!(event, Event::Over) || context.now < self.deadline {
+            return Ok(());
+        }
+        let (sums, steps): (Vec<_>, Vec<_>) = self.sums.values().copied().unzip();
+        let agree = sums.iter().all(|sum| *sum == sums[0]);
+        Violation::unless(agree, "agreement", steps, || {
+            format!("in the end the servers count {sums:?}")
         })
     }
 }
@@ -122,11 +145,24 @@ impl Subject for Counters {
         generate(seed, profile, |_, _, _| self.clone())
     }
 
-    fn prepare(&self, _: &Plan) -> Result<(Self, ByLine<Judge>), PlanError> {
-        Ok((self.clone(), ByLine::default()))
+    fn prepare(&self, plan: &Plan) -> Result<(Self, ByLine<Judge>), PlanError> {
+        // Taken from the plan, since the shrinker removes changes and moves the end.
+        let last = (plan.events.iter())
+            .filter(|event| matches!(event.change, Change::Start(_) | Change::Say(..)))
+            .fold(plan.phases.heal, |last, event| last.max(event.at));
+        let judge = Judge {
+            added: 0,
+            sums: BTreeMap::new(),
+            deadline: last + SETTLING,
+        };
+        Ok((self.clone(), ByLine::new(judge)))
     }
 
     fn options(&self) -> String {
-        if self.broken { " --broken" } else { "" }.to_owned()
+        match self.bug() {
+            Some(Bug::Increments) => " --broken".to_owned(),
+            Some(Bug::NoTimer) => " --no-timer".to_owned(),
+            None => String::new(),
+        }
     }
 }
