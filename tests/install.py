@@ -105,6 +105,8 @@ class Ways(Installation):
         self.check_client()
 
     def test_cargo_from_git(self):
+        # `cargo install` would take our crates there for current, whichever commit they were compiled from.
+        self.install("cargo", "clean", "--quiet", "--workspace", "--target-dir", "target/outside")
         self.install("cargo", "install", "--quiet", "--locked", "--git", ROOT.as_uri(), "chatroom",
                      "--root", self.prefix, "--debug", "--target-dir", "target/outside")
         self.check_lab()
