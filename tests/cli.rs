@@ -275,6 +275,7 @@ fn every_help_page_has_examples_and_exit_status() {
         "kv",
         "backup",
         "restore",
+        "lab",
         "replay",
         "completions",
         "sim",
