@@ -7,6 +7,8 @@ pub(crate) mod cert;
 #[cfg(unix)]
 pub(crate) mod connection;
 #[cfg(unix)]
+mod grid;
+#[cfg(unix)]
 mod group;
 #[cfg(unix)]
 mod health;
@@ -29,7 +31,7 @@ pub(crate) enum Command {
     #[cfg(unix)]
     Serve(Box<chatroom_serve::Serve>),
     #[cfg(unix)]
-    Grid(chatroom_serve::Grid),
+    Grid(grid::Grid),
     #[cfg(unix)]
     Cert(cert::Cert),
     #[cfg(unix)]
@@ -47,11 +49,7 @@ impl Command {
             #[cfg(unix)]
             Self::Serve(serve) => serve.run(),
             #[cfg(unix)]
-            Self::Grid(grid) => {
-                #[cfg(feature = "tools")]
-                let grid = grid.with_simulator(chatroom_sim_commands::simulate);
-                grid.run()
-            }
+            Self::Grid(grid) => grid.run(),
             #[cfg(unix)]
             Self::Cert(cert) => cert.run(),
             #[cfg(unix)]

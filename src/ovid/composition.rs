@@ -73,7 +73,7 @@ impl Configuration {
         let mut composition = Composition {
             types: types(),
             agents,
-            zones: Vec::new(),
+            ..Composition::default()
         };
         let mut mistakes: Vec<_> = composition.agents.iter().flat_map(lacking).collect();
         mistakes.extend(unanswered(&composition.agents));

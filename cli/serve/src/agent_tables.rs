@@ -3,7 +3,7 @@
 use crate::environment::closest;
 use crate::failure::Failure;
 use crate::grid_file::{Source, scalar};
-use chatroom_agents::{AgentSpec, AgentType, Composition, Mistake};
+use chatroom_agents::{AgentSpec, AgentType, Composition};
 use std::collections::{BTreeMap, BTreeSet};
 use toml::Spanned;
 use toml::de::DeValue;
@@ -36,7 +36,7 @@ pub(crate) struct AgentTables {
     agents: Vec<AgentSpec>,
     /// The zone of each server, by id.
     zones: Vec<String>,
-    /// The lines of the agents and of their settings, as [`Mistake`] names them.
+    /// The lines of the agents and of their settings, as [`Mistake`](chatroom_agents::Mistake) names them.
     lines: BTreeMap<(String, String), usize>,
 }
 
@@ -128,19 +128,25 @@ impl AgentTables {
         self.agents == other.agents && (self.zones == other.zones || !has_agents)
     }
 
+    pub(crate) fn unchecked(&self, types: &[AgentType]) -> Composition {
+        Composition {
+            types: types.to_vec(),
+            agents: self.agents.clone(),
+            zones: self.zones.clone(),
+            own_zone: String::new(),
+            has_table: true,
+        }
+    }
+
     /// Returns the agents, which have these types.
     ///
     /// # Errors
     /// All mistakes, each with the file and its line.
     pub(crate) fn compose(&self, path: &str, types: &[AgentType]) -> Result<Composition, String> {
-        let composition = Composition {
-            types: types.to_vec(),
-            agents: self.agents.clone(),
-            zones: self.zones.clone(),
-        };
+        let composition = self.unchecked(types);
         let mistakes = composition.mistakes(self.zones.len() as u32);
         let mut mistakes: Vec<_> = { mistakes.iter() }
-            .map(|mistake| (self.line_of(mistake), mistake))
+            .map(|mistake| (self.line_of(&mistake.agent, &mistake.setting), mistake))
             .collect();
         if mistakes.is_empty() {
             return Ok(composition);
@@ -160,11 +166,16 @@ impl AgentTables {
         Err(lines.join("\n"))
     }
 
+    /// Returns the line of a mistake that a server has described, if it names an agent.
+    pub(crate) fn locate(&self, mistake: &str) -> Option<usize> {
+        let (agent, rest) = mistake.strip_prefix("agent.")?.split_once(": ")?;
+        Some(self.line_of(agent, rest.split([' ', ':']).next()?))
+    }
+
     /// Returns the line of a mistake: that of the setting, else that of what should contain it.
-    fn line_of(&self, mistake: &Mistake) -> usize {
-        let whole = &*mistake.setting;
+    fn line_of(&self, agent: &str, whole: &str) -> usize {
         let outer = whole.split('.').next().unwrap_or_default();
-        let names = [whole, outer, ""].map(|it| (mistake.agent.clone(), it.to_owned()));
+        let names = [whole, outer, ""].map(|it| (agent.to_owned(), it.to_owned()));
         let line = names.iter().find_map(|name| self.lines.get(name));
         line.copied().unwrap_or(1)
     }

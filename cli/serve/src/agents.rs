@@ -11,6 +11,7 @@ use crate::process;
 use crate::protocols;
 use crate::replay::replay;
 use chatroom_agents::{AgentType, Agents};
+use chatroom_core::MAX_NAME;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -56,15 +57,25 @@ pub fn main(program: &'static str, types: impl IntoIterator<Item = AgentType>) -
     run(command, given, types).unwrap_or_else(|failure| failure.report())
 }
 
+/// Parses the name of a zone.
+pub(crate) fn zone(name: &str) -> Result<String, String> {
+    match name.len() {
+        0..=MAX_NAME => Ok(name.to_owned()),
+        _ => Err(format!("expected at most {MAX_NAME} bytes")),
+    }
+}
+
 /// Returns the commands `serve`, `replay` and `grid`.
 #[must_use]
 pub fn commands() -> Vec<Command> {
     let grid = Arg::new("grid").long("grid").value_name("GRID");
     let grid = grid.required(true).value_parser(value_parser!(PathBuf));
     let grid = grid.help("The grid's file, with the agents that the recorded servers had");
+    let zone = Arg::new("zone").long("zone").value_name("NAME");
+    let zone = zone.help("The --zone of the recorded server, if it had one");
     let own = own::commands::<Agents>().into_iter();
     let own = own.map(|command| match command.get_name() {
-        "replay" => command.arg(grid.clone()),
+        "replay" => command.args([&grid, &zone]),
         _ => command,
     });
     own.chain([Grid::augment_args(Command::new("grid")).after_long_help(None)])
@@ -90,7 +101,8 @@ pub fn run(
     }
     if let ("replay", given) = given {
         let path: &PathBuf = given.get_one("grid").expect("clap requires it");
-        let composition = GridFile::read(path)?.agents(&types)?;
+        let mut composition = GridFile::read(path)?.agents(&types)?;
+        composition.own_zone = given.get_one("zone").cloned().unwrap_or_default();
         let files = given.get_many("FILE").into_iter().flatten();
         let files: Vec<PathBuf> = files.cloned().collect();
         return replay::<Agents>(&files, |_| composition.clone());

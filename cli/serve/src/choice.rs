@@ -31,7 +31,7 @@ macro_rules! protocols {
                 replicated::<Sessions<KeyValue>>, replicated::<Store>;
 
             /// The agents in the grid's file, the default if it has any.
-            Agents: "agents", Agents, ["durability", "state"], agents, agents;
+            Agents: "agents", Agents, ["durability", "state", "zone"], agents, agents;
 
             /// The chat with --order total.
             #[value(skip)]

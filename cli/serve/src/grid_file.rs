@@ -27,7 +27,14 @@ use std::sync::Arc;
 use toml::de::{DeTable, DeValue};
 
 /// Options that select a grid and a server, and therefore cannot be set in the file.
-const NOT_IN_FILE: [&str; 5] = ["grid", "id", "id-from-hostname", "host", "base-port"];
+const NOT_IN_FILE: [&str; 6] = [
+    "grid",
+    "id",
+    "id-from-hostname",
+    "host",
+    "base-port",
+    "zone",
+];
 /// Keys of the file and of a server that are not options.
 const TOP_KEYS: [&str; 3] = ["name", "server", "agent"];
 const SERVER_KEYS: [&str; 4] = ["id", "address", "tls-name", "zone"];
@@ -216,6 +223,21 @@ impl GridFile {
         let hint = "`grid types` lists the types that this program has, docs/COMPOSING.md describes all settings";
         let composition = self.agents.compose(&self.path, types);
         composition.map_err(|mistakes| Failure::usage(mistakes, hint))
+    }
+
+    /// Returns the lines that ask a running grid for its agents. Only its servers know their types.
+    #[must_use]
+    pub fn orders(&self) -> String {
+        self.agents.unchecked(&[]).to_orders()
+    }
+
+    /// Returns a mistake that a server has found in these [orders](Self::orders), with its line.
+    #[must_use]
+    pub fn locate(&self, mistake: &str) -> String {
+        match self.agents.locate(mistake) {
+            Some(line) => format!("{}:{line}: {mistake}", self.path),
+            None => mistake.to_owned(),
+        }
     }
 
     pub(crate) fn name(&self) -> &str {

@@ -225,9 +225,11 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
             "use --grid with a file that has some, as in docs/COMPOSING.md",
         ));
     };
+    let mut composition = file.agents(&serve.types)?;
+    composition.own_zone = serve.zone.clone().unwrap_or_default();
     let service = Service::<Agents> {
         fixed: Some("the replicas of its agents are on the servers that it started with"),
-        ..Service::new(file.agents(&serve.types)?)
+        ..Service::new(composition)
     };
     serve.serve(service, only_check)
 }

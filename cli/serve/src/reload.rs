@@ -97,7 +97,7 @@ pub(crate) fn follow(
                     if has_other_agents {
                         tracing::warn!(
                             server,
-                            "the file has other agents now: restart all servers to run them"
+                            "the file has other agents now: `chatroom grid apply` runs them"
                         );
                     }
                 }

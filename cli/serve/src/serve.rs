@@ -186,6 +186,12 @@ pub struct Serve {
     /// The protocol to run, the same on all servers of a grid.
     #[arg(long, env = "CHATROOM_PROTOCOL", value_enum, default_value = "chat")]
     pub(crate) protocol: Choice,
+    /// This server's failure domain, unless the grid's file has one (--protocol agents only).
+    ///
+    /// For surroundings that decide where a server runs, such as Kubernetes. If one server has this
+    /// option, all need it.
+    #[arg(long, env = "CHATROOM_ZONE", value_name = "NAME", value_parser = crate::agents::zone)]
+    pub(crate) zone: Option<String>,
     /// The order in which servers deliver messages (--protocol chat only).
     #[arg(
         long,

@@ -8,6 +8,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
+use core::any::Any;
 use core::fmt;
 use core::hash::Hash;
 
@@ -117,7 +118,7 @@ pub(crate) enum Origin {
 /// One state of an agent: all of it, or one of the buckets of a sharded one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Place {
-    /// The identity that the agent's name gives it.
+    /// The identity that the table gives the agent.
     pub(crate) agent: u64,
     pub(crate) bucket: u16,
 }
@@ -300,7 +301,7 @@ impl Turn<'_> {
 }
 
 /// An agent of any type.
-pub(crate) trait AnyAgent: fmt::Debug + Send + Sync {
+pub(crate) trait AnyAgent: Any + fmt::Debug + Send + Sync {
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]);
     fn snapshot(&self, out: &mut Vec<u8>);
 }
@@ -330,6 +331,8 @@ pub struct AgentType {
     pub(crate) changes: fn(&[u8]) -> bool,
     pub(crate) new: fn() -> Box<dyn AnyAgent>,
     pub(crate) restore: fn(&[u8]) -> Option<Box<dyn AnyAgent>>,
+    /// Returns `None` for the state of any other type than the one that this can follow.
+    pub(crate) convert: fn(&dyn Any) -> Option<Box<dyn AnyAgent>>,
 }
 
 impl AgentType {
@@ -345,7 +348,29 @@ impl AgentType {
             changes: A::changes,
             new: || Box::new(A::default()),
             restore: |snapshot| Some(Box::new(A::restore(snapshot)?)),
+            convert: |_| None,
         }
+    }
+
+    /// Describes the agent `A`, to which a running agent of the type `Old` can be upgraded: all its
+    /// replicas convert their states at the same place of their log.
+    ///
+    /// The program needs both types, and both must have the same [key](Agent::key) for a message. If
+    /// `Old` is described in the same way, an upgrade can be taken back.
+    #[must_use]
+    pub const fn upgrading<Old: Agent, A: Agent + From<Old>>(name: &'static str) -> Self {
+        Self {
+            convert: |old| Some(Box::new(A::from(old.downcast_ref::<Old>()?.clone()))),
+            ..Self::of::<A>(name)
+        }
+    }
+
+    pub(crate) fn upgrade(&self, old: &dyn AnyAgent) -> Option<Box<dyn AnyAgent>> {
+        (self.convert)(old)
+    }
+
+    pub(crate) fn can_upgrade(&self, old: &Self) -> bool {
+        self.upgrade(&*(old.new)()).is_some()
     }
 
     /// Returns the examples among its messages that concern the whole state, so that a shard has no

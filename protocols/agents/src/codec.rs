@@ -3,9 +3,26 @@
 
 use alloc::vec::Vec;
 
+/// The length in bytes of the pieces in which anything long is sent.
+pub(crate) const PIECE: usize = 32 << 10;
+
 pub(crate) trait Write {
     fn number(&mut self, number: u64);
     fn bytes(&mut self, bytes: &[u8]);
+
+    /// Writes items after their number.
+    fn list<I>(&mut self, items: I, mut write: impl FnMut(&mut Self, I::Item))
+    where
+        I: IntoIterator<IntoIter: ExactSizeIterator>,
+    {
+        let items = items.into_iter();
+        self.number(items.len() as u64);
+        items.for_each(|item| write(self, item));
+    }
+
+    fn numbers<T: Copy + Into<u64>>(&mut self, numbers: &[T]) {
+        self.list(numbers, |out, number| out.number((*number).into()));
+    }
 }
 
 impl Write for Vec<u8> {
@@ -32,6 +49,19 @@ pub(crate) trait Read<'a> {
     /// Returns a number that must fit into a smaller type.
     fn small<T: TryFrom<u64>>(&mut self) -> Option<T> {
         self.number()?.try_into().ok()
+    }
+
+    fn flag(&mut self) -> Option<bool> {
+        self.byte().map(|byte| byte != 0)
+    }
+
+    /// `read` must take at least a byte.
+    fn list<T>(&mut self, mut read: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        (0..self.number()?).map(|_| read(self)).collect()
+    }
+
+    fn numbers<T: TryFrom<u64>>(&mut self) -> Option<Vec<T>> {
+        self.list(Self::small)
     }
 
     fn text(&mut self) -> Option<&'a str> {

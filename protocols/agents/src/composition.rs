@@ -1,4 +1,4 @@
-//! The table of agents, as the grid's file has it, and every mistake that it can contain.
+//! The agents as the grid's file has them, and every mistake that it can contain.
 
 use crate::agent::AgentType;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -24,6 +24,12 @@ pub struct Composition {
     pub agents: Vec<AgentSpec>,
     /// The failure domain of each server, by id. Empty if each is its own.
     pub zones: Vec<String>,
+    /// The failure domain of this server as its surroundings report it, or an empty text. It counts
+    /// where `zones` has none, and differs between servers.
+    pub own_zone: String,
+    /// Whether the agents can change while the grid runs. These are then only the first version of its
+    /// [`Table`](crate::Table), and no agent runs before the servers have decided that.
+    pub has_table: bool,
 }
 
 /// One agent.
@@ -68,6 +74,10 @@ impl AgentSpec {
             local_reads: false,
             durable: true,
         }
+    }
+
+    pub(crate) fn may_use(&self, server: u32) -> bool {
+        self.servers.is_empty() || self.servers.contains(&server)
     }
 }
 
@@ -382,6 +392,7 @@ mod tests {
                 types: types(),
                 agents: [agent, AgentSpec::new("b", "locks")].into(),
                 zones: ["east", "east", "west"].map(String::from).into(),
+                ..Composition::default()
             };
             let found = composition.mistakes(3);
             let found: Vec<_> = found.iter().map(ToString::to_string).collect();

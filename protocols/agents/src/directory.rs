@@ -1,23 +1,14 @@
-//! The table of agents as servers use it: which groups of replicas there are, and where.
+//! One version of the table, as a server looks things up in it.
 
 use crate::agent::{AgentType, Key, Place};
-use crate::composition::{AgentSpec, BUCKETS, Composition};
+use crate::composition::BUCKETS;
 use crate::settings::{Settings, Target};
-use alloc::collections::{BTreeMap, BTreeSet};
+use crate::table::{Group, GroupId, Listed, Register, TABLE, Table};
+use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-
-/// A group of replicas: one agent, or one shard of it.
-#[derive(Clone, Debug)]
-pub(crate) struct Group {
-    /// The index of the agent.
-    pub(crate) agent: usize,
-    pub(crate) shard: u32,
-    /// The servers with replicas. In the group, each is known by its index here, and the first one leads
-    /// if it can.
-    pub(crate) voters: Vec<u32>,
-}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Agent {
@@ -28,17 +19,24 @@ pub(crate) struct Agent {
     pub(crate) durable: bool,
     pub(crate) local_reads: bool,
     pub(crate) is_sharded: bool,
-    /// The index of its first group, and how many there are.
+    /// The index of its first group.
     first: usize,
-    shards: usize,
 }
 
+/// Agents and groups are known by their index here, which is another one in the next version.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Directory {
+    pub(crate) table: Arc<Table>,
     pub(crate) agents: Vec<Agent>,
-    pub(crate) groups: Vec<Group>,
+    /// The agent and the shard of each group.
+    pub(crate) groups: Vec<(usize, usize)>,
+    /// The agents that clients can reach.
+    by_name: BTreeMap<Arc<str>, usize>,
     by_id: BTreeMap<u64, usize>,
-    types: Vec<AgentType>,
+    groups_by_id: BTreeMap<GroupId, usize>,
+    pub(crate) types: Vec<AgentType>,
+    /// The agent that decides the versions of the table, if there is one.
+    pub(crate) register: Option<usize>,
 }
 
 /// Returns a number that depends on all bytes (FNV-1a, with a final mix).
@@ -52,99 +50,109 @@ pub(crate) fn hash(bytes: &[u8]) -> u64 {
     hash ^ hash >> 32
 }
 
-/// Returns the servers with replicas of a group: in as many zones as possible, and otherwise those with
-/// the highest hashes. So another agent in the file moves none, and another server few.
-fn place(composition: &Composition, spec: &AgentSpec, shard: u32, servers: u32) -> Vec<u32> {
-    let score = |server: u32| {
-        let mut bytes = spec.name.clone().into_bytes();
-        bytes.extend(shard.to_le_bytes());
-        bytes.extend(server.to_le_bytes());
-        hash(&bytes)
-    };
-    let may = (0..servers).filter(|id| spec.servers.is_empty() || spec.servers.contains(id));
-    let mut ranked: Vec<_> = may.map(|id| (score(id), id)).collect();
-    ranked.sort_unstable_by(|a, b| b.cmp(a));
-    let mut zones = BTreeSet::new();
-    let chosen = ranked.into_iter().map(|(_, id)| id);
-    let chosen = chosen.filter(|id| zones.insert(composition.zone(*id)));
-    chosen.take(spec.voters as usize).collect()
-}
-
 impl Directory {
-    /// Creates the table from a composition without mistakes.
-    pub(crate) fn new(composition: &Composition, servers: u32) -> Self {
-        let mut table = Self {
-            types: composition.types.clone(),
+    /// Creates the directory of a program that knows these types.
+    ///
+    /// # Errors
+    /// A sentence that names a type which the table needs.
+    pub(crate) fn new(table: Arc<Table>, types: &[AgentType]) -> Result<Self, String> {
+        let mut directory = Self {
+            table: Arc::clone(&table),
+            types: types.into(),
             ..Self::default()
         };
-        let kinds: BTreeMap<_, _> = { composition.agents.iter() }
-            .map(|spec| (&*spec.name, (&*spec.kind, spec.shards.is_some())))
-            .collect();
-        let target = |text: &String| {
-            let (name, port) = text.split_once('.').unwrap_or((text, ""));
-            let (kind, is_sharded) = kinds.get(name)?;
-            Some(Target {
-                agent: hash(name.as_bytes()),
-                port: port.into(),
-                kind: (*kind).into(),
-                is_sharded: *is_sharded,
-            })
-        };
-        for spec in &composition.agents {
-            let Some(kind) = composition.kind(&spec.kind) else {
-                continue;
+        if directory.kind(TABLE).is_none() {
+            directory.types.push(AgentType::of::<Register>(TABLE));
+        }
+        for (listed, settings) in table.agents.iter().zip(table.settings()) {
+            let (index, spec) = (directory.agents.len(), &listed.spec);
+            let kind = |kind: &String| {
+                directory.kind(kind).copied().ok_or_else(|| {
+                    format!(
+                        "the grid's agent {} needs the type {kind}, which this program lacks: start \
+                         one that has it",
+                        spec.name
+                    )
+                })
             };
-            let attributes = { spec.attributes.iter() }
-                .map(|(name, value)| (name.as_str().into(), value.as_str().into()));
-            let routes = { spec.routes.iter() }
-                .map(|(name, to)| (name.as_str().into(), to.iter().filter_map(target).collect()));
-            let (index, id) = (table.agents.len(), hash(spec.name.as_bytes()));
-            let shards = spec.shards.unwrap_or(1);
-            table.by_id.insert(id, index);
-            table.agents.push(Agent {
+            listed.former.iter().try_for_each(|it| kind(it).map(drop))?;
+            let agent = Agent {
                 name: spec.name.as_str().into(),
-                id,
-                kind: *kind,
-                settings: Arc::new(Settings {
-                    attributes: attributes.collect(),
-                    routes: routes.collect(),
-                }),
+                id: listed.id,
+                kind: kind(&spec.kind)?,
+                settings: Arc::new(settings),
                 durable: spec.durable,
                 local_reads: spec.local_reads,
                 is_sharded: spec.shards.is_some(),
-                first: table.groups.len(),
-                shards: shards as usize,
-            });
-            table.groups.extend((0..shards).map(|shard| Group {
-                agent: index,
-                shard,
-                voters: place(composition, spec, shard, servers),
-            }));
+                first: directory.groups.len(),
+            };
+            directory.by_id.insert(listed.id, index);
+            if spec.name == TABLE {
+                directory.register = Some(index);
+            } else if !listed.is_spare() {
+                directory.by_name.insert(Arc::clone(&agent.name), index);
+            }
+            for (shard, group) in listed.groups.iter().enumerate() {
+                directory.groups_by_id.insert(group.id, agent.first + shard);
+                directory.groups.push((index, shard));
+            }
+            directory.agents.push(agent);
         }
-        table
+        Ok(directory)
     }
 
+    pub(crate) fn kind(&self, name: &str) -> Option<&AgentType> {
+        self.types.iter().find(|kind| kind.name == name)
+    }
+
+    /// Returns the agent that clients reach by a name.
     pub(crate) fn find(&self, name: &str) -> Option<usize> {
-        let index = *self.by_id.get(&hash(name.as_bytes()))?;
-        (*self.agents[index].name == *name).then_some(index)
+        self.by_name.get(name).copied()
     }
 
-    /// Returns the group that has a place, if there is one.
-    pub(crate) fn group_of(&self, place: Place) -> Option<usize> {
-        let agent = &self.agents[*self.by_id.get(&place.agent)?];
-        let bucket = usize::from(place.bucket);
-        (bucket < BUCKETS.into())
-            .then(|| agent.first + bucket * agent.shards / usize::from(BUCKETS))
+    /// Returns the names of the agents that clients can reach.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        let names = self.agents.iter().map(|agent| &*agent.name);
+        names.filter(|name| self.by_name.contains_key(*name))
     }
 
-    /// Returns the group with this agent and shard.
-    pub(crate) fn group(&self, agent: u64, shard: u32) -> Option<usize> {
-        let agent = &self.agents[*self.by_id.get(&agent)?];
-        ((shard as usize) < agent.shards).then(|| agent.first + shard as usize)
+    pub(crate) fn agent(&self, id: u64) -> Option<usize> {
+        self.by_id.get(&id).copied()
+    }
+
+    /// Returns the group that had a place when the table was last settled, if there is one.
+    pub(crate) fn home_of(&self, place: Place) -> Option<usize> {
+        let agent = self.agent(place.agent)?;
+        let home = self.table.agents[agent]
+            .homes
+            .get(usize::from(place.bucket))?;
+        Some(self.agents[agent].first + usize::from(*home))
+    }
+
+    pub(crate) fn find_group(&self, id: GroupId) -> Option<usize> {
+        self.groups_by_id.get(&id).copied()
+    }
+
+    pub(crate) fn group(&self, group: usize) -> &Group {
+        &self.listed(group).groups[self.groups[group].1]
+    }
+
+    pub(crate) fn listed(&self, group: usize) -> &Listed {
+        &self.table.agents[self.groups[group].0]
     }
 
     pub(crate) fn agent_of(&self, group: usize) -> &Agent {
-        &self.agents[self.groups[group].agent]
+        &self.agents[self.groups[group].0]
+    }
+
+    /// Returns the name of a group: that of its agent, with the shard if there may be several.
+    pub(crate) fn name_of(&self, group: usize) -> String {
+        self.listed(group).name_of(self.groups[group].1)
+    }
+
+    /// Returns the group that decides the versions of the table.
+    pub(crate) fn register_group(&self) -> Option<usize> {
+        self.register.map(|agent| self.agents[agent].first)
     }
 
     /// Returns the place that a message to an agent concerns; `None` if it concerns several.
@@ -158,7 +166,7 @@ impl Directory {
 
     /// Returns the place that a message by a route concerns; `None` if it concerns several.
     pub(crate) fn target(&self, target: &Target, message: &[u8]) -> Option<Place> {
-        let kind = self.types.iter().find(|kind| *kind.name == *target.kind)?;
+        let kind = self.kind(&target.kind)?;
         Some(Place {
             agent: target.agent,
             bucket: bucket(target.is_sharded, kind.key, message)?,

@@ -2,6 +2,7 @@
 
 use crate::agent::Address;
 use crate::state::Observed;
+use crate::table::{Stage, Table};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -24,10 +25,17 @@ pub enum AgentsEvent {
         /// The name of the agent.
         agent: Arc<str>,
     },
-    /// A peer's file describes an agent in another way. It does not take part in that agent there.
-    Differs {
+    /// This server goes on with another version of the table.
+    Table(Arc<Table>),
+    /// This server's file has other agents than the table, which counts.
+    Outdated,
+    /// An agent could not restore what its own snapshot says of a bucket that moves.
+    Unreadable {
         /// The name of the agent.
         agent: Arc<str>,
+    },
+    /// A peer's file has other agents, and there is no table yet. They share only those that both have.
+    Differs {
         /// The peer.
         peer: u32,
     },
@@ -85,7 +93,12 @@ impl Event for AgentsEvent {
             | Self::Asked { .. }
             | Self::Answered { .. }
             | Self::Handled { .. } => Level::Debug,
-            Self::Lost { .. } | Self::Differs { .. } | Self::Disagreement { .. } => Level::Warn,
+            Self::Table(_) => Level::Info,
+            Self::Lost { .. }
+            | Self::Outdated
+            | Self::Unreadable { .. }
+            | Self::Differs { .. }
+            | Self::Disagreement { .. } => Level::Warn,
         }
     }
 
@@ -93,7 +106,10 @@ impl Event for AgentsEvent {
         match self {
             Self::Leading { .. } => ("leading", None),
             Self::Lost { .. } => ("lost", None),
-            Self::Differs { peer, .. } => ("differs", Some(*peer)),
+            Self::Table(_) => ("table", None),
+            Self::Outdated => ("outdated", None),
+            Self::Unreadable { .. } => ("unreadable", None),
+            Self::Differs { peer } => ("differs", Some(*peer)),
             Self::Disagreement { .. } => ("disagreement", None),
             Self::Restored { .. } => ("restored", None),
             Self::Asked { .. } => ("asked", None),
@@ -111,9 +127,24 @@ impl fmt::Display for AgentsEvent {
                 f,
                 "{agent} begins again: it stores nothing, and most of its replicas ended"
             ),
-            Self::Differs { agent, peer } => write!(
+            Self::Table(table) => {
+                let stage = match table.stage {
+                    Stage::Settled => "no change is unfinished",
+                    Stage::Preparing => "a change is being prepared",
+                    Stage::Moving => "a change is being carried out",
+                };
+                write!(f, "version {} of the table of agents: {stage}", table.version)
+            }
+            Self::Outdated => f.write_str(
+                "the file has other agents than the running grid: `chatroom grid plan` shows the difference",
+            ),
+            Self::Unreadable { agent } => write!(
                 f,
-                "{agent} is another agent for server {peer}: all servers need the same file"
+                "{agent} can't restore its own snapshot of a bucket that moves: its keys wait for a program that can"
+            ),
+            Self::Differs { peer } => write!(
+                f,
+                "server {peer} has other agents: all servers need the same file at their first start"
             ),
             Self::Disagreement { agent, slot } => write!(
                 f,

@@ -5,7 +5,8 @@ use crate::agent::{Address, Origin, Place};
 use crate::letter::{Entry, Letter, Party, Position};
 use crate::parcel::{Content, Parcel};
 use crate::replica::RESEND;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::borrow::ToOwned;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::Attempt;
@@ -41,8 +42,12 @@ pub(crate) struct Gateway {
     /// The number of the last request.
     last: u64,
     pub(crate) clients: BTreeMap<Conn, Client>,
-    /// Who sent each request that may still be answered, and to which place.
-    requests: BTreeMap<u64, (Conn, Option<Place>)>,
+    /// Who sent each request that may still be answered, unless the server itself did, and to which place.
+    requests: BTreeMap<u64, (Option<Conn>, Option<Place>)>,
+    /// The replies to the server's own requests.
+    pub(crate) own: Vec<(u64, Reply)>,
+    /// The last request whose answer this server may have missed, because its replicas changed.
+    doubtful: u64,
     pub(crate) streams: BTreeMap<Place, Stream>,
     /// The last answer of each place that this server was sent.
     answered: BTreeMap<Place, Position>,
@@ -52,8 +57,10 @@ pub(crate) struct Gateway {
 
 #[derive(Debug, Default)]
 pub(crate) struct Client {
-    /// The agent that it chose.
-    agent: usize,
+    /// The name of the agent that it chose.
+    agent: Option<String>,
+    /// The lines that describe the agents which it wants, as an operator.
+    wants: String,
     /// Its requests in order, each with what to send once all earlier ones are answered.
     pub(crate) replies: VecDeque<(u64, Option<Reply>)>,
     /// Requests that an agent handled without an answer.
@@ -104,32 +111,48 @@ impl Gateway {
     /// Forgets clients that are gone.
     pub(crate) fn keep(&mut self, is_open: impl Fn(Conn) -> bool) {
         self.clients.retain(|conn, _| is_open(*conn));
-        self.requests.retain(|_, (conn, _)| is_open(*conn));
+        // Those that wait are kept until they took effect, or their time is up.
+        let waiting = self.streams.values().flat_map(|it| &it.waiting);
+        let waiting: BTreeSet<_> = waiting.map(|it| it.request).collect();
+        self.requests
+            .retain(|request, (conn, _)| conn.is_none_or(&is_open) || waiting.contains(request));
     }
 
     pub(crate) fn knows(&self, conn: Conn) -> bool {
         self.clients.contains_key(&conn)
     }
 
-    pub(crate) fn choose(&mut self, conn: Conn, agent: usize) {
-        self.clients.entry(conn).or_default().agent = agent;
+    pub(crate) fn choose(&mut self, conn: Conn, agent: &str) {
+        let chosen = self
+            .clients
+            .entry(conn)
+            .or_default()
+            .agent
+            .get_or_insert_default();
+        agent.clone_into(chosen);
     }
 
-    pub(crate) fn agent_of(&self, conn: Conn) -> usize {
-        self.clients.get(&conn).map_or(0, |client| client.agent)
+    pub(crate) fn agent_of(&self, conn: Conn) -> Option<&str> {
+        self.clients.get(&conn)?.agent.as_deref()
     }
 
-    fn begin(&mut self, conn: Conn, place: Option<Place>) -> u64 {
+    pub(crate) fn wants(&mut self, conn: Conn) -> &mut String {
+        &mut self.clients.entry(conn).or_default().wants
+    }
+
+    fn begin(&mut self, conn: Option<Conn>, place: Option<Place>) -> u64 {
         self.last += 1;
-        let client = self.clients.entry(conn).or_default();
-        client.replies.push_back((self.last, None));
+        if let Some(conn) = conn {
+            let client = self.clients.entry(conn).or_default();
+            client.replies.push_back((self.last, None));
+        }
         self.requests.insert(self.last, (conn, place));
         self.last
     }
 
     /// Gives a reply of the server itself, in order with the answers to earlier messages.
     pub(crate) fn reply(&mut self, conn: Conn, reply: Reply) -> Replies {
-        let request = self.begin(conn, None);
+        let request = self.begin(Some(conn), None);
         self.complete(request, reply)
     }
 
@@ -146,11 +169,11 @@ impl Gateway {
         })
     }
 
-    /// Sends a client's message to a place. Returns the number of the request.
+    /// Sends a message to a place: a client's, or the server's own. Returns the number of the request.
     pub(crate) fn submit(
         &mut self,
         now: Instant,
-        (conn, message): (Conn, &[u8]),
+        (conn, message): (Option<Conn>, &[u8]),
         place: Place,
         parcels: &mut Vec<Parcel>,
     ) -> u64 {
@@ -255,6 +278,11 @@ impl Gateway {
             self.size -= waiting.message.len() + OVERHEAD;
             self.is_full &= self.size > MAX_WAITING / 2;
         }
+        let Some(conn) = conn else {
+            self.requests.remove(&request);
+            self.own.push((request, reply));
+            return Vec::new();
+        };
         let Some(client) = self.clients.get_mut(&conn) else {
             self.requests.remove(&request);
             return Vec::new();
@@ -312,6 +340,25 @@ impl Gateway {
         skipped.into_iter().flat_map(complete).collect()
     }
 
+    /// Lets all messages that wait now be given up as early as if their agents had no leader.
+    pub(crate) const fn doubt(&mut self) {
+        self.doubtful = self.last;
+    }
+
+    /// Gives up all messages to agents that were removed.
+    pub(crate) fn forget(&mut self, removed: &BTreeSet<u64>) -> Replies {
+        let is_removed = |place: &Place| removed.contains(&place.agent);
+        let requests = self.requests.iter();
+        let requests = requests.filter(|(_, (_, place))| place.as_ref().is_some_and(is_removed));
+        let requests: Vec<_> = requests.map(|(request, _)| *request).collect();
+        let error = Reply::Error(ErrorCode::Uncertain, "the agent was removed".into());
+        let complete = |request| self.complete(request, error.clone());
+        let replies = requests.into_iter().flat_map(complete).collect();
+        self.streams.retain(|place, _| !is_removed(place));
+        self.answered.retain(|place, _| !is_removed(place));
+        replies
+    }
+
     /// Returns the places to which something was sent that waits.
     pub(crate) fn places(&self) -> Vec<Place> {
         let waiting = self.streams.iter().filter(|(_, it)| !it.waiting.is_empty());
@@ -330,21 +377,20 @@ impl Gateway {
         let Some(stream) = self.streams.get_mut(&place) else {
             return Vec::new();
         };
-        let limit = if has_leader {
-            timeout.times(WITH_LEADER)
-        } else {
-            timeout
+        let limit = |it: &Waiting| match has_leader && it.request > self.doubtful {
+            true => timeout.times(WITH_LEADER),
+            false => timeout,
         };
-        let late = stream
-            .waiting
-            .iter()
-            .take_while(|it| now.since(it.since) >= limit);
+        let late = { stream.waiting.iter() }.take_while(|it| now.since(it.since) >= limit(it));
         let late: Vec<_> = late.map(|it| it.request).collect();
         if late.is_empty() && stream.sent.is_late(now, RESEND) {
             stream.sent.repeat(now);
             self.send(place, usize::MAX, parcels);
         }
-        let why = "too few replicas of the agent are up to decide anything";
+        let why = match has_leader {
+            true => "the agent has not answered in time",
+            false => "too few replicas of the agent are up to decide anything",
+        };
         let error = Reply::Error(ErrorCode::Uncertain, why.into());
         let complete = |request| self.complete(request, error.clone());
         late.into_iter().flat_map(complete).collect()

@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 /// The length of the parts of a snapshot, in bytes.
 const PIECE: usize = 1 << 20;
 
-/// A group as its records name it: the identity of the agent, and the shard.
-pub(crate) type GroupId = (u64, u32);
+/// Whose records they are: a replica's, or the server's own.
+pub(crate) type Owner = u64;
 
 /// What a group needs of the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,42 +29,46 @@ pub(crate) struct Journal {
     /// How many bytes that nobody needs may be in the log, in addition to as many as are needed.
     slack: usize,
     /// The lengths of all records, from the position `first` on.
-    pub(crate) lengths: VecDeque<usize>,
-    pub(crate) first: u64,
+    lengths: VecDeque<usize>,
+    first: u64,
     size: usize,
+    /// The position below which all records are durable.
+    pub(crate) durable: u64,
     /// The positions of records of which a group must be told when they are durable.
-    awaited: VecDeque<(u64, GroupId)>,
-    needed: BTreeMap<GroupId, Needed>,
+    awaited: VecDeque<(u64, Owner)>,
+    needed: BTreeMap<Owner, Needed>,
     /// The size of what is needed, in all.
     pub(crate) needed_size: usize,
     /// Checkpoints that are not durable yet: the position of the last and of the first record.
-    checkpoints: VecDeque<(u64, u64, GroupId)>,
+    checkpoints: VecDeque<(u64, u64, Owner)>,
+    /// Replicas that were deleted, each after the position of the record that says so. Until that is
+    /// durable they come back after a crash, and must be whole.
+    deleted: VecDeque<(u64, Owner)>,
 }
 
 /// What was recovered for a group.
 #[derive(Debug, Default)]
 pub(crate) struct Recovered {
-    /// The servers with its replicas.
-    pub(crate) voters: Vec<u32>,
+    /// Whether a whole checkpoint was recovered, without which the rest is worthless.
+    pub(crate) is_whole: bool,
     pub(crate) snapshot: Vec<u8>,
     /// The position of each record, and its contents.
     pub(crate) records: Vec<(u64, Vec<u8>)>,
     from: u64,
-    /// A checkpoint whose end has not been recovered: where it began, its voters, and its parts.
-    open: Option<(u64, Vec<u32>, Vec<u8>)>,
+    /// A checkpoint whose end has not been recovered: where it began, and its parts.
+    open: Option<(u64, Vec<u8>)>,
 }
 
 /// Everything that was recovered.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
-    pub(crate) groups: BTreeMap<GroupId, Recovered>,
+    pub(crate) groups: BTreeMap<Owner, Recovered>,
 }
 
-fn begin(tag: u8, (agent, shard): GroupId) -> Vec<u8> {
+fn begin(tag: u8, owner: Owner) -> Vec<u8> {
     let mut record = Vec::new();
     record.push(tag);
-    record.number(agent);
-    record.number(shard.into());
+    record.number(owner);
     record
 }
 
@@ -73,23 +77,22 @@ impl Recovery {
     fn read(&mut self, position: u64, mut record: &[u8]) -> Option<()> {
         let from = &mut record;
         let tag = from.byte()?;
-        let id = (from.number()?, from.small()?);
+        let id = from.number()?;
         let group = self.groups.entry(id).or_default();
         match tag {
             0 => group.records.push((position, from.to_vec())),
-            1 => {
-                let voters = (0..from.number()?).map(|_| from.small());
-                group.open = Some((position, voters.collect::<Option<_>>()?, Vec::new()));
-            }
+            1 => group.open = Some((position, Vec::new())),
             2 => {
-                if let Some((_, _, parts)) = &mut group.open {
+                if let Some((_, parts)) = &mut group.open {
                     parts.extend_from_slice(from);
                 }
             }
             3 => {
-                let (begin, voters, snapshot) = group.open.take()?;
-                (group.voters, group.snapshot, group.from) = (voters, snapshot, begin);
-                group.records.retain(|(at, _)| *at > begin);
+                // What was discarded may be recovered in part.
+                if let Some((begin, snapshot)) = group.open.take() {
+                    (group.is_whole, group.snapshot, group.from) = (true, snapshot, begin);
+                    group.records.retain(|(at, _)| *at > begin);
+                }
             }
             _ => return None,
         }
@@ -116,22 +119,21 @@ impl Journal {
     /// Handles a record of an earlier incarnation. Returns whether it is valid.
     pub(crate) fn recover(&mut self, to: &mut Recovery, position: u64, record: &[u8]) -> bool {
         self.push(position, record.len());
+        self.durable = position + 1;
         to.read(position, record).is_some()
     }
 
     /// Notes what a recovered group needs.
-    pub(crate) fn keep(&mut self, group: GroupId, recovered: &Recovered) {
+    pub(crate) fn keep(&mut self, group: Owner, recovered: &Recovered) {
         let (from, size) = (recovered.from, recovered.snapshot.len());
         self.needed.insert(group, Needed { from, size });
         self.needed_size += size;
     }
 
-    /// Stores something for a group, whose replicas are on these servers. `store` adds a record to the
-    /// log and returns its position.
+    /// Stores something for a group. `store` adds a record to the log and returns its position.
     pub(crate) fn store(
         &mut self,
-        group: GroupId,
-        voters: &[u32],
+        group: Owner,
         what: ToStore,
         mut store: impl FnMut(&[u8]) -> u64,
     ) {
@@ -151,10 +153,7 @@ impl Journal {
                 write(0, &record);
             }
             ToStore::Checkpoint(snapshot, records) => {
-                let mut head = Vec::new();
-                head.number(voters.len() as u64);
-                voters.iter().for_each(|id| head.number((*id).into()));
-                let first = write(1, &head);
+                let first = write(1, &[]);
                 for piece in snapshot.chunks(PIECE) {
                     write(2, piece);
                 }
@@ -173,15 +172,31 @@ impl Journal {
         }
     }
 
+    /// Returns the position of the next record.
+    pub(crate) fn end(&self) -> u64 {
+        self.first + self.lengths.len() as u64
+    }
+
+    /// Notes that the last record deletes a replica.
+    pub(crate) fn delete(&mut self, owner: Owner) {
+        self.deleted
+            .push_back((self.end().saturating_sub(1), owner));
+    }
+
     /// Notes that the log is durable below a position. Returns how many more awaited records each group
     /// has, and up to where the log may be discarded.
-    pub(crate) fn stored(&mut self, next: u64) -> (BTreeMap<GroupId, usize>, Option<u64>) {
+    pub(crate) fn stored(&mut self, next: u64) -> (BTreeMap<Owner, usize>, Option<u64>) {
+        self.durable = next;
         let mut counts = BTreeMap::new();
         let durable = self
             .awaited
             .partition_point(|(position, _)| *position < next);
         for (_, group) in self.awaited.drain(..durable) {
             *counts.entry(group).or_default() += 1;
+        }
+        let durable = self.deleted.partition_point(|(at, _)| *at < next);
+        for (_, owner) in self.deleted.drain(..durable) {
+            self.needed_size -= self.needed.remove(&owner).map_or(0, |it| it.size);
         }
         let durable = self.checkpoints.partition_point(|(last, ..)| *last < next);
         for (_, first, group) in self.checkpoints.drain(..durable) {
@@ -204,12 +219,13 @@ impl Journal {
     }
 
     /// Returns the group that should store a checkpoint, because too much of the log is not needed.
-    pub(crate) fn oldest(&self) -> Option<GroupId> {
+    pub(crate) fn oldest(&self) -> Option<Owner> {
         if self.size <= 2 * self.needed_size + self.slack {
             return None;
         }
         let (group, _) = self.needed.iter().min_by_key(|(_, needed)| needed.from)?;
         let is_stored = self.checkpoints.iter().any(|(.., it)| it == group);
-        (!is_stored).then_some(*group)
+        let is_deleted = self.deleted.iter().any(|(_, it)| it == group);
+        (!is_stored && !is_deleted).then_some(*group)
     }
 }

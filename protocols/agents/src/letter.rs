@@ -5,7 +5,8 @@
 
 use crate::agent::{Address, Place};
 use crate::codec::{Read, Write};
-use crate::settings::Settings;
+use crate::settings::{Orders, Settings};
+use crate::table::GroupId;
 use alloc::vec::Vec;
 
 /// The sender of a stream of messages.
@@ -14,6 +15,8 @@ pub(crate) enum Party {
     /// A server, for its clients.
     Server(u32),
     Agent(Place),
+    /// A group, for the buckets that it gives and takes.
+    Group(GroupId),
 }
 
 /// Where a stream is. A sender that has lost its numbers begins a later epoch.
@@ -37,14 +40,33 @@ pub(crate) struct Letter<'a> {
     pub(crate) body: &'a [u8],
 }
 
+/// A piece of a bucket that moves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Part<'a> {
+    pub(crate) from: GroupId,
+    pub(crate) bucket: u16,
+    /// The number of this move of the bucket.
+    pub(crate) count: u64,
+    /// The version of the giver's orders.
+    pub(crate) version: u64,
+    /// The sum and the length of all pieces, and the offset of this one.
+    pub(crate) sum: u64,
+    pub(crate) length: u64,
+    pub(crate) at: u64,
+    pub(crate) bytes: &'a [u8],
+}
+
 /// What a group decides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Entry<'a> {
     Letter(Letter<'a>),
     /// What a bucket sent to a party took effect up to this position.
     Took(u16, Party, Position),
-    /// What the agent finds in the grid's file from here on. The first one also gives the group its epoch.
-    Settings(u64, Settings),
+    /// What the table says of the group from here on. The first one also gives the group its epoch.
+    Settings(u64, Settings, Orders),
+    Part(Part<'a>),
+    /// A bucket has arrived at another group, in the move with this number.
+    Gave(u16, u64),
 }
 
 impl Party {
@@ -58,6 +80,10 @@ impl Party {
                 out.push(1);
                 place.write(out);
             }
+            Self::Group(group) => {
+                out.push(2);
+                out.number(group);
+            }
         }
     }
 
@@ -65,6 +91,7 @@ impl Party {
         match from.byte()? {
             0 => Some(Self::Server(from.small()?)),
             1 => Some(Self::Agent(Place::read(from)?)),
+            2 => Some(Self::Group(from.number()?)),
             _ => None,
         }
     }
@@ -117,10 +144,26 @@ impl Entry<'_> {
                 party.write(out);
                 at.write(out);
             }
-            Self::Settings(epoch, settings) => {
+            Self::Settings(epoch, settings, orders) => {
                 out.push(3);
                 out.number(*epoch);
                 settings.write(out);
+                orders.write(out);
+            }
+            Self::Part(it) => {
+                out.push(4);
+                let bucket = it.bucket.into();
+                for number in [
+                    it.from, bucket, it.count, it.version, it.sum, it.length, it.at,
+                ] {
+                    out.number(number);
+                }
+                out.bytes(it.bytes);
+            }
+            Self::Gave(bucket, count) => {
+                out.push(5);
+                out.number((*bucket).into());
+                out.number(*count);
             }
         }
     }
@@ -139,7 +182,18 @@ impl<'a> Entry<'a> {
                 body: from.bytes()?,
             }),
             2 => Self::Took(from.small()?, Party::read(from)?, Position::read(from)?),
-            3 => Self::Settings(from.number()?, Settings::read(from)?),
+            3 => Self::Settings(from.number()?, Settings::read(from)?, Orders::read(from)?),
+            4 => Self::Part(Part {
+                from: from.number()?,
+                bucket: from.small()?,
+                count: from.number()?,
+                version: from.number()?,
+                sum: from.number()?,
+                length: from.number()?,
+                at: from.number()?,
+                bytes: from.bytes()?,
+            }),
+            5 => Self::Gave(from.small()?, from.number()?),
             _ => return None,
         })
     }

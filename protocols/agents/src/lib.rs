@@ -15,6 +15,8 @@
 //!   back.
 //! - A sharded agent has [`BUCKETS`] states, one for each part of the keys, and each group of replicas has
 //!   some of them.
+//! - The [`Table`] of agents is decided by an agent of its own, and every server stores it. A change gives
+//!   groups other voters, buckets or settings, each through its own log and while it runs.
 //!
 //! # Sources
 //! - Altinbuken and van Renesse, "Ovid: A Software-Defined Distributed Systems Framework", HotCloud 2016:
@@ -34,6 +36,7 @@ mod consensus_codec;
 mod directory;
 mod event;
 pub mod examples;
+mod frame;
 mod gateway;
 pub mod harness;
 mod journal;
@@ -44,7 +47,9 @@ mod reference;
 mod replica;
 mod server;
 mod settings;
+mod spec_text;
 mod state;
+mod table;
 mod types;
 
 pub use agent::{Address, Agent, AgentType, Key, MAX_MESSAGE, Output, Turn};
@@ -53,6 +58,7 @@ pub use event::AgentsEvent;
 pub use reference::{Answer, Fault, Reference, Unfinished};
 #[doc(hidden)]
 pub use server::flaws;
-pub use server::{Agents, Command};
+pub use server::{Agents, Command, Order};
 pub use state::Observed;
+pub use table::Table;
 pub use types::{Locks, Machine, Store, types};

@@ -19,12 +19,14 @@ pub(crate) struct Parcel {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// An [`Entry`](crate::letter::Entry) for the agent's log, which is a letter.
+    /// An [`Entry`](crate::letter::Entry) for the agent's log: a letter, or part of a bucket.
     Letter(Vec<u8>),
     /// What the receiver sent to this party took effect up to a position.
     Took(Party, Position),
     /// An answer for a server's client, from a place, after the one with a number.
     Answer(Place, Position, u64, Mail),
+    /// So many bytes have arrived of a bucket that the receiver gave away, in the move with a number.
+    Arrived((u16, u64), u64),
 }
 
 impl Parcel {
@@ -47,6 +49,12 @@ impl Parcel {
                 out.number(*after);
                 mail.write(out);
             }
+            Content::Arrived((bucket, count), arrived) => {
+                out.push(3);
+                for number in [(*bucket).into(), *count, *arrived] {
+                    out.number(number);
+                }
+            }
         }
     }
 
@@ -61,6 +69,7 @@ impl Parcel {
                 from.number()?,
                 Mail::read(from)?,
             ),
+            3 => Content::Arrived((from.small()?, from.number()?), from.number()?),
             _ => return None,
         };
         Some(Self { to, content })

@@ -1,9 +1,8 @@
 //! What a leader has to propose, and the values that it makes of this.
 
 use crate::codec::Write;
-use crate::directory::Agent;
 use crate::letter::{Entry, Party, Position};
-use crate::state::State;
+use crate::state::{Scope, State};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use chatroom_consensus::Bytes;
@@ -22,7 +21,7 @@ const MAX_TOOK: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
-    /// Letters, encoded.
+    /// Entries, encoded.
     queue: VecDeque<Vec<u8>>,
     size: usize,
     /// The last letter of each stream that was queued since this server leads.
@@ -30,8 +29,8 @@ pub(crate) struct Proposals {
     /// What the agent sent and took effect, since when that is known.
     took: BTreeMap<(u16, Party), Position>,
     took_since: Instant,
-    /// Whether this leader has proposed its settings.
-    has_settings: bool,
+    /// The version of the settings that this leader has proposed.
+    settings: Option<u64>,
     /// The time of the log, and that of this server then.
     clock: (u64, Instant),
     /// The time of the last value.
@@ -72,15 +71,28 @@ impl Proposals {
         taken: Position,
         entry: Vec<u8>,
     ) {
-        if self.size + entry.len() > MAX_QUEUE {
+        if !self.has_room(&entry) {
             return;
         }
         let known = self.admitted.entry((bucket, from)).or_default();
         *known = (*known).max(taken);
         if known.admit(at, after) {
-            self.size += entry.len();
-            self.queue.push_back(entry);
+            self.push(entry);
         }
+    }
+
+    pub(crate) const fn has_room(&self, entry: &[u8]) -> bool {
+        self.size + entry.len() <= MAX_QUEUE
+    }
+
+    pub(crate) fn push(&mut self, entry: Vec<u8>) {
+        self.size += entry.len();
+        self.queue.push_back(entry);
+    }
+
+    /// Forgets which letters to a bucket were queued: they had no effect while it was away.
+    pub(crate) fn forget(&mut self, bucket: u16) {
+        self.admitted.retain(|(of, _), _| *of != bucket);
     }
 
     /// Notes that what a bucket sent to a party took effect.
@@ -100,15 +112,20 @@ impl Proposals {
     }
 
     /// Returns whether there is anything to propose.
-    pub(crate) fn wait(&self, now: Instant, state: &State, agent: &Agent) -> bool {
+    pub(crate) fn wait(&self, now: Instant, state: &State, scope: Scope<'_>) -> bool {
         !self.queue.is_empty()
-            || self.needs_settings(state, agent)
+            || self.needs_settings(state, scope)
             || self.took.len() >= MAX_TOOK
             || self.due(state).is_some_and(|at| at <= now)
     }
 
-    fn needs_settings(&self, state: &State, agent: &Agent) -> bool {
-        !self.has_settings && (!state.has_begun() || state.settings != agent.settings)
+    fn needs_settings(&self, state: &State, scope: Scope<'_>) -> bool {
+        let version = scope.group.version;
+        // Without a table, a file may have other settings after a restart.
+        let differs =
+            || scope.directory.register.is_none() && state.settings != scope.agent.settings;
+        self.settings != Some(version)
+            && (!state.has_begun() || state.orders.version < version || differs())
     }
 
     /// Returns the next value to propose. `epoch` is that of a group that has none.
@@ -116,18 +133,19 @@ impl Proposals {
         &mut self,
         now: Instant,
         state: &State,
-        agent: &Agent,
+        scope: Scope<'_>,
         epoch: u64,
     ) -> Option<Bytes> {
-        if !self.wait(now, state, agent) {
+        if !self.wait(now, state, scope) {
             return None;
         }
         self.last = self.time(now);
         let mut value = Vec::new();
         value.number(self.last);
-        if self.needs_settings(state, agent) {
-            self.has_settings = true;
-            Entry::Settings(epoch, (*agent.settings).clone()).write(&mut value);
+        if self.needs_settings(state, scope) {
+            self.settings = Some(scope.group.version);
+            let (settings, orders) = (&*scope.agent.settings, scope.listed.orders(scope.group));
+            Entry::Settings(epoch, settings.clone(), orders).write(&mut value);
         }
         for ((bucket, by), at) in core::mem::take(&mut self.took) {
             Entry::Took(bucket, by, at).write(&mut value);

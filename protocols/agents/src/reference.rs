@@ -7,9 +7,11 @@
 
 use crate::agent::{Address, AnyAgent, Origin, Output, Place, Turn};
 use crate::composition::{Composition, Mistake};
-use crate::directory::{Directory, hash};
+use crate::directory::{Agent, Directory, hash};
 use crate::event::AgentsEvent;
+use crate::settings::Settings;
 use crate::state::Observed;
+use crate::table::{GroupId, Table};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -28,11 +30,18 @@ const KEPT: u64 = 1_000;
 /// order that respects cause and effect. Each comes with a number of the caller's, to which faults refer.
 #[derive(Debug)]
 pub struct Reference {
-    directory: Directory,
+    /// The latest version of the table that any server has.
+    directory: Arc<Directory>,
+    /// All versions, each after the number of the event that first showed it.
+    versions: BTreeMap<u64, (u64, Arc<Directory>)>,
     is_ephemeral: bool,
-    groups: Vec<Group>,
+    groups: BTreeMap<GroupId, Group>,
+    /// The servers that have lost a disk.
+    lost_disks: BTreeSet<u32>,
     buckets: BTreeMap<Place, Bucket>,
     gateways: BTreeMap<(u32, u64), Gateway>,
+    /// The version of the table that each running server has.
+    known: BTreeMap<u32, Arc<Directory>>,
 }
 
 /// Something that contradicts the code of an agent.
@@ -71,6 +80,10 @@ pub struct Unfinished {
 
 #[derive(Clone, Debug, Default)]
 struct Group {
+    agent: u64,
+    /// The servers that ever had a replica, and the fewest voters that it had.
+    servers: BTreeSet<u32>,
+    voters: usize,
     /// The epochs of its states. More than one only if a state was lost.
     epochs: Vec<u64>,
     /// The servers whose replicas have forgotten the state at some time.
@@ -89,6 +102,8 @@ type Bucket = Vec<Life>;
 struct Life {
     epoch: u64,
     agent: Box<dyn AnyAgent>,
+    /// Its last settings, after their version.
+    settings: (u64, Arc<Settings>),
     now: Duration,
     /// A sum of every message, and the number of the event.
     handled: Vec<(u64, u64)>,
@@ -131,14 +146,15 @@ struct Gateway {
     is_over: bool,
 }
 
-/// The group that answered, and how many states it had lost before.
-type Author = (usize, usize);
+/// Who answered, and how many states its group had lost before.
+type Author = (Place, usize);
 
 #[derive(Debug)]
 struct Request {
     step: u64,
     client: Conn,
-    agent: usize,
+    /// The agent that had the name which the client chose, for its server.
+    agent: Option<(Arc<str>, Place)>,
     message: Vec<u8>,
     /// Whether the client was sent an error. The message may take effect nevertheless.
     is_over: bool,
@@ -148,8 +164,12 @@ struct Request {
 
 impl Group {
     /// Returns whether the state may have been lost since it last began.
-    fn is_lost(&self, voters: usize) -> bool {
-        self.forgot.len() > (voters - 1) / 2 && self.forgot_again
+    fn is_lost(&self) -> bool {
+        self.most_forgot() && self.forgot_again
+    }
+
+    fn most_forgot(&self) -> bool {
+        self.forgot.len() > self.voters.saturating_sub(1) / 2
     }
 }
 
@@ -227,23 +247,85 @@ impl Reference {
         if let Some(mistake) = composition.mistakes(servers).into_iter().next() {
             return Err(mistake);
         }
-        let directory = Directory::new(composition, servers);
-        Ok(Self {
-            groups: vec![Group::default(); directory.groups.len()],
-            directory,
+        // An unknown type is a mistake.
+        let table = Arc::new(Table::of(composition, servers));
+        let directory = Directory::new(table, &composition.types).unwrap_or_default();
+        let mut reference = Self {
+            directory: Arc::default(),
+            versions: BTreeMap::new(),
             is_ephemeral,
+            groups: BTreeMap::new(),
+            lost_disks: BTreeSet::new(),
             buckets: BTreeMap::new(),
             gateways: BTreeMap::new(),
+            known: BTreeMap::new(),
+        };
+        reference.add_version(0, directory.into());
+        Ok(reference)
+    }
+
+    fn add_version(&mut self, step: u64, directory: Arc<Directory>) {
+        for group in 0..directory.groups.len() {
+            let it = directory.group(group);
+            let known = self.groups.entry(it.id).or_insert_with(|| Group {
+                agent: directory.agent_of(group).id,
+                voters: it.voters.len(),
+                ..Group::default()
+            });
+            known.servers.extend(it.hosts());
+            known.voters = known.voters.min(it.voters.len());
+        }
+        let version = directory.table.version;
+        if version >= self.directory.table.version {
+            self.directory = Arc::clone(&directory);
+        }
+        self.versions.insert(version, (step, directory));
+    }
+
+    /// Notes that a server has a version of the table.
+    fn installed(&mut self, step: u64, server: u32, table: &Arc<Table>) -> Result<(), Fault> {
+        let version = table.version;
+        if !self.versions.contains_key(&version) {
+            let directory = Directory::new(Arc::clone(table), &self.directory.types);
+            self.add_version(step, directory.unwrap_or_default().into());
+        }
+        let (first, directory) = self.versions.get(&version).cloned().unwrap_or_default();
+        let agrees = directory.table == *table;
+        self.known.insert(server, directory);
+        check(agrees, Self::AGREEMENT, [first, step], || {
+            format!("server {server} has another version {version} of the table than others")
         })
+    }
+
+    /// Returns whether the groups and buckets of an agent may move, so that only its buckets have a history.
+    fn may_move(&self, agent: &Agent) -> bool {
+        self.directory.register.is_some() && self.is_kept(agent)
+    }
+
+    /// Returns whether most voters of a group of an agent may have lost their disks.
+    fn is_fragile(&self, agent: u64) -> bool {
+        let mut groups = self.groups.values().filter(|it| it.agent == agent);
+        groups.any(|it| it.servers.intersection(&self.lost_disks).count() > (it.voters - 1) / 2)
+    }
+
+    /// Returns the group of a place, if its agent exists and does not move.
+    fn fixed_group(&self, place: Place) -> Option<GroupId> {
+        let group = self.directory.home_of(place)?;
+        (!self.may_move(self.directory.agent_of(group))).then(|| self.directory.group(group).id)
     }
 
     /// Called when a server's process has ended, or with `lost_disk` if it has also lost what it stored.
     pub fn ended(&mut self, server: u32, lost_disk: bool) {
         let gateways = self.gateways.range_mut((server, 0)..=(server, u64::MAX));
         gateways.for_each(|(_, gateway)| gateway.is_over = true);
-        for (group, it) in self.groups.iter_mut().zip(&self.directory.groups) {
-            let is_stored = self.directory.agents[it.agent].durable && !self.is_ephemeral;
-            if it.voters.contains(&server) && (lost_disk || !is_stored) {
+        self.known.remove(&server);
+        self.lost_disks.extend(lost_disk.then_some(server));
+        for index in 0..self.directory.groups.len() {
+            let is_stored = self.is_kept(self.directory.agent_of(index));
+            if let Some(group) = self.groups.get_mut(&self.directory.group(index).id)
+                && group.servers.contains(&server)
+                && (lost_disk || !is_stored)
+            {
                 group.forgot.insert(server);
                 group.losses += 1;
                 group.forgot_again = true;
@@ -290,12 +372,27 @@ impl Reference {
                 })
                 .map(|()| None);
             }
+            AgentsEvent::Table(table) => self.installed(step, server, table)?,
+            AgentsEvent::Unreadable { agent } => check(false, Self::DURABILITY, [step], || {
+                format!("{agent} can't restore a bucket that moves")
+            })?,
             AgentsEvent::Leading { .. }
+            | AgentsEvent::Outdated
             | AgentsEvent::Restored { .. }
             | AgentsEvent::Lost { .. }
             | AgentsEvent::Differs { .. } => {}
         }
         Ok(None)
+    }
+
+    /// Returns the version of the table that a server has.
+    fn directory_of(&self, server: u32) -> Arc<Directory> {
+        let first = self.versions.get(&0).map(|(_, it)| it);
+        self.known
+            .get(&server)
+            .or(first)
+            .cloned()
+            .unwrap_or_default()
     }
 
     fn ask(&mut self, step: u64, client: Conn, sender: &Address, agent: &str, message: &[u8]) {
@@ -307,12 +404,18 @@ impl Reference {
         else {
             return;
         };
+        let directory = self.directory_of(server);
+        let agent = directory.find(agent).and_then(|index| {
+            Some((
+                Arc::clone(&directory.agents[index].name),
+                directory.place(index, message)?,
+            ))
+        });
         let gateway = self.gateways.entry((server, incarnation)).or_default();
         // The server answers other requests itself.
         while gateway.forgotten + (gateway.requests.len() as u64) < request {
             gateway.requests.push_back(None);
         }
-        let agent = self.directory.find(agent).unwrap_or(usize::MAX);
         if let Some(last) = gateway.requests.back_mut() {
             *last = Some(Request {
                 step,
@@ -387,30 +490,31 @@ impl Reference {
         agent: &str,
         observed: &Observed,
     ) -> Result<(), Fault> {
-        let index = self.directory.find(agent).unwrap_or_default();
+        // The version that gave it its settings. It may only have been prepared there.
+        let (_, directory) = self
+            .versions
+            .get(&observed.version)
+            .cloned()
+            .unwrap_or_default();
+        let Some(spec) = directory.agents.iter().find(|it| *it.name == *agent) else {
+            return check(false, Self::AGREEMENT, [step], || {
+                format!("server {server} runs {agent} by a table that nobody has decided")
+            });
+        };
         let place = Place {
-            agent: self.directory.agents[index].id,
+            agent: spec.id,
             bucket: observed.bucket,
         };
-        let group = self.directory.group_of(place).unwrap_or_default();
+        let mut lives = self.buckets.get(&place).into_iter().flatten();
+        let at = lives.position(|it| it.epoch == observed.epoch);
+        if at.is_none() {
+            self.begin(step, spec, place, observed.epoch)?;
+        }
         let lives = self.buckets.entry(place).or_default();
-        let at = match lives.iter().rposition(|it| it.epoch == observed.epoch) {
-            Some(at) => at,
-            None => {
-                Self::begin(
-                    &mut self.groups[group],
-                    &self.directory.groups[group].voters,
-                    step,
-                    observed.epoch,
-                    agent,
-                )?;
-                lives.push(Life::new(
-                    observed.epoch,
-                    (self.directory.agents[index].kind.new)(),
-                ));
-                lives.len() - 1
-            }
-        };
+        let at = at.unwrap_or_else(|| {
+            lives.push(Life::new(observed, spec));
+            lives.len() - 1
+        });
         let is_last = at + 1 == lives.len();
         let life = &mut lives[at];
         let sum = sum(observed);
@@ -439,41 +543,63 @@ impl Reference {
             format!("the time of {agent} went back to {}", observed.now)
         })?;
         life.now = observed.now;
-        self.receive(step, (index, place, at), observed)?;
-        self.run(step, (index, place, at), observed);
+        check(
+            observed.version >= life.settings.0,
+            Self::AGREEMENT,
+            [step],
+            || {
+                format!(
+                    "{agent} went back to the settings of version {}",
+                    observed.version
+                )
+            },
+        )?;
+        if life.settings.1.kind != spec.settings.kind
+            && let Some(upgraded) = spec.kind.upgrade(&*life.agent)
+        {
+            life.agent = upgraded;
+        }
+        life.settings = (observed.version, Arc::clone(&spec.settings));
+        self.receive(step, (spec, place, at), observed)?;
+        self.run(step, (place, at), observed);
         Ok(())
     }
 
-    /// Notes that the state of a group begins, which it may only do once unless it was lost.
-    fn begin(
-        group: &mut Group,
-        voters: &[u32],
-        step: u64,
-        epoch: u64,
-        agent: &str,
-    ) -> Result<(), Fault> {
-        if group.epochs.contains(&epoch) {
-            return Ok(());
-        }
-        // They may have ended before the first message of the state that was lost.
-        let most = group.forgot.len() > (voters.len() - 1) / 2;
-        let may_begin = group.epochs.is_empty() || most && group.epochs.len() <= group.losses;
+    /// Notes that the state of a bucket begins, which that of its group may only do once unless it was lost.
+    fn begin(&mut self, step: u64, agent: &Agent, place: Place, epoch: u64) -> Result<(), Fault> {
+        let id = self.fixed_group(place);
+        let may_begin = match id.and_then(|id| self.groups.get_mut(&id)) {
+            Some(group) if group.epochs.contains(&epoch) => true,
+            Some(group) => {
+                // They may have ended before the first message of the state that was lost.
+                let may_begin = group.epochs.is_empty()
+                    || group.most_forgot() && group.epochs.len() <= group.losses;
+                group.epochs.push(epoch);
+                group.forgot_again = false;
+                may_begin
+            }
+            None => {
+                !self.buckets.contains_key(&place)
+                    || !self.is_kept(agent)
+                    || self.is_fragile(agent.id)
+            }
+        };
         check(may_begin, Self::DURABILITY, [step], || {
-            format!("{agent} begins again, though most of its replicas kept its state")
-        })?;
-        group.epochs.push(epoch);
-        group.forgot_again = false;
-        Ok(())
+            format!(
+                "{} begins again, though most of its replicas kept its state",
+                agent.name
+            )
+        })
     }
 
     /// Checks that a message may arrive at this place now.
     fn receive(
         &mut self,
         step: u64,
-        (index, place, at): (usize, Place, usize),
+        (spec, place, at): (&Agent, Place, usize),
         observed: &Observed,
     ) -> Result<(), Fault> {
-        let agent = Arc::clone(&self.directory.agents[index].name);
+        let agent = &spec.name;
         let message = || echo(&observed.message);
         let lives = self.buckets.entry(place).or_default();
         let due = lives[at].timers.first_key_value();
@@ -518,7 +644,10 @@ impl Reference {
                 let gateway = self.gateways.entry((*server, *incarnation)).or_default();
                 let is_old = *request <= gateway.forgotten + gateway.requests.len() as u64;
                 let is_known = match gateway.get(*request) {
-                    Some(it) => it.agent == index && it.message == observed.message,
+                    Some(it) => {
+                        it.agent.as_ref().is_some_and(|(_, to)| *to == place)
+                            && it.message == observed.message
+                    }
                     // It was answered before the state was lost.
                     None => is_old && at > 0,
                 };
@@ -542,7 +671,7 @@ impl Reference {
                         ),
                         steps: vec![step],
                     })?;
-                if may_forget && self.is_kept(index) {
+                if may_forget && self.is_kept(spec) {
                     self.forget(place, *from);
                 }
             }
@@ -561,16 +690,20 @@ impl Reference {
         })
     }
 
-    fn is_kept(&self, agent: usize) -> bool {
-        self.directory.agents[agent].durable && !self.is_ephemeral
+    const fn is_kept(&self, agent: &Agent) -> bool {
+        agent.durable && !self.is_ephemeral
     }
 
     fn name(&self, place: Place) -> String {
-        let group = self.directory.group_of(place);
-        match group {
-            Some(group) => self.directory.agent_of(group).name.to_string(),
-            None => "nobody".into(),
-        }
+        let mut versions = self.versions.values().rev();
+        let agent = versions.find_map(|(_, it)| Some(&it.agents[it.agent(place.agent)?]));
+        agent.map_or_else(|| "nobody".into(), |it| it.name.to_string())
+    }
+
+    /// Returns how many states the group of a place has had, if it does not move.
+    fn epochs(&self, place: Place) -> usize {
+        self.fixed_group(place)
+            .map_or(0, |id| self.groups[&id].epochs.len())
     }
 
     /// Matches a message with the next one of its sender. Returns what was expected otherwise.
@@ -649,20 +782,19 @@ impl Reference {
     }
 
     /// Runs the agent on a message, and notes what it sends.
-    fn run(&mut self, step: u64, (index, place, at): (usize, Place, usize), observed: &Observed) {
-        let agent = &self.directory.agents[index];
-        let group = self.directory.group_of(place).unwrap_or_default();
-        let author = (group, self.groups[group].epochs.len());
+    fn run(&mut self, step: u64, (place, at): (Place, usize), observed: &Observed) {
+        let author = (place, self.epochs(place));
         let Some(life) = self.buckets.get_mut(&place).map(|lives| &mut lives[at]) else {
             return;
         };
+        let settings = Arc::clone(&life.settings.1);
         let (mut outputs, sender) = (Vec::new(), &observed.sender);
         let mut turn = Turn {
             index: observed.index,
             now: observed.now,
             port: &observed.port,
             sender,
-            attributes: &agent.settings.attributes,
+            attributes: &settings.attributes,
             outputs: &mut outputs,
         };
         life.agent.handle(&mut turn, &observed.message);
@@ -697,7 +829,7 @@ impl Reference {
                     Origin::Timer => {}
                 },
                 Output::Send(route, body) => {
-                    for target in agent.settings.routes.get(&*route).into_iter().flatten() {
+                    for target in settings.routes.get(&*route).into_iter().flatten() {
                         if let Some(to) = self.directory.target(target, &body) {
                             send(to, &target.port, &route, body.clone());
                         }
@@ -732,35 +864,40 @@ impl Reference {
     #[must_use]
     pub fn unfinished(&self) -> Vec<Unfinished> {
         let mut found = Vec::new();
-        let mut add = |since, groups: &[usize], client: Option<u32>, text| {
-            let is_stuck = |group: &&usize| {
-                let (it, voters) = (
-                    &self.groups[**group],
-                    &self.directory.groups[**group].voters,
-                );
-                // The others still have the state, but can't decide anything.
-                let is_stored = self.is_kept(self.directory.groups[**group].agent);
-                is_stored && voters.len() > 1 && it.forgot.len() > (voters.len() - 1) / 2
-            };
-            if groups.iter().any(|group| is_stuck(&group)) {
-                return;
+        let mut add = |since, places: &[Place], client: Option<u32>, text| {
+            let servers: Option<Vec<_>> = places.iter().map(|it| self.servers_for(*it)).collect();
+            if let Some(servers) = servers {
+                let servers = servers.into_iter().flatten().chain(client).collect();
+                found.push(Unfinished {
+                    since,
+                    servers,
+                    text,
+                });
             }
-            let voters = groups.iter().map(|it| &self.directory.groups[*it].voters);
-            let servers = voters.flatten().copied().chain(client).collect();
-            found.push(Unfinished {
-                since,
-                servers,
-                text,
-            });
         };
+        let table = &self.directory.table;
+        if !table.is_settled() && table.agents.iter().all(|it| !self.is_fragile(it.id)) {
+            let text = format!(
+                "the change in version {} of the table is unfinished",
+                table.version
+            );
+            let since = self
+                .versions
+                .get(&table.version)
+                .map_or(0, |(step, _)| *step);
+            let places = table.agents.iter().map(|it| Place {
+                agent: it.id,
+                bucket: 0,
+            });
+            add(since, &places.collect::<Vec<_>>(), None, text);
+        }
         for (from, lives) in &self.buckets {
-            let own = self.directory.group_of(*from).unwrap_or_default();
+            let own = *from;
             let Some((at, life)) = lives.iter().enumerate().next_back() else {
                 continue;
             };
-            let voters = self.directory.groups[own].voters.len();
-            let is_last = self.groups[own].epochs.last() == Some(&life.epoch);
-            if !is_last || self.groups[own].is_lost(voters) {
+            let group = self.fixed_group(own).map(|id| &self.groups[&id]);
+            if group.is_some_and(|it| it.epochs.last() != Some(&life.epoch) || it.is_lost()) {
                 continue;
             }
             for (set, body) in life.timers.values() {
@@ -768,9 +905,7 @@ impl Reference {
                 add(*set, &[own], None, text);
             }
             for (to, sent) in &life.sent {
-                let Some(group) = self.directory.group_of(*to) else {
-                    continue;
-                };
+                let places = [own, *to];
                 let receivers = self.buckets.get(to).into_iter().flatten();
                 let next = receivers.filter_map(|it| it.next.get(from)).flatten();
                 let next = next.filter(|(life, _)| *life == at);
@@ -778,7 +913,7 @@ impl Reference {
                 if let Some(message) = sent.get(next.max(sent.forgotten)) {
                     let (from, to) = (self.name(*from), self.name(*to));
                     let text = format!("{to} has not received {} of {from}", echo(&message.body));
-                    add(message.step, &[own, group], None, text);
+                    add(message.step, &places, None, text);
                 }
             }
         }
@@ -787,24 +922,20 @@ impl Reference {
             for request in
                 requests.filter(|it| !it.is_over && gateway.clients.contains_key(&it.client))
             {
-                let name = &self.directory.agents[request.agent].name;
-                let place = self.directory.place(request.agent, &request.message);
-                let group = place.and_then(|place| self.directory.group_of(place));
+                let Some((name, place)) = &request.agent else {
+                    continue;
+                };
                 let answered = request.answers.iter().find(|(_, text)| text.is_some());
                 let (by, problem) = match answered {
                     Some(((by, lost), _)) => {
-                        let it = &self.groups[*by];
-                        if it.epochs.len() != *lost
-                            || it.is_lost(self.directory.groups[*by].voters.len())
-                        {
+                        let group = self.fixed_group(*by).map(|id| &self.groups[&id]);
+                        if self.epochs(*by) != *lost || group.is_some_and(Group::is_lost) {
                             // The answer was part of the state.
                             continue;
                         }
                         (*by, "has not read the answer")
                     }
-                    None if request.answers.is_empty() => {
-                        (group.unwrap_or_default(), "waits for the answer")
-                    }
+                    None if request.answers.is_empty() => (*place, "waits for the answer"),
                     None => continue,
                 };
                 let message = echo(&request.message);
@@ -814,13 +945,40 @@ impl Reference {
         }
         found
     }
+
+    /// Returns the servers without which a place may not go on. `None` if it may never: its agent was
+    /// removed, or too many disks were lost.
+    fn servers_for(&self, place: Place) -> Option<BTreeSet<u32>> {
+        let directory = &self.directory;
+        let index = directory.agent(place.agent)?;
+        let mut servers = BTreeSet::new();
+        let mut moving = Vec::from_iter(directory.register);
+        match self.fixed_group(place).map(|id| &self.groups[&id]) {
+            // The others still have the state, but can't decide anything.
+            Some(it)
+                if self.is_kept(&directory.agents[index]) && it.voters > 1 && it.most_forgot() =>
+            {
+                return None;
+            }
+            Some(group) => servers.extend(&group.servers),
+            None => moving.push(index),
+        }
+        for agent in moving.into_iter().map(|it| &directory.table.agents[it]) {
+            if self.is_fragile(agent.id) {
+                return None;
+            }
+            servers.extend(agent.groups.iter().flat_map(|it| it.hosts()));
+        }
+        Some(servers)
+    }
 }
 
 impl Life {
-    fn new(epoch: u64, agent: Box<dyn AnyAgent>) -> Self {
+    fn new(first: &Observed, agent: &Agent) -> Self {
         Self {
-            epoch,
-            agent,
+            epoch: first.epoch,
+            agent: (agent.kind.new)(),
+            settings: (first.version, Arc::clone(&agent.settings)),
             now: Duration::ZERO,
             handled: Vec::new(),
             timers: BTreeMap::new(),
@@ -835,7 +993,7 @@ impl Life {
 /// Returns a sum of everything that all replicas must agree on.
 fn sum(observed: &Observed) -> u64 {
     let mut sum = hash(&observed.message) ^ hash(observed.port.as_bytes());
-    sum = (sum ^ observed.now.as_micros()).wrapping_mul(0x100_0000_01b3);
+    sum = (sum ^ observed.now.as_micros() ^ observed.version << 48).wrapping_mul(0x100_0000_01b3);
     let sender = match &observed.sender.0 {
         Origin::Timer => 1,
         Origin::Client {

@@ -1,17 +1,21 @@
 //! One replica of a group: its log, its state, and what its leader does for the others.
 
+mod changes;
+
 use crate::agent::{Address, Origin};
-use crate::codec::{Read, Write};
+use crate::codec::{PIECE, Read, Write};
 use crate::consensus_codec::{members, read_message, read_record, write_message, write_record};
 use crate::event::AgentsEvent;
 use crate::letter::{Entry, Letter, Party, Position};
 use crate::parcel::{Content, Parcel};
 use crate::proposals::Proposals;
-use crate::state::{Effects, Mail, Scope, State, place};
+use crate::state::{ALL, Effects, Mail, Scope, State, place};
+use crate::table::TABLE;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use changes::Duties;
 use chatroom_consensus::{
     Attempt, Bytes, Change, Config, Consensus, Disk, InitialQuorum, MAX_ANSWER, Members,
     Memberships, Message, Output, Record,
@@ -21,8 +25,6 @@ use chatroom_machine::{Duration, Instant};
 /// How long a letter may wait for its effect before everything that waits is sent again. The pause
 /// doubles.
 pub(crate) const RESEND: Duration = Duration::from_millis(300);
-/// The length of the parts of a snapshot that is sent, in bytes.
-const PIECE: usize = 32 << 10;
 
 /// How messages become effective.
 #[derive(Debug)]
@@ -38,8 +40,14 @@ pub(crate) struct Replica {
     /// See [`Here::generation`].
     pub(crate) generation: u64,
     pub(crate) state: State,
+    /// The peers whose replicas it has a session with, each with the version of the table since which it
+    /// has that one.
+    pub(crate) paired: BTreeMap<u32, u64>,
+    duties: Duties,
+    /// The size of its last snapshot in bytes, and of all values that it has applied since.
+    pub(crate) size: u64,
     /// The first slot that was not applied.
-    next: u64,
+    pub(crate) next: u64,
     proposals: Proposals,
     /// The last letter to each party that this leader has sent.
     sent: BTreeMap<(u16, Party), Position>,
@@ -53,8 +61,18 @@ pub(crate) struct Replica {
     recorded: u64,
     /// The snapshot that peers are receiving, and its slot.
     sends: Option<(u64, Arc<[u8]>)>,
-    /// The snapshot that this replica receives: its slot, its length, and what has arrived.
-    receives: Option<(u64, u64, Vec<u8>)>,
+    receives: Option<Receiving>,
+}
+
+/// A snapshot that a replica receives. Each peer has one of another slot, so it stays with the first.
+#[derive(Debug)]
+struct Receiving {
+    from: u32,
+    /// The peer whose answer the log waits for, if it would have asked another one.
+    instead_of: Option<u32>,
+    slot: u64,
+    length: u64,
+    bytes: Vec<u8>,
 }
 
 /// A message to the other replicas of a group.
@@ -81,6 +99,21 @@ pub(crate) struct Wishes {
     pub(crate) skipped: Vec<usize>,
     /// Groups that store nothing and have lost their state with most of their replicas.
     pub(crate) lost: Vec<usize>,
+    /// The buckets that groups with a leader here have taken, each after so many moves.
+    pub(crate) taken: BTreeMap<usize, Vec<(u16, u64)>>,
+}
+
+impl Wishes {
+    /// Returns whether none concerns a group.
+    pub(crate) fn is_empty(&self) -> bool {
+        let lists = [
+            self.messages.len(),
+            self.records.len(),
+            self.skipped.len(),
+            self.lost.len(),
+        ];
+        lists == [0; 4] && self.taken.is_empty()
+    }
 }
 
 #[derive(Debug)]
@@ -100,6 +133,8 @@ pub(crate) struct Here<'a> {
     /// The index of the group.
     pub(crate) group: usize,
     pub(crate) server: u32,
+    /// How many servers the grid has, and a group can have seats.
+    pub(crate) servers: u32,
     pub(crate) incarnation: u64,
     pub(crate) now: Instant,
     pub(crate) observes: bool,
@@ -112,11 +147,18 @@ pub(crate) struct Here<'a> {
 }
 
 impl Here<'_> {
-    /// Returns the index of this server's replica.
+    /// Returns the seat of this server.
     fn own(&self) -> u32 {
-        let voters = &self.scope.group.voters;
-        let own = voters.iter().position(|id| *id == self.server);
-        own.unwrap_or_default() as u32
+        self.scope.group.seat(self.server).unwrap_or_default()
+    }
+
+    /// Returns the voters of a replica that knows nothing of the log.
+    fn founders(&self) -> Members {
+        match self.scope.group.founders {
+            // No server has this disk.
+            0 => [(0, u64::MAX)].into_iter().collect(),
+            founders => Members::initial(0..founders),
+        }
     }
 }
 
@@ -159,13 +201,12 @@ impl ToReplica {
 
 impl Replica {
     pub(crate) fn new(here: Here<'_>, is_stored: bool, pause: Duration) -> Self {
-        let replicas = here.scope.group.voters.len() as u32;
-        let log = match is_stored || replicas > 1 {
+        let log = match is_stored || here.scope.group.seats.len() > 1 {
             false => Log::Direct,
             true => Log::Decided(Box::new(Consensus::new(Config {
                 id: here.own(),
-                servers: replicas,
-                members: Members::initial(0..replicas),
+                servers: here.servers,
+                members: here.founders(),
                 quorums: InitialQuorum::All,
                 pause,
             }))),
@@ -174,6 +215,9 @@ impl Replica {
             log,
             generation: here.generation,
             state: State::default(),
+            paired: BTreeMap::new(),
+            duties: Duties::default(),
+            size: 0,
             next: 0,
             proposals: Proposals::default(),
             sent: BTreeMap::new(),
@@ -202,7 +246,7 @@ impl Replica {
         }
     }
 
-    /// Returns the index of the leader's replica, if it is another one.
+    /// Returns the seat of the leader, if it is another one.
     pub(crate) fn leader(&self) -> Option<u32> {
         match &self.log {
             Log::Direct => None,
@@ -211,10 +255,18 @@ impl Replica {
     }
 
     /// Returns why this replica could not replace another one.
-    pub(crate) fn lacks(&self) -> Option<&'static str> {
+    pub(crate) fn lacks(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
         let Log::Decided(consensus) = &self.log else {
             return None;
         };
+        // Nobody counts on a replica that is about to get its vote, or has given it up.
+        let (group, memberships) = (scope.group, consensus.group().memberships());
+        let seat = group.seat(server).unwrap_or_default();
+        let is_voter = |members: &Members| members.disk(seat).is_some();
+        let is_voter = is_voter(memberships.latest()) && is_voter(memberships.at(self.next));
+        if group.is_spare || group.is_changing && !is_voter && !group.steady.contains(&server) {
+            return None;
+        }
         if !consensus.has_quorum() {
             Some("too few of its replicas are up")
         } else if !consensus.knows_leader() {
@@ -234,9 +286,8 @@ impl Replica {
         if !checkpoint.is_empty() && !self.restore(here, checkpoint) {
             return false;
         }
-        let replicas = here.scope.group.voters.len() as u32;
         for mut record in records.iter().copied() {
-            let Some(record) = read_record(&mut record, replicas) else {
+            let Some(record) = read_record(&mut record, here.servers) else {
                 return false;
             };
             if !self.consensus().is_some_and(|it| it.recover(record)) {
@@ -257,6 +308,7 @@ impl Replica {
     }
 
     pub(crate) fn handle_peer(&mut self, peer: u32, is_up: bool) {
+        self.receives.take_if(|it| it.from == peer);
         match self.consensus() {
             Some(consensus) if is_up => consensus.handle_peer_up(peer),
             Some(consensus) => consensus.handle_peer_down(peer),
@@ -279,7 +331,14 @@ impl Replica {
     ) {
         match message {
             ToReplica::Consensus(message) => {
+                let receives = self.receives.as_mut();
+                let ends =
+                    receives.filter(|it| it.from == from && matches!(message, Message::Tip(_)));
+                let instead_of = ends.and_then(|it| it.instead_of.take());
                 if let Some(consensus) = self.consensus() {
+                    if let Some(peer) = instead_of {
+                        end_answer(consensus, here.now, peer);
+                    }
                     consensus.handle_message(here.now, from, message);
                 }
             }
@@ -290,10 +349,19 @@ impl Replica {
         }
     }
 
-    /// Handles a letter, if this replica leads.
+    /// Handles a letter or part of a bucket, if this replica leads.
     pub(crate) fn receive(&mut self, here: Here<'_>, entry: Vec<u8>, wishes: &mut Wishes) {
-        let Some(Entry::Letter(letter)) = Entry::read(&mut &*entry) else {
-            return;
+        let letter = match Entry::read(&mut &*entry) {
+            Some(Entry::Letter(letter)) if self.state.holds(here.scope, letter.bucket) => letter,
+            Some(Entry::Part(part)) if self.state.moves.count(part.bucket) >= part.count => {
+                let content = Content::Arrived((part.bucket, part.count), ALL);
+                let to = Party::Group(part.from);
+                return wishes.parcels.push(Parcel { to, content });
+            }
+            Some(Entry::Part(_)) if self.proposals.has_room(&entry) => {
+                return self.proposals.push(entry);
+            }
+            _ => return,
         };
         let (bucket, from, at, after) = (letter.bucket, letter.from, letter.at, letter.after);
         let taken = self.state.taken(bucket, from);
@@ -325,6 +393,29 @@ impl Replica {
             self.touched.insert(stream);
             self.resent = Attempt::first(now);
         }
+        let mut takers = self.state.moves.leaving.values();
+        if takers.any(|it| concerns(Party::Group(it.to))) {
+            self.duties.send_again();
+        }
+    }
+
+    /// Returns the parties for which anything waits.
+    pub(crate) fn addressees(&self) -> impl Iterator<Item = Party> {
+        let takers = self
+            .state
+            .moves
+            .leaving
+            .values()
+            .map(|it| Party::Group(it.to));
+        self.state
+            .addressees()
+            .map(|(_, party)| party)
+            .chain(takers)
+    }
+
+    /// Returns whether anything that the group sent waits for others.
+    pub(crate) fn is_sending(&self) -> bool {
+        self.state.waiting > 0 || !self.state.moves.leaving.is_empty()
     }
 
     fn confirm(&self, here: Here<'_>, (bucket, from): (u16, Party), wishes: &mut Wishes) {
@@ -343,7 +434,8 @@ impl Replica {
                 consensus.needs_ticks()
                     || self.disk_is_full
                     || self.is_stored && self.recorded < self.next
-                    || self.state.waiting > 0 && consensus.leads().is_some()
+                    || consensus.leads().is_some()
+                        && (self.is_sending() || !self.has_its_voters() || misses_voter(consensus))
             }
         }
     }
@@ -361,13 +453,9 @@ impl Replica {
                 self.disk_is_full = disk.is_full;
             }
             consensus.handle_tick(here.now);
-            let frontier = consensus.frontier();
-            if self.is_stored && self.recorded < frontier {
-                self.recorded = frontier;
-                let note = ToStore::Note(encode(&Record::Decided(frontier)));
-                wishes.records.push((here.group, note));
-            }
+            self.record(here, wishes);
             self.mend_members(here, wishes);
+            self.change_voters(here, wishes);
         }
         if self.leads() && self.state.waiting > 0 && self.resent.is_late(here.now, RESEND) {
             self.resent.repeat(here.now);
@@ -377,6 +465,15 @@ impl Replica {
         self.run(here, wishes);
     }
 
+    /// Stores how far the log is decided.
+    pub(crate) fn record(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        if self.is_stored && self.recorded < self.next {
+            self.recorded = self.next;
+            let note = ToStore::Note(encode(&Record::Decided(self.next)));
+            wishes.records.push((here.group, note));
+        }
+    }
+
     /// Gives a replica its vote back that has lost what it knew: a majority of the others has everything.
     fn mend_members(&mut self, here: Here<'_>, wishes: &mut Wishes) {
         let is_stored = self.is_stored;
@@ -384,18 +481,10 @@ impl Replica {
             return;
         };
         let group = consensus.group();
-        let replaced = |members: &Members| {
-            let disks = group.up().map(|(peer, it)| (peer, it.disk));
-            let is_new = |(peer, disk): &(u32, u64)| {
-                let known = members.disk(*peer);
-                *disk != 0 && known.is_some_and(|known| known != 0 && known != *disk)
-            };
-            disks.filter(is_new).collect::<Vec<_>>()
-        };
         let memberships = group.memberships();
         if consensus.leads().is_some() {
             // One at a time, so that a majority always has all decisions.
-            if let Some((peer, disk)) = replaced(memberships.latest()).first().copied() {
+            if let Some((peer, disk)) = replaced(consensus, memberships.latest()).first().copied() {
                 let mut members = Members::clone(memberships.latest());
                 members.insert(peer, disk);
                 let after = memberships.since();
@@ -403,7 +492,7 @@ impl Replica {
             }
         } else if !is_stored
             // A change of the members is in force later than it is decided.
-            && replaced(memberships.at(consensus.frontier())).len()
+            && replaced(consensus, memberships.at(consensus.frontier())).len()
                 > (here.scope.group.voters.len() - 1) / 2
             // Otherwise a replica that seems new may have all decisions since long ago.
             && !consensus.is_behind()
@@ -414,22 +503,22 @@ impl Replica {
 
     /// Does everything that follows from what was handled.
     pub(crate) fn run(&mut self, here: Here<'_>, wishes: &mut Wishes) {
-        let (now, agent) = (here.now, here.scope.agent);
+        let (now, scope) = (here.now, here.scope);
         let epoch = here.incarnation + here.generation;
         loop {
             match &mut self.log {
                 Log::Direct => {
-                    let next = self.proposals.next(now, &self.state, agent, epoch);
+                    let next = self.proposals.next(now, &self.state, scope, epoch);
                     let Some(Bytes::Data(value)) = next else {
                         break;
                     };
-                    self.apply(here, &value, wishes);
+                    self.apply(here, 0, &value, wishes);
                 }
                 Log::Decided(consensus) => {
                     consensus.update_candidacy(now);
                     let (proposals, state) = (&mut self.proposals, &self.state);
-                    let waits = proposals.wait(now, state, agent);
-                    consensus.propose(now, waits, || proposals.next(now, state, agent, epoch));
+                    let waits = proposals.wait(now, state, scope);
+                    consensus.propose(now, waits, || proposals.next(now, state, scope, epoch));
                     let mut is_idle = true;
                     while let Some(output) = self.consensus().and_then(Consensus::poll) {
                         is_idle = false;
@@ -454,15 +543,20 @@ impl Replica {
             }
             Output::Send(to, message) => {
                 // A replica that receives a snapshot goes on with that.
-                let fetch = { self.receives.as_ref() }
-                    .filter(|_| matches!(message, Message::Learn(_)))
-                    .map(|(slot, _, text)| ToReplica::Fetch(*slot, text.len() as u64));
-                let message = fetch.unwrap_or(ToReplica::Consensus(message));
-                send(here, to, &message, wishes);
+                let next = self.next;
+                self.receives.take_if(|it| it.slot <= next);
+                match (&mut self.receives, message) {
+                    (Some(it), Message::Learn(_)) => {
+                        it.instead_of = Some(to).filter(|to| *to != it.from);
+                        let fetch = ToReplica::Fetch(it.slot, it.bytes.len() as u64);
+                        send(here, it.from, &fetch, wishes);
+                    }
+                    (_, message) => send(here, to, &ToReplica::Consensus(message), wishes),
+                }
             }
             Output::Broadcast(message) => {
                 let message = ToReplica::Consensus(message);
-                for to in (0..here.scope.group.voters.len() as u32).filter(|to| *to != own) {
+                for to in (0..here.scope.group.seats.len() as u32).filter(|to| *to != own) {
                     send(here, to, &message, wishes);
                 }
             }
@@ -475,18 +569,19 @@ impl Replica {
             Output::Decided(slot, value) => {
                 self.next = slot + 1;
                 if let Bytes::Data(value) = value {
-                    self.apply(here, &value, wishes);
+                    self.apply(here, slot, &value, wishes);
                 }
                 self.shorten(here.kept);
             }
             Output::Leading(_) => {
                 self.proposals.begin(here.now, self.state.now);
+                self.duties = Duties::default();
                 self.sent.clear();
                 self.touched = self.state.addressees().collect();
                 self.resent = Attempt::first(here.now);
                 wishes.events.push(AgentsEvent::Leading {
                     agent: Arc::clone(&here.scope.agent.name),
-                    shard: here.scope.group.shard,
+                    shard: here.scope.shard,
                 });
             }
             Output::Deposed(_) => self.proposals.begin(here.now, self.state.now),
@@ -497,15 +592,16 @@ impl Replica {
         }
     }
 
-    fn apply(&mut self, here: Here<'_>, value: &[u8], wishes: &mut Wishes) {
+    fn apply(&mut self, here: Here<'_>, slot: u64, value: &[u8], wishes: &mut Wishes) {
         let mut effects = Effects {
-            observed: here.observes.then(Vec::new),
+            observed: (here.observes && *here.scope.agent.name != *TABLE).then(Vec::new),
             ..Effects::default()
         };
         if self.state.waiting == 0 {
             self.resent = Attempt::first(here.now);
         }
-        self.state.apply(here.scope, value, &mut effects);
+        self.size += value.len() as u64;
+        self.state.apply(here.scope, slot, value, &mut effects);
         self.proposals.advance(here.now, self.state.now);
         for (server, incarnation, request, text) in effects.answers {
             if server == here.server {
@@ -515,9 +611,13 @@ impl Replica {
         for observed in effects.observed.into_iter().flatten() {
             wishes.events.push(AgentsEvent::Handled {
                 agent: Arc::clone(&here.scope.agent.name),
-                shard: here.scope.group.shard,
+                shard: here.scope.shard,
                 observed,
             });
+        }
+        if effects.unreadable {
+            let agent = Arc::clone(&here.scope.agent.name);
+            wishes.events.push(AgentsEvent::Unreadable { agent });
         }
         if self.leads() {
             for (bucket, from) in effects.took {
@@ -526,6 +626,13 @@ impl Replica {
                 }
             }
             self.touched.extend(effects.touched);
+            for bucket in effects.taken {
+                self.adopt(here, bucket, wishes);
+            }
+            for (giver, moved, arrived) in effects.arrived {
+                let (to, content) = (Party::Group(giver), Content::Arrived(moved, arrived));
+                wishes.parcels.push(Parcel { to, content });
+            }
         }
     }
 
@@ -534,6 +641,7 @@ impl Replica {
         if !self.leads() {
             return self.touched.clear();
         }
+        self.send_buckets(here, wishes);
         for (bucket, to) in core::mem::take(&mut self.touched) {
             let sent = self.sent.entry((bucket, to)).or_default();
             let from = place(here.scope, bucket);
@@ -565,13 +673,16 @@ impl Replica {
     /// Drops decided slots from memory.
     fn shorten(&mut self, kept: usize) {
         let next = self.next;
-        let Some(consensus) = self.consensus() else {
+        // A peer that receives a snapshot needs what is decided meanwhile, or else another one.
+        let sends = self.sends.as_ref().map_or(0, |(_, bytes)| bytes.len());
+        let Log::Decided(consensus) = &mut self.log else {
             return;
         };
         let log = consensus.log();
-        if log.bytes() < 2 * kept {
+        if log.bytes() < 2 * kept + sends {
             return;
         }
+        self.sends = None;
         let mut left = log.bytes() - kept;
         let below = log.range(log.first()).find_map(|(slot, value)| {
             let size = chatroom_consensus::Value::size(value);
@@ -589,13 +700,14 @@ impl Replica {
         let memberships = self.consensus().map(|it| members(it.group().memberships()));
         out.bytes(memberships.unwrap_or_default().as_bytes());
         self.state.write(&mut out);
+        self.size = out.len() as u64;
         out
     }
 
     /// Goes on with a snapshot. Returns whether it is valid.
     fn restore(&mut self, here: Here<'_>, mut snapshot: &[u8]) -> bool {
+        let (size, first) = (snapshot.len() as u64, here.founders());
         let from = &mut snapshot;
-        let first = Members::initial(0..here.scope.group.voters.len() as u32);
         let parsed = from.number().and_then(|next| {
             let memberships = Memberships::read(&mut from.text()?.as_bytes(), &first)?;
             Some((next, memberships, State::read(here.scope, from)?))
@@ -603,7 +715,7 @@ impl Replica {
         let Some((next, memberships, state)) = parsed.filter(|_| from.is_empty()) else {
             return false;
         };
-        (self.next, self.state) = (next, state);
+        (self.next, self.state, self.size) = (next, state, size);
         if let Some(consensus) = self.consensus() {
             consensus.restore(here.now, next, memberships);
         }
@@ -613,11 +725,16 @@ impl Replica {
     /// Returns everything that must be stored so that all earlier records may be discarded: a snapshot,
     /// and records.
     pub(crate) fn checkpoint(&mut self) -> (Vec<u8>, Vec<Vec<u8>>) {
-        let (snapshot, next) = (self.snapshot(), self.next);
+        (self.snapshot(), self.records())
+    }
+
+    /// Returns the records that a snapshot of this moment does not replace.
+    fn records(&mut self) -> Vec<Vec<u8>> {
+        let next = self.next;
         self.recorded = next;
         let records = self.consensus();
         let records = records.map(|it| it.records_after(next).map(|it| encode(&it)).collect());
-        (snapshot, records.unwrap_or_default())
+        records.unwrap_or_default()
     }
 
     /// Sends a peer part of a snapshot, from an offset if it is the wanted one.
@@ -629,16 +746,16 @@ impl Replica {
         wishes: &mut Wishes,
     ) {
         let first = self.consensus().map_or(0, |it| it.log().first());
-        let is_known = |(slot, _): &(u64, Arc<[u8]>)| *slot == wanted && *slot >= first;
-        let (next, at) = match self.sends.as_ref().is_some_and(is_known) {
-            true => (wanted, usize::try_from(at).unwrap_or(usize::MAX)),
-            false => {
-                self.sends = Some((self.next, self.snapshot().into()));
-                (self.next, 0)
-            }
-        };
-        let Some((_, bytes)) = &self.sends else {
+        // All peers get the same one, or each would make the others begin again.
+        if self.sends.as_ref().is_none_or(|(slot, _)| *slot < first) {
+            self.sends = Some((self.next, self.snapshot().into()));
+        }
+        let Some((next, bytes)) = self.sends.clone() else {
             return;
+        };
+        let at = match next == wanted {
+            true => usize::try_from(at).unwrap_or(usize::MAX),
+            false => 0,
         };
         let end = bytes.len().min(at.saturating_add(MAX_ANSWER));
         for from in (at..end).step_by(PIECE) {
@@ -660,12 +777,12 @@ impl Replica {
         wishes: &mut Wishes,
     ) {
         let next = self.next;
+        let instead_of = self.receives.as_ref().and_then(|it| it.instead_of);
         let Some(consensus) = self.consensus() else {
             return;
         };
-        consensus.handle_snapshot_part(here.now, from);
+        consensus.handle_snapshot_part(here.now, instead_of.unwrap_or(from));
         if slot <= next {
-            self.receives = None;
             return;
         }
         if consensus.is_candidate() {
@@ -676,42 +793,74 @@ impl Replica {
             && self
                 .receives
                 .as_ref()
-                .is_none_or(|(known, ..)| *known != slot)
+                .is_none_or(|it| (it.from, it.slot) != (from, slot))
         {
-            self.receives = Some((slot, length, Vec::new()));
+            let bytes = Vec::new();
+            self.receives = Some(Receiving {
+                from,
+                instead_of,
+                slot,
+                length,
+                bytes,
+            });
         }
-        let Some((known, length, text)) = &mut self.receives else {
+        let is_next =
+            |it: &&mut Receiving| (it.from, it.slot, it.bytes.len() as u64) == (from, slot, at);
+        let Some(receiving) = self.receives.as_mut().filter(is_next) else {
             return;
         };
-        if (*known, text.len() as u64) != (slot, at) {
-            return;
-        }
-        text.extend_from_slice(bytes);
-        if text.len() as u64 >= *length {
-            let text = core::mem::take(text);
-            self.receives = None;
-            if self.restore(here, &text) {
+        receiving.bytes.extend_from_slice(bytes);
+        if let Some(whole) = self
+            .receives
+            .take_if(|it| it.bytes.len() as u64 >= it.length)
+        {
+            if self.restore(here, &whole.bytes) {
                 wishes.events.push(AgentsEvent::Restored {
                     agent: Arc::clone(&here.scope.agent.name),
-                    shard: here.scope.group.shard,
+                    shard: here.scope.shard,
                 });
                 wishes.skipped.push(here.group);
                 if self.is_stored {
-                    let (snapshot, records) = self.checkpoint();
-                    let checkpoint = ToStore::Checkpoint(snapshot, records);
+                    let checkpoint = ToStore::Checkpoint(whole.bytes, self.records());
                     wishes.records.push((here.group, checkpoint));
                 }
+            }
+            if let Some((consensus, peer)) = self.consensus().zip(instead_of) {
+                end_answer(consensus, here.now, peer);
             }
         }
     }
 }
 
+/// Lets a log stop waiting for a peer, because another one has answered instead.
+fn end_answer(consensus: &mut Consensus<Bytes, InitialQuorum>, now: Instant, peer: u32) {
+    let frontier = consensus.group().peers()[peer as usize].status.frontier;
+    consensus.handle_message(now, peer, Message::Tip(frontier));
+}
+
+/// Returns the members that are up with another disk, each with that disk.
+fn replaced(consensus: &Consensus<Bytes, InitialQuorum>, members: &Members) -> Vec<(u32, u64)> {
+    let disks = consensus.group().up().map(|(peer, it)| (peer, it.disk));
+    let is_new = |(peer, disk): &(u32, u64)| {
+        let known = members.disk(*peer);
+        *disk != 0 && known.is_some_and(|known| known != 0 && known != *disk)
+    };
+    disks.filter(is_new).collect()
+}
+
+/// Returns whether a voter is up that has lost its vote with its disk.
+fn misses_voter(consensus: &Consensus<Bytes, InitialQuorum>) -> bool {
+    !replaced(consensus, consensus.group().memberships().latest()).is_empty()
+}
+
 fn send(here: Here<'_>, to: u32, message: &ToReplica, wishes: &mut Wishes) {
-    let mut bytes = Vec::new();
-    bytes.number(here.generation);
-    message.write(&mut bytes);
-    let server = here.scope.group.voters[to as usize];
-    wishes.messages.push((here.group, server, bytes));
+    let seat = here.scope.group.seats.get(to as usize);
+    if let Some(seat) = seat.filter(|seat| seat.since.is_some()) {
+        let mut bytes = Vec::new();
+        bytes.number(here.generation);
+        message.write(&mut bytes);
+        wishes.messages.push((here.group, seat.server, bytes));
+    }
 }
 
 fn encode(record: &Record<Bytes>) -> Vec<u8> {

@@ -2,19 +2,27 @@
 
 #[doc(hidden)]
 pub mod flaws;
+mod operator;
 mod reads;
 mod report;
+mod routes;
+mod versions;
 
-use crate::codec::{Read, Write};
+pub use operator::Order;
+
+use crate::agent::Place;
+use crate::codec::Read;
 use crate::composition::Composition;
-use crate::directory::{Directory, hash};
+use crate::directory::Directory;
 use crate::event::AgentsEvent;
+use crate::frame::{Hello, Item};
 use crate::gateway::{Gateway, Replies, Reply};
-use crate::journal::{GroupId, Journal, Recovery};
+use crate::journal::{Journal, Owner, Recovery};
 use crate::letter::Party;
-use crate::parcel::{Content, MAX_HOPS, Parcel};
+use crate::parcel::{Content, Parcel};
 use crate::replica::{Here, Replica, ToReplica, ToStore, Wishes};
 use crate::state::Scope;
+use crate::table::{GroupId, Table};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -26,6 +34,7 @@ use chatroom_core::{
     Refusal, Times,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
+use versions::{Versions, mix, owner};
 
 /// The only volume.
 const LOG: VolumeId = VolumeId(0);
@@ -40,15 +49,18 @@ const STEPS: usize = 10_000;
 /// How many bytes may wait for the disk, in addition to twice the size of all snapshots, before replicas
 /// neither lead nor accept anything, until it is half as much.
 const UNSAVED_MAX: usize = 32 << 20;
-/// What stores the identity of the disk, as if it were a group.
-const DISK: GroupId = (0, 0);
+/// What stores the identity of the disk and the table, as if they were replicas.
+const DISK: Owner = 0;
+const TABLE_RECORD: Owner = 1;
+/// By how many bytes, besides a quarter, the size of a state may differ from what peers were told.
+const SIZE_SLACK: u64 = 8 << 10;
 
 type Cx<'a> = Context<'a, AgentsEvent>;
 
 /// All agents of a [`Composition`] that have replicas on this server, and the clients of any agent.
 ///
 /// A client's line is a message to the agent that it has named in a line `agent NAME`, or else to the
-/// first one. Each answer is a line.
+/// first one. Each answer is a line. Lines that begin with `@grid` are an operator's [`Order`]s.
 #[derive(Debug)]
 pub struct Agents {
     id: u32,
@@ -57,13 +69,22 @@ pub struct Agents {
     times: Times,
     /// See [`Here::kept`].
     kept: usize,
+    file: Composition,
     directory: Arc<Directory>,
+    versions: Versions,
     /// By group; `None` for those without a replica here.
     replicas: Vec<Option<Replica>>,
+    /// The group of each replica here.
+    owners: BTreeMap<Owner, usize>,
     /// By id.
     peers: Vec<Peer>,
     /// The server that leads the replicas of a group, as far as this one was told.
     routes: Vec<Option<u32>>,
+    /// The group that has each bucket which has moved since the table was last settled, after the number of
+    /// that move.
+    holders: BTreeMap<Place, (u64, GroupId)>,
+    /// The size of each group's state, as its leader last announced it.
+    sizes: BTreeMap<GroupId, u64>,
     gateway: Gateway,
     journal: Journal,
     recovery: Recovery,
@@ -74,6 +95,8 @@ pub struct Agents {
     refusal: Refusal,
     wishes: Wishes,
     parcels: VecDeque<(u8, Parcel)>,
+    /// Groups with a new leader and places that have moved, to which everything must be sent again.
+    reachable: BTreeSet<Party>,
     /// Groups for which something happened.
     dirty: BTreeSet<usize>,
     /// Groups that are unfinished, and when to look at them.
@@ -87,8 +110,13 @@ pub struct Agents {
 #[derive(Debug, Default)]
 struct Peer {
     is_up: bool,
-    /// The agents that it describes as this server does.
-    fits: BTreeSet<usize>,
+    /// It is sent nothing else before this has arrived.
+    hello: Option<Hello>,
+    /// The last version of the table that it was sent, and what has arrived of one from it.
+    taught: u64,
+    table: Vec<u8>,
+    /// The groups whose replicas there are done with this server's version.
+    done: BTreeSet<GroupId>,
     /// What is sent to it next.
     frame: Vec<u8>,
 }
@@ -100,14 +128,17 @@ pub enum Command<'a> {
     Choose(&'a str),
     /// A message.
     Message(&'a str),
+    /// A command of an operator.
+    Order(Order<'a>),
 }
 
 impl Agents {
     fn here<'a>(&self, cx: &Cx<'_>, directory: &'a Directory, group: usize) -> Here<'a> {
         Here {
-            scope: scope(directory, group),
+            scope: Scope::new(directory, group),
             group,
             server: self.id,
+            servers: self.peers.len() as u32,
             incarnation: self.incarnation,
             now: cx.now(),
             observes: cx.observes(),
@@ -116,134 +147,38 @@ impl Agents {
         }
     }
 
-    fn id_of(&self, group: usize) -> GroupId {
-        (
-            self.directory.agent_of(group).id,
-            self.directory.groups[group].shard,
-        )
-    }
-
     fn is_stored(&self, group: usize) -> bool {
         self.directory.agent_of(group).durable && !self.is_ephemeral
     }
 
-    /// Returns a number that is the same on servers that agree on where an agent's replicas are.
-    fn structure(&self, agent: usize) -> u64 {
-        let groups = self.directory.groups.iter().filter(|it| it.agent == agent);
-        let voters: Vec<_> = groups.map(|it| &it.voters).collect();
-        let agent = &self.directory.agents[agent];
-        let text = format!("{} {:?} {}", agent.kind.name, voters, agent.durable);
-        hash(text.as_bytes())
-    }
-
-    /// Creates the replicas of this server from what was recovered.
-    fn create_replicas(&mut self, cx: &mut Cx<'_>) {
-        let directory = Arc::clone(&self.directory);
-        let mut recovered = core::mem::take(&mut self.recovery).groups;
-        if let Some(disk) = recovered.remove(&DISK) {
-            self.disk = (&*disk.snapshot).number().unwrap_or_default();
-            self.journal.keep(DISK, &disk);
-        }
-        if !self.is_ephemeral && self.disk == 0 {
-            self.disk = self.incarnation;
-            self.store_disk(cx);
-        }
-        for (group, it) in directory.groups.iter().enumerate() {
-            if !it.voters.contains(&self.id) {
-                continue;
-            }
-            let here = self.here(cx, &directory, group);
-            let is_stored = self.is_stored(group);
-            let mut replica = Replica::new(here, is_stored, self.times.patience(PAUSE));
-            let id = self.id_of(group);
-            let name = &directory.agent_of(group).name;
-            if let Some(found) = recovered.remove(&id).filter(|_| is_stored) {
-                if found.voters != it.voters {
-                    return self.refusal.refuse(format!(
-                        "the replicas of the agent {name} are stored on servers {:?}, and the grid's file \
-                         places them on {:?}: undo that change of the file",
-                        found.voters, it.voters
-                    ));
-                }
-                self.journal.keep(id, &found);
-                let records: Vec<_> = found.records.iter().map(|(_, it)| &**it).collect();
-                if !replica.recover(here, &found.snapshot, &records) {
-                    return self.refusal.refuse(format!(
-                        "the stored state of the agent {name} can't be read by its type {}: start the \
-                         program that wrote it",
-                        directory.agent_of(group).kind.name
-                    ));
-                }
-            } else if is_stored {
-                let (snapshot, records) = replica.checkpoint();
-                self.store(cx, group, ToStore::Checkpoint(snapshot, records));
-            }
-            self.replicas[group] = Some(replica);
-        }
-        if !recovered.is_empty() {
-            let count = recovered.len();
-            self.refusal.refuse(format!(
-                "{count} replicas are stored here whose agents are not in the grid's file, or not on this \
-                 server: undo that change of the file"
-            ));
-        }
-    }
-
-    fn store_disk(&mut self, cx: &mut Cx<'_>) {
-        let mut bytes = Vec::new();
-        bytes.number(self.disk);
-        let mut last = 0;
-        let checkpoint = ToStore::Checkpoint(bytes, Vec::new());
-        self.journal.store(DISK, &[], checkpoint, |record| {
-            last = cx.store(LOG, record);
-            last
-        });
-        self.disk_storing = Some(last);
-    }
-
     fn store(&mut self, cx: &mut Cx<'_>, group: usize, what: ToStore) {
-        let (id, directory) = (self.id_of(group), Arc::clone(&self.directory));
-        let voters = &directory.groups[group].voters;
-        self.journal
-            .store(id, voters, what, |record| cx.store(LOG, record));
-    }
-
-    /// Runs the replicas: those that store nothing at once, the others with the identity of the disk.
-    fn start_replicas(&mut self, cx: &mut Cx<'_>, are_stored: bool) {
-        let directory = Arc::clone(&self.directory);
-        let disk = match are_stored {
-            true => self.disk,
-            false => self.incarnation,
-        };
-        for group in 0..self.replicas.len() {
-            let here = self.here(cx, &directory, group);
-            if let Some(replica) = &mut self.replicas[group]
-                && replica.is_stored == are_stored
-            {
-                replica.start(here, disk.max(1), &mut self.wishes);
-                self.dirty.insert(group);
-            }
+        if let Some(owner) = owner(&self.directory, group, self.id) {
+            self.journal
+                .store(owner, what, |record| cx.store(LOG, record));
         }
     }
 
-    /// Returns the server that decides what a group receives, as far as this one knows.
-    fn leader(&self, group: usize) -> Option<u32> {
-        let voters = &self.directory.groups[group].voters;
-        match &self.replicas[group] {
-            Some(replica) if replica.leads() => Some(self.id),
-            Some(replica) => replica.leader().map(|leader| voters[leader as usize]),
-            None => self.routes[group].or_else(|| {
-                let is_up = |id: &&u32| self.peers[**id as usize].is_up;
-                voters.iter().find(is_up).copied()
-            }),
+    /// Runs a replica. One that is stored needs the identity of the disk to be durable.
+    fn start_replica(&mut self, cx: &mut Cx<'_>, group: usize) {
+        let directory = Arc::clone(&self.directory);
+        let here = self.here(cx, &directory, group);
+        if let Some(replica) = &mut self.replicas[group] {
+            let disk = if replica.is_stored {
+                self.disk
+            } else {
+                self.incarnation
+            };
+            let since = here.scope.group.since(self.id).unwrap_or_default();
+            replica.start(here, mix(disk, since), &mut self.wishes);
+            self.dirty.insert(group);
         }
     }
 
     /// Adds something to the next frame for a peer.
-    fn push(&mut self, cx: &mut Cx<'_>, peer: u32, write: impl FnOnce(&mut Vec<u8>)) {
+    fn push(&mut self, cx: &mut Cx<'_>, peer: u32, item: &Item<'_>) {
         let it = &mut self.peers[peer as usize];
-        if it.is_up {
-            write(&mut it.frame);
+        if it.hello.is_some() {
+            item.write(&mut it.frame);
             if it.frame.len() >= FRAME {
                 self.send(cx, peer);
             }
@@ -257,49 +192,13 @@ impl Agents {
         }
     }
 
-    /// Hands a parcel to its receiver, or to a server that knows more.
-    fn route(&mut self, cx: &mut Cx<'_>, hops: u8, parcel: Parcel) {
-        let place = match parcel.to {
-            Party::Server(server) if server == self.id => {
-                return self.receive(cx, parcel.content);
-            }
-            Party::Server(server) => {
-                if (server as usize) < self.peers.len() {
-                    self.forward(cx, server, hops, &parcel);
-                }
-                return;
-            }
-            Party::Agent(place) => place,
-        };
-        let Some(group) = self.directory.group_of(place) else {
-            return;
-        };
-        let leader = self.leader(group);
-        if leader.is_some_and(|leader| leader != self.id) && hops < MAX_HOPS {
-            self.forward(cx, leader.unwrap_or_default(), hops, &parcel);
-        }
-        if leader != Some(self.id) {
-            return;
-        }
-        let directory = Arc::clone(&self.directory);
-        let here = self.here(cx, &directory, group);
-        let Some(replica) = &mut self.replicas[group] else {
-            return;
-        };
-        match parcel.content {
-            Content::Letter(entry) => replica.receive(here, entry, &mut self.wishes),
-            Content::Took(by, at) => replica.handle_taken(cx.now(), place.bucket, by, at),
-            Content::Answer(..) => {}
-        }
-        self.dirty.insert(group);
-    }
-
-    fn forward(&mut self, cx: &mut Cx<'_>, server: u32, hops: u8, parcel: &Parcel) {
-        self.push(cx, server, |out| {
-            out.push(1);
-            out.push(hops + 1);
-            parcel.write(out);
-        });
+    /// Sends a message to a place: a client's, or the server's own. Returns the number of the request.
+    fn submit(&mut self, cx: &Cx<'_>, message: (Option<Conn>, &[u8]), place: Place) -> u64 {
+        let mut parcels = Vec::new();
+        let request = self.gateway.submit(cx.now(), message, place, &mut parcels);
+        self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
+        self.ticks_at.get_or_insert(cx.now() + TICK);
+        request
     }
 
     /// Handles what is for this server's clients.
@@ -317,7 +216,7 @@ impl Agents {
                     self.reply(cx, replies);
                 }
             }
-            Content::Took(..) | Content::Letter(_) => {}
+            Content::Took(..) | Content::Letter(_) | Content::Arrived(..) => {}
         }
         self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
     }
@@ -352,13 +251,8 @@ impl Agents {
             self.store(cx, group, what);
         }
         for (group, server, message) in wishes.messages {
-            let (agent, shard) = self.id_of(group);
-            self.push(cx, server, |out| {
-                out.push(0);
-                out.number(agent);
-                out.number(shard.into());
-                out.bytes(&message);
-            });
+            let id = self.directory.group(group).id;
+            self.push(cx, server, &Item::Replica(id, &message));
         }
         for (incarnation, request, text) in wishes.answers {
             let replies = self.gateway.handle_answer(incarnation, request, text);
@@ -366,15 +260,23 @@ impl Agents {
         }
         let parcels = wishes.parcels.into_iter().map(|parcel| (0, parcel));
         self.parcels.extend(parcels);
+        for (group, buckets) in wishes.taken {
+            self.announce_buckets(cx, group, buckets);
+        }
         for group in wishes.skipped {
             for place in self.gateway.places() {
-                if self.directory.group_of(place) == Some(group)
-                    && let Some(replica) = &self.replicas[group]
+                if self.group_of(Party::Agent(place)) == Some(group)
+                    && let Some(Replica { state, .. }) = &self.replicas[group]
+                    && state.orders.steady.contains(&self.id)
                 {
-                    let at = replica.state.taken(place.bucket, Party::Server(self.id));
+                    let at = state.taken(place.bucket, Party::Server(self.id));
                     let replies = self.gateway.skip(place, at);
                     self.reply(cx, replies);
                 }
+            }
+            // What was skipped may have had other orders, or buckets that are gone.
+            if self.directory.group(group).founders == 0 {
+                self.gateway.doubt();
             }
         }
         for group in wishes.lost {
@@ -391,16 +293,12 @@ impl Agents {
             generation,
             ..self.here(cx, &directory, group)
         };
-        let mut replica = Replica::new(here, false, self.times.patience(PAUSE));
-        for (index, peer) in (0..).zip(&directory.groups[group].voters) {
-            let peer = &self.peers[*peer as usize];
-            if peer.fits.contains(&directory.groups[group].agent) {
-                replica.handle_peer(index, true);
-            }
-        }
-        replica.start(here, self.incarnation.max(1), &mut self.wishes);
+        let replica = Replica::new(here, false, self.times.patience(PAUSE));
         let before = self.replicas[group].replace(replica);
-        self.dirty.insert(group);
+        for peer in directory.group(group).hosts() {
+            self.pair(group, peer);
+        }
+        self.start_replica(cx, group);
         if before.is_some_and(|before| before.state.has_begun()) {
             let agent = Arc::clone(&directory.agent_of(group).name);
             cx.emit(AgentsEvent::Lost { agent });
@@ -422,7 +320,8 @@ impl Agents {
             self.ticking.remove(&group);
         }
         // What is due and can't be proposed yet waits for an event, such as a decision.
-        let due = replica.due().filter(|at| *at > here.now);
+        let (size, due) = (replica.size, replica.due());
+        let due = due.filter(|at| *at > here.now);
         let before = match due {
             Some(at) => self.alarm_of.insert(group, at),
             None => self.alarm_of.remove(&group),
@@ -433,177 +332,108 @@ impl Agents {
             }
             self.alarms.extend(due.map(|at| (at, group)));
         }
-        let leader = self.leader(group);
+        let (leader, id) = (self.leader(group), here.scope.group.id);
         let before = core::mem::replace(&mut self.routes[group], leader);
-        if before == leader {
-            return;
-        }
-        if leader.is_some() {
-            self.send_again_to(here.now, &[group].into());
-        }
-        if before == Some(self.id) || leader == Some(self.id) {
+        let has_grown = || {
+            let told = self.sizes.get(&id).copied().unwrap_or_default();
+            size.abs_diff(told) > told / 4 + SIZE_SLACK
+        };
+        let (led, leads) = (before == Some(self.id), leader == Some(self.id));
+        if led != leads || leads && has_grown() {
             for peer in 0..self.peers.len() as u32 {
                 self.announce(cx, peer, group);
             }
         }
+        if before != leader && leader.is_some() {
+            self.versions.has_news |= directory.register_group() == Some(group);
+            self.reachable.insert(Party::Group(id));
+        }
     }
 
-    /// Sends everything again that waits for some parties, because they can be reached again.
-    fn send_again(&mut self, now: Instant, concerns: impl Fn(&Directory, Party) -> bool) {
+    /// Handles a message to a replica. Returns `None` if it is invalid.
+    fn hand_over(
+        &mut self,
+        cx: &mut Cx<'_>,
+        peer: u32,
+        id: GroupId,
+        mut message: &[u8],
+    ) -> Option<()> {
         let directory = Arc::clone(&self.directory);
-        let mut parcels = Vec::new();
-        for place in self.gateway.places() {
-            if concerns(&directory, Party::Agent(place)) {
-                self.gateway.send_all(place, &mut parcels);
-            }
+        let generation = message.number()?;
+        let message = ToReplica::read(&mut message, self.peers.len() as u32)?;
+        let Some(group) = directory.find_group(id) else {
+            return Some(());
+        };
+        let replica = self.replicas[group]
+            .as_ref()
+            .filter(|it| it.paired.contains_key(&peer));
+        let Some((replica, seat)) = replica.zip(directory.group(group).seat(peer)) else {
+            return Some(());
+        };
+        if !replica.is_stored && replica.generation < generation {
+            self.begin_again(cx, group, generation);
         }
-        self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
-        for (group, replica) in self.replicas.iter_mut().enumerate() {
-            if let Some(replica) = replica
-                && replica.state.waiting > 0
-                && replica.leads()
-            {
-                replica.send_again(now, |party| concerns(&directory, party));
-                self.dirty.insert(group);
-            }
+        let here = self.here(cx, &directory, group);
+        if let Some(replica) = &mut self.replicas[group]
+            && replica.generation == generation
+        {
+            replica.handle(here, seat, message, &mut self.wishes);
+            self.dirty.insert(group);
         }
-    }
-
-    /// Sends everything again that waits for groups that have a new leader.
-    fn send_again_to(&mut self, now: Instant, groups: &BTreeSet<usize>) {
-        if !groups.is_empty() {
-            self.send_again(now, |directory, party| match party {
-                Party::Agent(place) => {
-                    { directory.group_of(place) }.is_some_and(|group| groups.contains(&group))
-                }
-                Party::Server(_) => false,
-            });
-        }
-    }
-
-    /// Tells a peer whether this server leads a group.
-    fn announce(&mut self, cx: &mut Cx<'_>, peer: u32, group: usize) {
-        let (agent, shard) = self.id_of(group);
-        let leads = self.routes[group] == Some(self.id);
-        self.push(cx, peer, |out| {
-            out.push(if leads { 3 } else { 4 });
-            out.number(agent);
-            out.number(shard.into());
-        });
-    }
-
-    /// Tells a peer which agents this server knows.
-    fn introduce(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        let count = self.directory.agents.len();
-        let mut frame = Vec::new();
-        frame.push(2);
-        frame.number(count as u64);
-        for agent in 0..count {
-            frame.number(self.directory.agents[agent].id);
-            frame.number(self.structure(agent));
-        }
-        cx.send(peer, &frame);
-    }
-
-    /// Handles the agents that a peer knows.
-    fn meet(&mut self, cx: &mut Cx<'_>, peer: u32, from: &mut &[u8]) -> Option<()> {
-        let mut known = BTreeMap::new();
-        for _ in 0..from.number()? {
-            known.insert(from.number()?, from.number()?);
-        }
-        let directory = Arc::clone(&self.directory);
-        for (index, agent) in directory.agents.iter().enumerate() {
-            if known.get(&agent.id) == Some(&self.structure(index)) {
-                self.peers[peer as usize].fits.insert(index);
-            } else {
-                let agent = Arc::clone(&agent.name);
-                cx.emit(AgentsEvent::Differs { agent, peer });
-            }
-        }
-        self.handle_peer(peer, true);
-        for group in 0..self.replicas.len() {
-            if self.routes[group] == Some(self.id) {
-                self.announce(cx, peer, group);
-            }
-        }
-        self.send_again(cx.now(), |_, party| party == Party::Server(peer));
         Some(())
-    }
-
-    /// Tells the replicas of agents that a peer also has that it is up or down.
-    fn handle_peer(&mut self, peer: u32, is_up: bool) {
-        let directory = Arc::clone(&self.directory);
-        for (group, it) in directory.groups.iter().enumerate() {
-            let index = it.voters.iter().position(|id| *id == peer);
-            if let Some(index) = index
-                && self.peers[peer as usize].fits.contains(&it.agent)
-                && let Some(replica) = &mut self.replicas[group]
-            {
-                replica.handle_peer(index as u32, is_up);
-                self.dirty.insert(group);
-            }
-            if !is_up && self.routes[group] == Some(peer) {
-                self.routes[group] = None;
-            }
-        }
     }
 
     /// Handles a peer's frame. Returns `None` if it is invalid.
     fn read(&mut self, cx: &mut Cx<'_>, peer: u32, from: &mut &[u8]) -> Option<()> {
-        let mut led = BTreeSet::new();
-        while !from.is_empty() {
-            match from.byte()? {
-                0 => {
-                    let (agent, shard, mut message) =
-                        (from.number()?, from.small()?, from.bytes()?);
-                    let Some(group) = self.directory.group(agent, shard) else {
-                        continue;
-                    };
-                    let directory = Arc::clone(&self.directory);
-                    let voters = &directory.groups[group].voters;
-                    let index = voters.iter().position(|id| *id == peer);
-                    let fits = { &self.peers[peer as usize].fits }
-                        .contains(&directory.groups[group].agent);
-                    let generation = message.number()?;
-                    let message = ToReplica::read(&mut message, voters.len() as u32)?;
-                    let Some(index) = index.filter(|_| fits) else {
-                        continue;
-                    };
-                    if { &self.replicas[group] }
-                        .as_ref()
-                        .is_some_and(|it| !it.is_stored && it.generation < generation)
-                    {
-                        self.begin_again(cx, group, generation);
+        while !from.is_empty() && self.refusal.reason().is_none() {
+            let (it, table) = (&mut self.peers[peer as usize], &self.directory.table);
+            // Other replicas know better.
+            let elsewhere = |id| {
+                self.directory
+                    .find_group(id)
+                    .filter(|it| self.replicas[*it].is_none())
+            };
+            match Item::read(from)? {
+                Item::Replica(id, message) => self.hand_over(cx, peer, id, message)?,
+                Item::Parcel(hops, parcel) => self.parcels.push_back((hops, parcel)),
+                Item::Hello(hello) => self.meet(cx, peer, hello),
+                Item::Leads(id, size) => {
+                    if self.directory.find_group(id).is_some() {
+                        self.sizes.insert(id, size);
                     }
-                    let here = self.here(cx, &directory, group);
-                    if let Some(replica) = &mut self.replicas[group]
-                        && replica.generation == generation
+                    if let Some(group) = elsewhere(id)
+                        && self.routes[group].replace(peer) != Some(peer)
                     {
-                        replica.handle(here, index as u32, message, &mut self.wishes);
-                        self.dirty.insert(group);
+                        self.reachable.insert(Party::Group(id));
                     }
                 }
-                1 => {
-                    let (hops, parcel) = (from.byte()?, Parcel::read(from)?);
-                    self.parcels.push_back((hops, parcel));
-                }
-                2 => self.meet(cx, peer, from)?,
-                tag @ (3 | 4) => {
-                    let (agent, shard) = (from.number()?, from.small()?);
-                    let group = self.directory.group(agent, shard);
-                    // Other replicas know better.
-                    let group = group.filter(|group| self.replicas[*group].is_none());
-                    if let Some(group) = group.filter(|_| tag == 3) {
-                        self.routes[group] = Some(peer);
-                        led.insert(group);
-                    } else if let Some(group) = group {
+                Item::Follows(id) => {
+                    if let Some(group) = elsewhere(id) {
                         self.routes[group].take_if(|leader| *leader == peer);
                     }
                 }
-                _ => return None,
+                Item::Table(is_last, piece) => {
+                    it.table.extend_from_slice(piece);
+                    if is_last {
+                        let table = core::mem::take(&mut it.table);
+                        it.taught = it.taught.max((&*table).number()?);
+                        self.install(cx, &table)?;
+                    }
+                }
+                // A peer that is behind may speak of an earlier change.
+                Item::Holds(id, buckets) => {
+                    if it.hello.as_ref()?.version > table.settled {
+                        self.note_holder(id, &buckets);
+                    }
+                }
+                Item::Done(version, groups) => {
+                    if version == table.version {
+                        it.done.extend(groups);
+                        self.versions.has_news = true;
+                    }
+                }
             }
         }
-        self.send_again_to(cx.now(), &led);
         Some(())
     }
 
@@ -616,10 +446,17 @@ impl Agents {
             } else if let Some(group) = self.dirty.pop_first() {
                 self.run(cx, group);
             } else {
-                break;
+                self.tend_table(cx);
+                self.send_again_to_reachable(cx.now());
+                if self.parcels.is_empty() && self.dirty.is_empty() {
+                    break;
+                }
             }
         }
         self.grant(cx);
+        if self.tends_table() {
+            self.ticks_at.get_or_insert(cx.now() + TICK);
+        }
         while let Some(id) = self.journal.oldest() {
             self.store_again(cx, id);
         }
@@ -628,16 +465,13 @@ impl Agents {
         }
     }
 
-    /// Stores everything again that a group needs.
-    fn store_again(&mut self, cx: &mut Cx<'_>, id: GroupId) {
-        if id == DISK {
-            return self.store_disk(cx);
-        }
-        let group = self.directory.group(id.0, id.1);
-        let Some(group) = group.filter(|group| self.replicas[*group].is_some()) else {
-            return;
-        };
-        if let Some(replica) = &mut self.replicas[group] {
+    /// Stores everything again that a replica needs, or the server itself.
+    fn store_again(&mut self, cx: &mut Cx<'_>, owner: Owner) {
+        if [DISK, TABLE_RECORD].contains(&owner) {
+            self.store_own(cx, owner);
+        } else if let Some(&group) = self.owners.get(&owner)
+            && let Some(replica) = &mut self.replicas[group]
+        {
             let (snapshot, records) = replica.checkpoint();
             self.store(cx, group, ToStore::Checkpoint(snapshot, records));
         }
@@ -661,9 +495,13 @@ impl Agents {
                 self.dirty.insert(group);
             }
         }
+        if self.tends_table() {
+            self.versions.has_news = true;
+            self.look_for_done(cx);
+        }
         let mut parcels = Vec::new();
         for place in self.gateway.places() {
-            let group = directory.group_of(place);
+            let group = self.group_of(Party::Agent(place));
             let has_leader = group.is_some_and(|group| match &self.replicas[group] {
                 Some(replica) => replica.leads() || replica.leader().is_some(),
                 None => self.routes[group].is_some(),
@@ -682,17 +520,11 @@ impl Agents {
     fn lacking(&self) -> impl Iterator<Item = (&str, &'static str)> {
         let replicas = self.replicas.iter().enumerate();
         replicas.filter_map(|(group, replica)| {
-            let reason = replica.as_ref()?.lacks()?;
+            let reason = replica
+                .as_ref()?
+                .lacks(Scope::new(&self.directory, group), self.id)?;
             Some((&*self.directory.agent_of(group).name, reason))
         })
-    }
-}
-
-fn scope(directory: &Directory, group: usize) -> Scope<'_> {
-    Scope {
-        directory,
-        agent: directory.agent_of(group),
-        group: &directory.groups[group],
     }
 }
 
@@ -713,10 +545,12 @@ impl Protocol for Agents {
         if let Some(mistake) = config.protocol.mistakes(config.servers).first() {
             refusal.refuse(mistake.to_string());
         }
-        let directory = match refusal.reason() {
-            Some(_) => Directory::default(),
-            None => Directory::new(&config.protocol, config.servers),
+        let table = match refusal.reason() {
+            Some(_) => Table::default(),
+            None => Table::of(&config.protocol, config.servers),
         };
+        // An unknown type is a mistake.
+        let directory = Directory::new(table.into(), &config.protocol.types).unwrap_or_default();
         let groups = directory.groups.len();
         Self {
             id: config.id,
@@ -724,7 +558,12 @@ impl Protocol for Agents {
             is_ephemeral: config.ephemeral,
             times: config.times.clone(),
             kept: config.limits.high_water / 4,
+            file: config.protocol.clone(),
             directory: Arc::new(directory),
+            versions: Versions::default(),
+            owners: BTreeMap::new(),
+            holders: BTreeMap::new(),
+            sizes: BTreeMap::new(),
             replicas: (0..groups).map(|_| None).collect(),
             peers: (0..config.servers).map(|_| Peer::default()).collect(),
             routes: (0..groups).map(|_| None).collect(),
@@ -737,6 +576,7 @@ impl Protocol for Agents {
             refusal,
             wishes: Wishes::default(),
             parcels: VecDeque::new(),
+            reachable: BTreeSet::new(),
             dirty: BTreeSet::new(),
             ticking: BTreeSet::new(),
             ticks_at: None,
@@ -750,6 +590,9 @@ impl Protocol for Agents {
     }
 
     fn parse<'a>(_: &Limits, line: &'a str) -> Result<Command<'a>, String> {
+        if let Some(order) = line.strip_prefix("@grid ") {
+            return Order::parse(order).map(Command::Order);
+        }
         Ok(match line.strip_prefix("agent ") {
             Some(name) => Command::Choose(name),
             None => Command::Message(line),
@@ -758,7 +601,8 @@ impl Protocol for Agents {
 
     fn needed_role(command: &Command<'_>) -> Role {
         match command {
-            Command::Choose(_) => Role::Read,
+            Command::Choose(_) | Command::Order(Order::Show) => Role::Read,
+            Command::Order(Order::Want(_) | Order::Plan | Order::Apply(_)) => Role::Admin,
             Command::Message(_) => Role::Speak,
         }
     }
@@ -776,21 +620,17 @@ impl Protocol for Agents {
 
     fn start(&mut self, cx: &mut Cx<'_>) {
         if self.refusal.reason().is_none() {
-            self.create_replicas(cx);
+            self.recover(cx);
         }
         if self.refusal.reason().is_some() {
-            return cx.crash();
-        }
-        self.start_replicas(cx, false);
-        if self.disk_storing.is_none() {
-            self.start_replicas(cx, true);
+            cx.crash();
         }
     }
 
     fn stored(&mut self, cx: &mut Cx<'_>, _: VolumeId, next: u64) {
         let (counts, through) = self.journal.stored(next);
-        for ((agent, shard), count) in counts {
-            if let Some(group) = self.directory.group(agent, shard)
+        for (owner, count) in counts {
+            if let Some(&group) = self.owners.get(&owner)
                 && let Some(replica) = &mut self.replicas[group]
             {
                 replica.handle_stored(count);
@@ -801,8 +641,13 @@ impl Protocol for Agents {
             cx.discard(LOG, through);
         }
         if self.disk_storing.take_if(|last| *last < next).is_some() {
-            self.start_replicas(cx, true);
+            for group in 0..self.replicas.len() {
+                if self.is_stored(group) {
+                    self.start_replica(cx, group);
+                }
+            }
         }
+        self.report_stored(cx);
     }
 
     fn peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
@@ -810,12 +655,15 @@ impl Protocol for Agents {
             is_up: true,
             ..Peer::default()
         };
-        self.introduce(cx, peer);
+        self.greet(cx, peer);
     }
 
     fn peer_down(&mut self, _: &mut Cx<'_>, peer: u32) {
-        self.handle_peer(peer, false);
         self.peers[peer as usize] = Peer::default();
+        self.pair_all(peer);
+        for route in &mut self.routes {
+            route.take_if(|leader| *leader == peer);
+        }
     }
 
     fn message(
@@ -837,44 +685,44 @@ impl Protocol for Agents {
         }
         let message = match command {
             Command::Message(message) => message,
+            Command::Order(order) => return self.obey(cx, client, order),
             Command::Choose(name) => {
-                if let Some(agent) = self.directory.find(name) {
-                    return self.gateway.choose(client, agent);
+                // If there is none, its messages must not reach another agent.
+                self.gateway.choose(client, name);
+                if self.directory.find(name).is_some() {
+                    return;
                 }
-                // Its messages must not reach another agent.
-                self.gateway.choose(client, usize::MAX);
-                let names = self.directory.agents.iter().take(20).map(|it| &*it.name);
-                let names: Vec<_> = names.collect();
+                let names: Vec<_> = self.directory.names().take(20).collect();
                 let why = format!("there is no agent {name:?}: expected {}", names.join(", "));
                 let replies = self.gateway.refuse(client, ErrorCode::Invalid, why);
                 return self.reply(cx, replies);
             }
         };
-        let agent = self.gateway.agent_of(client);
-        let replies = if self.directory.agents.is_empty() {
+        let first = self.directory.agents.first().map(|it| &*it.name);
+        let Some(name) = self.gateway.agent_of(client).or(first) else {
             let why = "the grid's file has no agents".into();
-            self.gateway.refuse(client, ErrorCode::Unavailable, why)
-        } else if agent >= self.directory.agents.len() {
+            let replies = self.gateway.refuse(client, ErrorCode::Unavailable, why);
+            return self.reply(cx, replies);
+        };
+        let Some(agent) = self.directory.find(name) else {
             let why = "the agent that was chosen last does not exist".into();
-            self.gateway.refuse(client, ErrorCode::Invalid, why)
-        } else if let Some(place) = self.directory.place(agent, message.as_bytes()) {
+            let replies = self.gateway.refuse(client, ErrorCode::Invalid, why);
+            return self.reply(cx, replies);
+        };
+        let replies = if let Some(place) = self.directory.place(agent, message.as_bytes()) {
             if let Some(answer) = self.read_here(client, agent, place, message.as_bytes()) {
                 let replies = self.gateway.reply(client, Reply::Text(Some(answer)));
                 return self.reply(cx, replies);
             }
-            let mut parcels = Vec::new();
-            let message = (client, message.as_bytes());
-            let request = { &mut self.gateway }.submit(cx.now(), message, place, &mut parcels);
+            let request = self.submit(cx, (Some(client), message.as_bytes()), place);
             if cx.observes() {
                 cx.emit(AgentsEvent::Asked {
                     client,
                     sender: self.gateway.sender(request),
                     agent: Arc::clone(&self.directory.agents[agent].name),
-                    message: message.1.into(),
+                    message: message.into(),
                 });
             }
-            self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
-            self.ticks_at.get_or_insert(cx.now() + TICK);
             return;
         } else {
             let name = &self.directory.agents[agent].name;
@@ -902,6 +750,9 @@ impl Protocol for Agents {
     }
 
     fn unready(&self, _: u32, _: u32) -> Option<String> {
+        if !self.runs_agents() {
+            return Some("it waits for the table of agents".into());
+        }
         let (name, reason) = self.lacking().next()?;
         Some(format!("agent {name}: {reason}"))
     }
@@ -953,7 +804,7 @@ impl Protocol for Agents {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        if !self.parcels.is_empty() || !self.dirty.is_empty() {
+        if !self.parcels.is_empty() || !self.dirty.is_empty() || !self.reachable.is_empty() {
             return Some(Instant::ZERO);
         }
         let alarm = self.alarms.first().map(|(at, _)| *at);

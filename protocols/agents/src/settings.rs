@@ -1,13 +1,17 @@
-//! What the grid's file says of an agent and the agent notices. All replicas must agree on it for every
-//! message, so it is in their log.
+//! What the table says of a group. All replicas must agree on it for every message, so it is in their
+//! log.
 
 use crate::codec::{Read, Write};
+use crate::table::GroupId;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+/// What an agent notices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
+    /// The name of its type.
+    pub(crate) kind: Arc<str>,
     pub(crate) attributes: BTreeMap<Arc<str>, Arc<str>>,
     pub(crate) routes: BTreeMap<Arc<str>, Vec<Target>>,
 }
@@ -24,6 +28,7 @@ pub(crate) struct Target {
 
 impl Settings {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        out.bytes(self.kind.as_bytes());
         out.number(self.attributes.len() as u64);
         for (name, value) in &self.attributes {
             out.bytes(name.as_bytes());
@@ -43,7 +48,10 @@ impl Settings {
     }
 
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        let mut settings = Self::default();
+        let mut settings = Self {
+            kind: from.text()?.into(),
+            ..Self::default()
+        };
         for _ in 0..from.number()? {
             let (name, value) = (from.text()?, from.text()?);
             settings.attributes.insert(name.into(), value.into());
@@ -62,5 +70,50 @@ impl Settings {
             settings.routes.insert(name, targets);
         }
         Some(settings)
+    }
+}
+
+/// Where a group's replicas and buckets should be.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Orders {
+    /// The version of the table that gave them, and the settings.
+    pub(crate) version: u64,
+    /// The seats that should vote, in ascending order.
+    pub(crate) voters: Vec<u32>,
+    /// Whether others have replicas, which will be deleted.
+    pub(crate) drops_replicas: bool,
+    /// The servers that apply the whole log themselves, so that their clients' answers need not be sent.
+    pub(crate) steady: Vec<u32>,
+    /// The shard that should have each bucket, and the group of each shard. Empty unless buckets move.
+    pub(crate) owners: Vec<u16>,
+    pub(crate) shards: Vec<GroupId>,
+}
+
+impl Orders {
+    /// Returns each bucket with the group that should have it, if buckets move.
+    pub(crate) fn owners(&self) -> impl Iterator<Item = (u16, GroupId)> {
+        let group =
+            |(bucket, shard): (u16, &u16)| Some((bucket, *self.shards.get(usize::from(*shard))?));
+        (0..u16::MAX).zip(&self.owners).filter_map(group)
+    }
+
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        out.number(self.version);
+        out.numbers(&self.voters);
+        out.push(self.drops_replicas.into());
+        out.numbers(&self.steady);
+        out.numbers(&self.owners);
+        out.numbers(&self.shards);
+    }
+
+    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            version: from.number()?,
+            voters: from.numbers()?,
+            drops_replicas: from.flag()?,
+            steady: from.numbers()?,
+            owners: from.numbers()?,
+            shards: from.numbers()?,
+        })
     }
 }

@@ -1,12 +1,17 @@
 //! The state of a group: that of its agent, and everything that makes its messages take effect once.
 //! It depends on the log alone, so all replicas have the same.
 
-use crate::agent::{Address, AnyAgent, Origin, Output, Place, Turn};
+mod moves;
+
+pub(crate) use moves::{ALL, Moves, Packed};
+
+use crate::agent::{Address, AgentType, AnyAgent, Origin, Output, Place, Turn};
 use crate::codec::{Read, Write};
 use crate::composition::BUCKETS;
-use crate::directory::{Agent, Directory, Group};
+use crate::directory::{Agent, Directory};
 use crate::letter::{Entry, Letter, Party, Position};
-use crate::settings::Settings;
+use crate::settings::{Orders, Settings};
+use crate::table::{Group, GroupId, Listed};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -18,7 +23,26 @@ use chatroom_machine::Duration;
 pub(crate) struct Scope<'a> {
     pub(crate) directory: &'a Directory,
     pub(crate) agent: &'a Agent,
+    pub(crate) listed: &'a Listed,
     pub(crate) group: &'a Group,
+    pub(crate) shard: u32,
+}
+
+impl<'a> Scope<'a> {
+    pub(crate) fn new(directory: &'a Directory, group: usize) -> Self {
+        Self {
+            directory,
+            agent: directory.agent_of(group),
+            listed: directory.listed(group),
+            group: directory.group(group),
+            shard: directory.groups[group].1 as u32,
+        }
+    }
+
+    /// Returns the type with a name, or else the one that the table gives the agent.
+    fn kind(self, name: &str) -> &'a AgentType {
+        self.directory.kind(name).unwrap_or(&self.agent.kind)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -28,7 +52,11 @@ pub(crate) struct State {
     /// Distinguishes this state from one that was lost.
     pub(crate) epoch: u64,
     pub(crate) settings: Arc<Settings>,
+    pub(crate) orders: Orders,
+    /// The slot in which it got them.
+    pub(crate) ordered_at: u64,
     pub(crate) buckets: BTreeMap<u16, Bucket>,
+    pub(crate) moves: Moves,
     /// Messages to itself, by time and order.
     pub(crate) timers: BTreeMap<(u64, u64), (u16, Vec<u8>)>,
     /// The number of timers that were ever set.
@@ -40,8 +68,12 @@ pub(crate) struct State {
 /// One state of the agent, with what moves if it moves.
 #[derive(Debug)]
 pub(crate) struct Bucket {
-    agent: Box<dyn AnyAgent>,
-    handled: u64,
+    pub(crate) agent: Box<dyn AnyAgent>,
+    pub(crate) handled: u64,
+    /// That of the group in which it began.
+    pub(crate) epoch: u64,
+    /// What must be added to the time of the log, with wrapping, to get its own: logs have different ones.
+    offset: u64,
     /// The last message from each sender that took effect.
     pub(crate) inbox: BTreeMap<Party, Position>,
     pub(crate) outbox: BTreeMap<Party, Stream>,
@@ -75,6 +107,12 @@ pub(crate) struct Effects {
     pub(crate) took: BTreeSet<(u16, Party)>,
     /// To whom there is something new to send.
     pub(crate) touched: BTreeSet<(u16, Party)>,
+    /// The buckets that were taken from other groups.
+    pub(crate) taken: Vec<u16>,
+    /// What to tell such groups: how much has arrived of a bucket, in the move with a number.
+    pub(crate) arrived: Vec<(GroupId, (u16, u64), u64)>,
+    /// Whether the agent could not restore a bucket.
+    pub(crate) unreadable: bool,
     /// Every message that took effect, and what it caused, for checkers.
     pub(crate) observed: Option<Vec<Observed>>,
 }
@@ -84,6 +122,8 @@ pub(crate) struct Effects {
 pub struct Observed {
     /// Distinguishes the state from an earlier one, which was lost.
     pub epoch: u64,
+    /// The version of the table whose settings the agent had.
+    pub version: u64,
     /// The bucket of the agent.
     pub bucket: u16,
     /// How many messages that bucket handled before.
@@ -99,13 +139,20 @@ pub struct Observed {
 }
 
 impl Bucket {
-    fn new(scope: Scope<'_>) -> Self {
+    fn new(kind: &AgentType, epoch: u64) -> Self {
         Self {
-            agent: (scope.agent.kind.new)(),
+            agent: (kind.new)(),
             handled: 0,
+            epoch,
+            offset: 0,
             inbox: BTreeMap::new(),
             outbox: BTreeMap::new(),
         }
+    }
+
+    /// Returns how many messages wait for others.
+    fn waiting(&self) -> usize {
+        self.outbox.values().map(|it| it.waiting.len()).sum()
     }
 }
 
@@ -113,6 +160,11 @@ impl State {
     /// Returns whether the group has an epoch, without which it can't send anything.
     pub(crate) const fn has_begun(&self) -> bool {
         self.epoch > 0
+    }
+
+    /// Returns the type of the agent at this place of the log.
+    pub(crate) fn kind<'a>(&self, scope: Scope<'a>) -> &'a AgentType {
+        scope.kind(&self.settings.kind)
     }
 
     /// Returns how many messages were handled.
@@ -176,29 +228,62 @@ impl State {
         })
     }
 
-    /// Applies a decided value: the time, then entries.
-    pub(crate) fn apply(&mut self, scope: Scope<'_>, mut value: &[u8], effects: &mut Effects) {
+    /// Applies the value of a slot: the time, then entries.
+    pub(crate) fn apply(
+        &mut self,
+        scope: Scope<'_>,
+        slot: u64,
+        mut value: &[u8],
+        effects: &mut Effects,
+    ) {
         let Some(now) = value.number() else {
             return;
         };
         self.now = self.now.max(now);
         self.fire_timers(scope, effects);
+        let mut may_give = false;
         while let Some(entry) = Entry::read(&mut value) {
+            may_give |= !matches!(entry, Entry::Letter(_) | Entry::Took(..));
             match entry {
                 Entry::Letter(letter) => self.receive(scope, &letter, effects),
                 Entry::Took(bucket, party, at) => self.forget(bucket, party, at, effects),
-                Entry::Settings(epoch, settings) => {
+                Entry::Settings(epoch, settings, orders) => {
                     if !self.has_begun() {
                         self.epoch = epoch;
                     }
-                    // Equal ones are then compared at once.
-                    let known = &scope.agent.settings;
-                    self.settings = match settings == **known {
-                        true => Arc::clone(known),
-                        false => Arc::new(settings),
-                    };
+                    // A leader may have an older table than the one before it.
+                    if orders.version >= self.orders.version {
+                        self.set(scope, settings);
+                        (self.orders, self.ordered_at) = (orders, slot);
+                    }
                 }
+                Entry::Part(part) => {
+                    let arrived = self.take(scope, &part, effects);
+                    let news = arrived.map(|it| (part.from, (part.bucket, part.count), it));
+                    effects.arrived.extend(news);
+                }
+                Entry::Gave(bucket, count) => self.gave(bucket, count),
             }
+        }
+        if may_give {
+            self.give(scope);
+        }
+    }
+
+    /// Goes on with these settings, and converts all states if they have another type.
+    pub(crate) fn set(&mut self, scope: Scope<'_>, settings: Settings) {
+        let upgrades = settings.kind != self.settings.kind;
+        // Equal ones are then compared at once.
+        let known = &scope.agent.settings;
+        self.settings = match settings == **known {
+            true => Arc::clone(known),
+            false => Arc::new(settings),
+        };
+        let kind = self.kind(scope);
+        for bucket in self.buckets.values_mut().filter(|_| upgrades) {
+            let upgraded = kind.upgrade(&*bucket.agent);
+            bucket.agent =
+                upgraded.expect("a change is refused unless the new type can follow the old one");
         }
     }
 
@@ -213,13 +298,19 @@ impl State {
 
     fn receive(&mut self, scope: Scope<'_>, letter: &Letter<'_>, effects: &mut Effects) {
         let (id, from) = (letter.bucket, letter.from);
-        let bucket = self.buckets.entry(id).or_insert_with(|| Bucket::new(scope));
-        let known = bucket.inbox.entry(from).or_default();
-        if known.admit(letter.at, letter.after) {
-            effects.took.insert((id, from));
-            let sender = &letter.sender;
-            self.handle(scope, id, letter.port, sender, letter.body, effects);
+        let mut known = self.taken(id, from);
+        if !self.holds(scope, id) || !known.admit(letter.at, letter.after) {
+            return;
         }
+        let (kind, epoch) = (&self.settings.kind, self.epoch);
+        let new = || Bucket::new(scope.kind(kind), epoch);
+        self.buckets
+            .entry(id)
+            .or_insert_with(new)
+            .inbox
+            .insert(from, known);
+        effects.took.insert((id, from));
+        self.handle(scope, id, letter.port, &letter.sender, letter.body, effects);
     }
 
     fn handle(
@@ -231,8 +322,11 @@ impl State {
         message: &[u8],
         effects: &mut Effects,
     ) {
-        let bucket = self.buckets.entry(id).or_insert_with(|| Bucket::new(scope));
-        let (mut outputs, now) = (Vec::new(), Duration::from_micros(self.now));
+        let Some(bucket) = self.buckets.get_mut(&id) else {
+            return;
+        };
+        let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
+        let mut outputs = Vec::new();
         let mut turn = Turn {
             index: bucket.handled,
             now,
@@ -244,7 +338,8 @@ impl State {
         bucket.agent.handle(&mut turn, message);
         if let Some(observed) = &mut effects.observed {
             observed.push(Observed {
-                epoch: self.epoch,
+                epoch: bucket.epoch,
+                version: self.orders.version,
                 bucket: id,
                 index: bucket.handled,
                 now,
@@ -271,7 +366,7 @@ impl State {
                 Output::Wake(after, message) => {
                     self.timers_set += 1;
                     // Later than now, so that no value is followed by others without end.
-                    let at = (now + after).as_micros().max(self.now + 1);
+                    let at = self.now.saturating_add(after.as_micros().max(1));
                     self.timers.insert((at, self.timers_set), (id, message));
                 }
             }
@@ -281,7 +376,7 @@ impl State {
                 server,
                 incarnation,
                 request,
-            } if scope.group.voters.contains(&server) => {
+            } if self.orders.steady.contains(&server) => {
                 let answer = (server, incarnation, request, answer);
                 effects.answers.push(answer);
             }
@@ -292,19 +387,20 @@ impl State {
 
     /// Returns the answer to a client's message that changes nothing. `None` if the state is unknown.
     pub(crate) fn peek(&mut self, scope: Scope<'_>, id: u16, message: &[u8]) -> Option<Vec<u8>> {
-        if !self.has_begun() {
+        if !self.has_begun() || !self.holds(scope, id) {
             return None;
         }
+        let kind = self.kind(scope);
         // A new state is not kept: replicas create theirs at the same message.
         let mut new = None;
         let bucket = match self.buckets.get_mut(&id) {
             Some(bucket) => bucket,
-            None => new.insert(Bucket::new(scope)),
+            None => new.insert(Bucket::new(kind, self.epoch)),
         };
         let mut outputs = Vec::new();
         let mut turn = Turn {
             index: bucket.handled,
-            now: Duration::from_micros(self.now),
+            now: Duration::from_micros(self.now.wrapping_add(bucket.offset)),
             port: "",
             sender: &Address(Origin::Timer),
             attributes: &self.settings.attributes,
@@ -351,7 +447,7 @@ impl State {
             return;
         };
         let stream = bucket.outbox.entry(to).or_default();
-        stream.last.epoch = stream.last.epoch.max(self.epoch);
+        stream.last.epoch = stream.last.epoch.max(bucket.epoch);
         stream.last.number += 1;
         stream.waiting.push_back(mail);
         self.waiting += 1;
@@ -378,10 +474,12 @@ impl State {
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        for number in [self.now, self.epoch, self.timers_set] {
+        for number in [self.now, self.epoch, self.timers_set, self.ordered_at] {
             out.number(number);
         }
         self.settings.write(out);
+        self.orders.write(out);
+        self.moves.write(out);
         out.number(self.timers.len() as u64);
         for ((at, order), (bucket, message)) in &self.timers {
             out.number(*at);
@@ -401,7 +499,10 @@ impl State {
             now: from.number()?,
             epoch: from.number()?,
             timers_set: from.number()?,
+            ordered_at: from.number()?,
             settings: Arc::new(Settings::read(from)?),
+            orders: Orders::read(from)?,
+            moves: Moves::read(from)?,
             ..Self::default()
         };
         for _ in 0..from.number()? {
@@ -411,9 +512,8 @@ impl State {
         }
         for _ in 0..from.number()? {
             let id = from.small().filter(|id| *id < BUCKETS)?;
-            let bucket = Bucket::read(scope, from)?;
-            let waiting = bucket.outbox.values().map(|it| it.waiting.len());
-            state.waiting += waiting.sum::<usize>();
+            let bucket = Bucket::read(state.kind(scope), from)?;
+            state.waiting += bucket.waiting();
             state.buckets.insert(id, bucket);
         }
         Some(state)
@@ -429,7 +529,9 @@ impl Bucket {
         let mut snapshot = Vec::new();
         self.agent.snapshot(&mut snapshot);
         out.bytes(&snapshot);
-        out.number(self.handled);
+        for number in [self.handled, self.epoch, self.offset] {
+            out.number(number);
+        }
         out.number(self.inbox.len() as u64);
         for (party, position) in &self.inbox {
             party.write(out);
@@ -444,10 +546,12 @@ impl Bucket {
         }
     }
 
-    fn read(scope: Scope<'_>, from: &mut &[u8]) -> Option<Self> {
+    fn read(kind: &AgentType, from: &mut &[u8]) -> Option<Self> {
         let mut bucket = Self {
-            agent: (scope.agent.kind.restore)(from.bytes()?)?,
+            agent: (kind.restore)(from.bytes()?)?,
             handled: from.number()?,
+            epoch: from.number()?,
+            offset: from.number()?,
             inbox: BTreeMap::new(),
             outbox: BTreeMap::new(),
         };

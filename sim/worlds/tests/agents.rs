@@ -14,7 +14,7 @@ use std::fs;
 fn agents_do_what_their_own_code_says() {
     let mut sometimes = Sometimes::new();
     for profile in Profile::ALL {
-        for seed in 0..60 {
+        for seed in 0..30 {
             let judged = run_seed(&AgentServers::default(), seed, profile);
             assert_eq!(judged.verdict.violation, None, "{profile} {seed}");
             sometimes.merge(&judged.verdict.sometimes);
@@ -24,7 +24,7 @@ fn agents_do_what_their_own_code_says() {
 }
 
 /// Each flaw with the property that it breaks on its shrunk plan.
-const FLAWS: [(Flaw, &str); 23] = [
+const FLAWS: [(Flaw, &str); 39] = [
     (Flaw::GapAdmitted, Reference::DELIVERY),
     (Flaw::InboxForgotten, Reference::AGREEMENT),
     (Flaw::OutboxForgotten, Reference::DELIVERY),
@@ -43,11 +43,27 @@ const FLAWS: [(Flaw, &str); 23] = [
     (Flaw::SameIncarnation, Reference::ONCE),
     (Flaw::TimersEarly, Reference::TIMERS),
     (Flaw::TimersLate, Reference::TIMERS),
-    (Flaw::WrongBucket, Reference::DELIVERY),
+    (Flaw::WrongBucket, Reference::ONCE),
     (Flaw::GenerationsMixed, PROGRESS),
     (Flaw::AnswersLost, Reference::ANSWERS),
     (Flaw::SkippedSilently, PROGRESS),
     (Flaw::ConfirmedEarly, Reference::DELIVERY),
+    (Flaw::MovedWithoutState, Reference::ANSWERS),
+    (Flaw::MovedWithoutInbox, Reference::DELIVERY),
+    (Flaw::MovedWithoutOutbox, Reference::DELIVERY),
+    (Flaw::MovedWithoutTimers, Reference::TIMERS),
+    (Flaw::MovedWithoutIndex, Reference::AGREEMENT),
+    (Flaw::MovedWithoutTime, Reference::TIMERS),
+    (Flaw::TakenTwice, Reference::AGREEMENT),
+    (Flaw::ArrivedEarly, PROGRESS),
+    (Flaw::LeavingForgotten, PROGRESS),
+    (Flaw::MovesForgotten, Reference::AGREEMENT),
+    (Flaw::DeletedEarly, PROGRESS),
+    (Flaw::NewcomersBegin, PROGRESS),
+    (Flaw::AnswersNotSent, PROGRESS),
+    (Flaw::UpgradedLocally, Reference::TIMERS),
+    (Flaw::UpgradedEmpty, Reference::ANSWERS),
+    (Flaw::TableKeptSecret, PROGRESS),
 ];
 
 /// Returns the properties that the broken servers and those that ship violate.

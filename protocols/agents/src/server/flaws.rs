@@ -1,11 +1,14 @@
 //! Servers that break one rule of this crate, planted around those that ship, to test that simulations find
 //! it.
 
+mod changes;
+
 use super::{Agents, Command, Cx};
 use crate::agent::{Address, Origin, Place};
 use crate::codec::{Read, Write};
 use crate::composition::Composition;
 use crate::event::AgentsEvent;
+use crate::frame::Item;
 use crate::letter::{Entry, Letter, Party};
 use crate::parcel::{Content, Parcel};
 use crate::replica::Replica;
@@ -94,6 +97,38 @@ flaws! {
     SkippedSilently: "skipped-silently",
     /// A letter counts as arrived before it is decided.
     ConfirmedEarly: "confirmed-early",
+    /// A bucket moves without its state.
+    MovedWithoutState: "moved-without-state",
+    /// A bucket moves without the numbers of the letters that took effect.
+    MovedWithoutInbox: "moved-without-inbox",
+    /// A bucket moves without what it has sent.
+    MovedWithoutOutbox: "moved-without-outbox",
+    /// A bucket moves without its timers.
+    MovedWithoutTimers: "moved-without-timers",
+    /// A bucket that has moved counts its messages from 0.
+    MovedWithoutIndex: "moved-without-index",
+    /// A bucket that has moved has the time of its new log.
+    MovedWithoutTime: "moved-without-time",
+    /// A bucket that is sent again is taken again.
+    TakenTwice: "taken-twice",
+    /// A bucket counts as arrived before it is decided.
+    ArrivedEarly: "arrived-early",
+    /// A restarted replica lacks the buckets that were on their way.
+    LeavingForgotten: "leaving-forgotten",
+    /// A restarted replica does not know which buckets have moved.
+    MovesForgotten: "moves-forgotten",
+    /// Old replicas are deleted without waiting for the new ones.
+    DeletedEarly: "deleted-early",
+    /// New replicas of a running agent begin a log of their own.
+    NewcomersBegin: "newcomers-begin",
+    /// Answers are not sent to servers whose replica is deleted, or never was there.
+    AnswersNotSent: "answers-not-sent",
+    /// Each replica changes its settings and type when its server learns the table, not in the log.
+    UpgradedLocally: "upgraded-locally",
+    /// An upgrade begins with a new state.
+    UpgradedEmpty: "upgraded-empty",
+    /// Only servers with a replica of the table learn it.
+    TableKeptSecret: "table-kept-secret",
 }
 
 /// The options of [`Flawed`].
@@ -112,6 +147,8 @@ pub struct Flawed {
     flaw: Option<Flaw>,
     /// The groups that this server led before.
     led: Vec<bool>,
+    /// The groups that it has begun by itself.
+    founded: Vec<u64>,
 }
 
 impl Flawed {
@@ -127,42 +164,27 @@ impl Flawed {
     fn alter(&mut self, mut from: &[u8]) -> Option<Vec<u8>> {
         let (mut out, from) = (Vec::new(), &mut from);
         while !from.is_empty() {
-            let tag = from.byte()?;
-            out.push(tag);
-            match tag {
-                0 => {
-                    let (agent, shard, mut message) =
-                        (from.number()?, from.number()?, from.bytes()?);
-                    let mut generation = message.number()?;
-                    let group = self.agents.directory.group(agent, shard as u32);
-                    if let Some(replica) = group.and_then(|it| self.agents.replicas[it].as_ref())
-                        && self.has(Flaw::GenerationsMixed)
-                    {
-                        generation = replica.generation;
-                    }
-                    out.number(agent);
-                    out.number(shard);
+            match Item::read(from)? {
+                Item::Replica(id, mut message) if self.has(Flaw::GenerationsMixed) => {
+                    let generation = message.number()?;
+                    let group = self.agents.directory.find_group(id);
+                    let replica = group.and_then(|it| self.agents.replicas[it].as_ref());
                     let mut body = Vec::new();
-                    body.number(generation);
+                    body.number(replica.map_or(generation, |it| it.generation));
                     body.extend_from_slice(message);
-                    out.bytes(&body);
+                    Item::Replica(id, &body).write(&mut out);
                 }
-                1 => {
-                    out.push(from.byte()?);
-                    let parcel = Parcel::read(from)?;
-                    self.alter_parcel(parcel)?.write(&mut out);
+                Item::Parcel(hops, parcel) => {
+                    Item::Parcel(hops, self.alter_parcel(parcel)?).write(&mut out);
                 }
-                2 => {
-                    let count = from.number()?;
-                    out.number(count);
-                    for _ in 0..2 * count {
-                        out.number(from.number()?);
-                    }
-                }
-                _ => {
-                    out.number(from.number()?);
-                    out.number(from.number()?);
-                }
+                Item::Table(..) if self.has(Flaw::TableKeptSecret) => {}
+                item @ (Item::Replica(..)
+                | Item::Hello(_)
+                | Item::Leads(..)
+                | Item::Follows(_)
+                | Item::Table(..)
+                | Item::Holds(..)
+                | Item::Done(..)) => item.write(&mut out),
             }
         }
         Some(out)
@@ -172,8 +194,13 @@ impl Flawed {
         match &mut parcel.content {
             Content::Letter(entry) => {
                 let bytes = core::mem::take(entry);
-                let Entry::Letter(mut letter) = Entry::read(&mut &*bytes)? else {
-                    return None;
+                let mut letter = match Entry::read(&mut &*bytes)? {
+                    Entry::Letter(letter) => letter,
+                    Entry::Part(part) => {
+                        *entry = self.alter_part(part);
+                        return Some(parcel);
+                    }
+                    Entry::Took(..) | Entry::Settings(..) | Entry::Gave(..) => return None,
                 };
                 if self.has(Flaw::GapAdmitted) {
                     letter.after = 0;
@@ -202,7 +229,7 @@ impl Flawed {
                     *text = None;
                 }
             }
-            Content::Took(..) | Content::Answer(..) => {}
+            Content::Took(..) | Content::Answer(..) | Content::Arrived(..) => {}
         }
         Some(parcel)
     }
@@ -218,6 +245,8 @@ impl Flawed {
                     buckets.for_each(|bucket| bucket.inbox.clear());
                 }
                 Some(Flaw::OutboxForgotten) => drop_mail(&mut replica.state),
+                Some(Flaw::LeavingForgotten) => replica.state.moves.leaving.clear(),
+                Some(Flaw::MovesForgotten) => replica.state.moves.last.clear(),
                 _ => {}
             }
         }
@@ -314,6 +343,7 @@ impl Protocol for Flawed {
             agents,
             flaw,
             led: Vec::new(),
+            founded: Vec::new(),
         }
     }
 
@@ -417,13 +447,13 @@ impl Protocol for Flawed {
             }
             _ => {}
         }
+        self.spoil_change(cx);
         self.agents.flush(cx);
         self.lead();
         if self.has(Flaw::StoredEarly) {
             let journal = &mut self.agents.journal;
-            let end = journal.first + journal.lengths.len() as u64;
-            for ((agent, shard), count) in journal.stored(end).0 {
-                if let Some(group) = self.agents.directory.group(agent, shard)
+            for (owner, count) in journal.stored(journal.end()).0 {
+                if let Some(&group) = self.agents.owners.get(&owner)
                     && let Some(replica) = &mut self.agents.replicas[group]
                 {
                     replica.handle_stored(count);

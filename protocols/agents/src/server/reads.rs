@@ -1,7 +1,9 @@
 //! Local reads: answers of this server's own replica to messages that change nothing.
 
-use super::{Agents, scope};
+use super::Agents;
 use crate::agent::Place;
+use crate::letter::Party;
+use crate::state::Scope;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
@@ -22,9 +24,14 @@ impl Agents {
         if !agent.local_reads || (agent.kind.changes)(message) || self.gateway.owes(client) {
             return None;
         }
-        let group = directory.group_of(place)?;
-        let state = &mut self.replicas[group].as_mut()?.state;
-        state.peek(scope(&directory, group), place.bucket, message)
+        let group = self.group_of(Party::Agent(place))?;
+        let (scope, state) = (
+            Scope::new(&directory, group),
+            &mut self.replicas[group].as_mut()?.state,
+        );
+        // During a change, clients are also told what this replica has not applied yet.
+        let is_steady = !scope.group.is_changing && state.orders.version == scope.group.version;
+        is_steady.then(|| state.peek(scope, place.bucket, message))?
     }
 }
 
@@ -48,7 +55,7 @@ mod tests {
                 ..AgentSpec::new("store", "kv")
             }]
             .into(),
-            zones: Vec::new(),
+            ..Composition::default()
         };
         let mut node = Node::<Agents>::new(config).expect("the defaults");
         node.handle_start(Instant::ZERO);

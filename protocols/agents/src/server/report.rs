@@ -3,7 +3,7 @@
 use super::Agents;
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::NamedGauge;
 
@@ -11,18 +11,11 @@ use chatroom_core::NamedGauge;
 const MAX_NAMES: usize = 200;
 
 impl Agents {
-    /// Returns the name of a group: that of its agent, with the shard if there are several.
-    fn name_of(&self, group: usize) -> String {
-        let agent = self.directory.agent_of(group);
-        match agent.is_sharded {
-            true => format!("{}/{}", agent.name, self.directory.groups[group].shard),
-            false => agent.name.to_string(),
-        }
-    }
-
-    /// Returns the groups with a replica here, each with whether that leads.
+    /// Returns the groups with a replica here but that of the table, each with whether it leads.
     fn roles(&self) -> impl Iterator<Item = (usize, bool)> {
         let replicas = self.replicas.iter().enumerate();
+        let replicas =
+            replicas.filter(|(group, _)| Some(*group) != self.directory.register_group());
         replicas.filter_map(|(group, replica)| Some((group, replica.as_ref()?.leads())))
     }
 
@@ -30,14 +23,17 @@ impl Agents {
     pub(super) fn describe(&self) -> String {
         let names = |leads| {
             let groups = self.roles().filter(|(_, it)| *it == leads);
-            let names = groups.take(MAX_NAMES).map(|(group, _)| self.name_of(group));
+            let names = groups
+                .take(MAX_NAMES)
+                .map(|(group, _)| self.directory.name_of(group));
             names.collect::<Vec<_>>().join(",")
         };
         let lacking: BTreeSet<_> = self.lacking().map(|(name, _)| name).collect();
         let lacking: Vec<_> = lacking.into_iter().take(MAX_NAMES).collect();
         format!(
-            "agents={} leads=[{}] follows=[{}] lacking=[{}]",
-            self.directory.agents.len(),
+            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]",
+            self.directory.names().count(),
+            self.directory.table.version,
             names(true),
             names(false),
             lacking.join(",")
@@ -47,10 +43,10 @@ impl Agents {
     /// Returns the metrics that have a value for each replica.
     pub(super) fn measure(&self) -> Vec<NamedGauge> {
         let leads = self.roles();
-        let leads = leads.map(|(group, leads)| (self.name_of(group), leads.into()));
-        let handled = self.replicas.iter().enumerate().filter_map(|(group, it)| {
-            let handled = it.as_ref()?.state.handled();
-            Some((self.name_of(group), handled))
+        let leads = leads.map(|(group, leads)| (self.directory.name_of(group), leads.into()));
+        let handled = self.roles().filter_map(|(group, _)| {
+            let handled = self.replicas[group].as_ref()?.state.handled();
+            Some((self.directory.name_of(group), handled))
         });
         [
             NamedGauge {

@@ -23,6 +23,10 @@ struct Stock {
     open: BTreeMap<u64, (Address, String)>,
 }
 
+/// The next version of the [`Stock`], with another snapshot and another answer to `count`.
+#[derive(Clone, Debug, Default, Hash)]
+struct Depot(Stock);
+
 /// Numbers everything that happens: `book ORDER NAME NUMBER`, and `pages`.
 #[derive(Clone, Debug, Default, Hash)]
 struct Ledger {
@@ -140,6 +144,44 @@ impl Agent for Stock {
     }
 }
 
+impl Agent for Depot {
+    const MESSAGES: &'static [&'static str] = Stock::MESSAGES;
+    const ROUTES: &'static [&'static str] = Stock::ROUTES;
+    const ATTRIBUTES: &'static [&'static str] = Stock::ATTRIBUTES;
+
+    fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+        match String::from_utf8_lossy(message).strip_prefix("count ") {
+            Some(name) => turn.reply(format!("{} taken", self.0.taken.get(name).unwrap_or(&0))),
+            None => self.0.handle(turn, message),
+        }
+    }
+
+    fn snapshot(&self, out: &mut Vec<u8>) {
+        out.extend(b"depot\n");
+        self.0.snapshot(out);
+    }
+
+    fn restore(snapshot: &[u8]) -> Option<Self> {
+        Stock::restore(snapshot.strip_prefix(b"depot\n")?).map(Self)
+    }
+
+    fn key(message: &[u8]) -> Key<'_> {
+        Stock::key(message)
+    }
+}
+
+impl From<Stock> for Depot {
+    fn from(stock: Stock) -> Self {
+        Self(stock)
+    }
+}
+
+impl From<Depot> for Stock {
+    fn from(depot: Depot) -> Self {
+        depot.0
+    }
+}
+
 impl Agent for Ledger {
     const MESSAGES: &'static [&'static str] = &["book 1..9 NAME 1..3", "pages"];
 
@@ -225,8 +267,42 @@ pub fn chain(variant: u64, hosts: u16) -> Composition {
             agent("ledger", "ledger"),
             agent("locks", "locks"),
         ],
-        zones: Vec::new(),
+        ..Composition::default()
     }
+}
+
+/// Returns one of the compositions between which a grid with a table changes. It begins with number 0.
+#[must_use]
+pub fn changed_chain(variant: u64, hosts: u16, number: u64) -> Composition {
+    let choice = Choice::seed(variant).on("change").at(number);
+    let (mut chain, other) = (chain(variant, hosts), chain(variant + number, hosts));
+    chain.has_table = true;
+    chain.types.retain(|it| it.name != "stock");
+    chain.types.extend([
+        AgentType::upgrading::<Depot, Stock>("stock"),
+        AgentType::upgrading::<Stock, Depot>("depot"),
+    ]);
+    for (agent, other) in chain.agents.iter_mut().zip(other.agents) {
+        let choice = choice.on(&agent.name);
+        let is_stock = agent.name == "stock";
+        agent.durable |= is_stock;
+        if choice.on("sets").chance(500) {
+            agent.attributes = other.attributes;
+        }
+        if agent.durable && choice.on("moves").chance(600) {
+            (agent.voters, agent.servers) = (other.voters, other.servers);
+        }
+        if agent.durable && (is_stock || agent.name == "locks") {
+            agent.shards = Some(choice.on("shards").between(1, 3) as u32);
+        }
+        if is_stock && choice.on("upgrades").chance(300) {
+            agent.kind = "depot".into();
+        }
+    }
+    if number > 0 && choice.on("removes").chance(200) {
+        chain.agents.retain(|it| it.name != "locks");
+    }
+    chain
 }
 
 #[cfg(test)]
@@ -238,6 +314,7 @@ mod tests {
     fn agents_are_right_by_themselves() {
         check::<Till>(2_000);
         check::<Stock>(2_000);
+        check::<Depot>(2_000);
         check::<Ledger>(2_000);
     }
 
@@ -246,6 +323,8 @@ mod tests {
         for variant in 0..1_000 {
             for hosts in 1..8 {
                 assert_eq!(chain(variant, hosts).mistakes(hosts.into()), []);
+                let changed = changed_chain(variant, hosts, variant % 3);
+                assert_eq!(changed.mistakes(hosts.into()), []);
             }
         }
     }

@@ -15,14 +15,19 @@ pub(super) const LAST_MESSAGES: u64 = 2_000 * MS;
 /// To how many agents each of these clients sends its last messages.
 const LAST_AGENTS: u64 = 8;
 
-struct Clients(Composition);
+/// The client of a host that changes the table.
+const OPERATOR: u8 = 3;
 
-/// Returns the plan of a seed, for a composition that depends on the number of hosts.
+/// The composition with which the grid begins, and those that operators want later.
+struct Clients(Composition, Vec<Composition>);
+
+/// Returns the plan of a seed, for compositions that depend on the number of hosts: the first one, then
+/// each to which it is changed.
 pub(super) fn generate(
     seed: u64,
     profile: Profile,
     hosts: Option<u16>,
-    composition: impl FnOnce(&mut Plan, Choice) -> Composition,
+    compositions: impl FnOnce(&mut Plan, Choice) -> Vec<Composition>,
 ) -> Plan {
     let setup = |plan: &mut Plan, _, choice| {
         slow::draw(plan, profile, choice);
@@ -31,7 +36,11 @@ pub(super) fn generate(
             .insert("protocol".to_owned(), "agents".to_owned());
         plan.notes.insert("profile".to_owned(), profile);
         draw_durability(plan, choice);
-        Clients(composition(plan, choice))
+        let mut compositions = compositions(plan, choice).into_iter();
+        Clients(
+            compositions.next().unwrap_or_default(),
+            compositions.collect(),
+        )
     };
     match hosts {
         Some(hosts) => chatroom_sim::generate::generate_for(hosts, seed, profile, setup),
@@ -76,6 +85,34 @@ impl Clients {
         format!("agent {}\n{message}\n", agent.name)
     }
 
+    /// Adds the changes that are asked of a host, a stream of messages while each is carried out, and power
+    /// cuts of the host during those of any host.
+    fn add_changes(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
+        for (number, wanted) in (0..).zip(&self.1) {
+            let choice = builder.choice.on("change").at(number);
+            let at = builder.moment(choice.on("at"));
+            let cut = choice.on("cut").at(host.0.into());
+            if builder.families.crash && cut.chance(200) {
+                let at = (at + cut.on("after").below(600 * MS)).min(builder.heal);
+                builder.push(at, Change::Disk(host, DiskFault::PowerCut));
+                let back = at + cut.on("back").between(1, 200 * MS);
+                builder.push(back, Change::Start(host));
+                builder.open(host, 0, back + 20 * MS);
+            }
+            if choice.on("host").below(builder.plan.hosts.into()) != u64::from(host.0) {
+                continue;
+            }
+            builder.open(host, OPERATOR, at);
+            let orders = wanted.to_orders() + "@grid apply\n";
+            builder.say(host, OPERATOR, at + MS, orders.into_bytes());
+            for line in 0..choice.on("count").below(60) {
+                let choice = choice.at(line);
+                let at = at + choice.on("at").between(MS, 900 * MS);
+                builder.say(host, OPERATOR, at, self.any_message(choice).into_bytes());
+            }
+        }
+    }
+
     fn any_message(&self, choice: Choice) -> String {
         let count = self.0.agents.len() as u64;
         self.message(choice.on("agent").below(count.max(1)), choice)
@@ -101,6 +138,7 @@ impl Commands for Clients {
         add_power_cuts(builder, host);
         add_damage(builder, host);
         add_loss(builder, host);
+        self.add_changes(builder, host);
         for at in 0..choice.on("count").between(8, 40) {
             let choice = choice.at(at);
             let at = choice.on("at").between(300 * MS, builder.heal + 300 * MS);

@@ -27,12 +27,18 @@ pub struct Judge {
     end: Instant,
     slow: Duration,
     is_damaged: bool,
+    /// Whether nothing fails and nothing is slow, so that not even a change may cause an error.
+    is_calm: bool,
     /// Whether a disk is lost, without which some agents may not go on.
     loses_disk: bool,
     /// The connection of each client, and what it is about to read there.
     connections: BTreeMap<(Incarnation, Conn), u64>,
     answers: BTreeMap<u64, VecDeque<Answer>>,
     links: BTreeMap<Client, u64>,
+    /// The versions of the table with an unfinished change.
+    unsettled: BTreeSet<u64>,
+    /// The latest version that any server has, and when one first had it.
+    table: Option<(u64, Instant)>,
     up: BTreeSet<Host>,
     hosts: usize,
     /// Whether a server started or ended after the time by which it should have been back.
@@ -51,17 +57,25 @@ impl Judge {
             "judged progress",
             "went on with a peer's state",
             "lost a state that was not stored",
+            "finished a change",
+            "replaced an unfinished change",
         ] {
             sometimes.expect(name);
         }
         let damages = |change: &Change| matches!(change, Change::Damage(_, share) if *share > 0);
         let loses = |change: &Change| matches!(change, Change::Disk(_, DiskFault::Lose));
+        let is_harmless =
+            |it: &Change| matches!(it, Change::Start(_) | Change::Open(..) | Change::Say(..));
         Self {
             reference,
+            unsettled: BTreeSet::new(),
+            table: None,
             heal: plan.phases.heal,
             end: plan.phases.end,
             slow: slow::allowance(plan),
             is_damaged: plan.events.iter().any(|event| damages(&event.change)),
+            is_calm: slow::allowance(plan) == Duration::ZERO
+                && plan.events.iter().all(|it| is_harmless(&it.change)),
             loses_disk: plan.events.iter().any(|event| loses(&event.change)),
             connections: BTreeMap::new(),
             answers: BTreeMap::new(),
@@ -78,10 +92,19 @@ impl Judge {
         core::mem::take(&mut self.sometimes)
     }
 
+    /// Returns whether links or disks are so slow that groups may still be busy with a version of the table:
+    /// they begin only after the first one, and a change is many decisions in a row.
+    fn follows_table(&self, now: Instant) -> bool {
+        let is_busy = |(version, since): (u64, Instant)| {
+            self.unsettled.contains(&version) || now < since + PROGRESS_BOUND + self.slow.times(2)
+        };
+        self.slow > Duration::ZERO && self.table.is_some_and(is_busy)
+    }
+
     fn check_end(&mut self) -> Result<(), Violation> {
         let recovered = self.heal + Duration::from_micros(LAST_MESSAGES) + self.slow;
         let is_short = self.end < recovered + PROGRESS_BOUND + self.slow;
-        if self.is_damaged || self.is_late || is_short {
+        if self.is_damaged || self.is_late || is_short || self.follows_table(self.end) {
             return Ok(());
         }
         self.sometimes.hit("judged progress");
@@ -104,6 +127,16 @@ impl Judge {
             self.sometimes.hit("went on with a peer's state");
         } else if let AgentsEvent::Lost { .. } = event {
             self.sometimes.hit("lost a state that was not stored");
+        } else if let AgentsEvent::Table(table) = event {
+            let version = table.version();
+            if !table.is_settled() {
+                self.unsettled.insert(version);
+            } else if self.unsettled.contains(&(version - 1)) {
+                self.sometimes.hit("finished a change");
+            }
+            if (0..3).all(|back| self.unsettled.contains(&version.saturating_sub(back))) {
+                self.sometimes.hit("replaced an unfinished change");
+            }
         }
         let answer = self.reference.observe(context, who.host.0.into(), event);
         let answer = answer.map_err(|fault: Fault| Violation {
@@ -146,9 +179,11 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
                 Violation::unless(is_right, Reference::ANSWERS, [context.step], || {
                     format!("client {client} got {read:?} instead of an error")
                 })?;
-                let is_excused = client.number != LAST
+                let is_last = client.number == LAST && context.now >= settled;
+                let is_excused = !(is_last || self.is_calm)
+                    || line.ends_with(b"the agent was removed")
+                    || self.follows_table(context.now)
                     || self.loses_disk
-                    || context.now < settled
                     || self.is_late
                     || self.up.len() < self.hosts;
                 Violation::unless(is_excused, PROGRESS, [context.step], || {
@@ -225,6 +260,11 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
         } = event
             && !self.is_damaged
         {
+            if let AgentsEvent::Table(table) = event
+                && self.table.is_none_or(|(known, _)| known < table.version())
+            {
+                self.table = Some((table.version(), context.now));
+            }
             return self.emitted(context.step, *who, event);
         } else if let Event::Over = event {
             return self.check_end();

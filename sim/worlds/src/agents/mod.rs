@@ -5,7 +5,7 @@ mod chain;
 mod generate;
 mod judge;
 
-pub use chain::chain;
+pub use chain::{chain, changed_chain};
 pub use chatroom_agents::flaws::Flaw;
 pub use judge::{Judge, PROGRESS};
 
@@ -23,6 +23,8 @@ use chatroom_sim::subject::Subject;
 
 /// The note with the number of the [`chain`]'s composition.
 const VARIANT: &str = "composition";
+/// The note of plans whose grid has a table, with how often operators change it.
+const CHANGES: &str = "changes";
 
 /// Servers with agents.
 #[derive(Clone, Debug)]
@@ -98,11 +100,19 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
         let hosts = self.given.as_ref().map(|(_, hosts, _)| *hosts);
         generate::generate(seed, profile, hosts, |plan, choice| match &self.given {
-            Some((composition, ..)) => composition.clone(),
+            Some((composition, ..)) => vec![composition.clone()],
             None => {
                 let variant = choice.on("variant").below(1_000_000);
                 plan.notes.insert(VARIANT.into(), variant.to_string());
-                chain(variant, plan.hosts)
+                if !choice.on("has a table").chance(750) {
+                    return vec![chain(variant, plan.hosts)];
+                }
+                let changes = choice.on("changes").between(1, 5);
+                plan.notes.insert(CHANGES.into(), changes.to_string());
+                // Some changes take the ones before them back.
+                let number = |at| at * u64::from(!choice.on("back").at(at).chance(200));
+                let changed = |at| changed_chain(variant, plan.hosts, number(at));
+                (0..=changes).map(changed).collect()
             }
         })
     }
@@ -112,7 +122,10 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             Some((composition, ..)) => composition.clone(),
             None => {
                 let variant = plan.notes.get(VARIANT).and_then(|it| it.parse().ok());
-                chain(variant.unwrap_or_default(), plan.hosts)
+                match plan.notes.contains_key(CHANGES) {
+                    true => changed_chain(variant.unwrap_or_default(), plan.hosts, 0),
+                    false => chain(variant.unwrap_or_default(), plan.hosts),
+                }
             }
         };
         let is_ephemeral = plan

@@ -1,0 +1,28 @@
+# kubectl apply -k docs/deploy/kubernetes-agents: like docs/deploy/kubernetes-kv, but the servers run the
+# agents in grid.toml, with replicas in different zones. docs/CHANGING.md says how to change them.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources: [../kubernetes-kv]
+generatorOptions: {disableNameSuffixHash: true}
+configMapGenerator:
+  - name: chatroom
+    behavior: replace
+    files: [grid.toml]
+patches:
+  - target: {kind: StatefulSet, name: chatroom}
+    patch: |
+      - op: replace
+        path: /spec/template/spec/containers/0/env
+        value:
+          - {name: CHATROOM_STATE, value: /state}
+          - name: CHATROOM_ZONE
+            valueFrom:
+              fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+      - op: add
+        path: /spec/template/spec/topologySpreadConstraints
+        value:
+          - maxSkew: 1
+            topologyKey: topology.kubernetes.io/zone
+            whenUnsatisfiable: DoNotSchedule
+            labelSelector:
+              matchLabels: {app: chatroom}

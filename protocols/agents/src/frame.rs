@@ -1,0 +1,116 @@
+//! What a frame between two servers consists of.
+
+use crate::codec::{Read, Write};
+use crate::parcel::Parcel;
+use crate::table::GroupId;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+#[derive(Debug)]
+pub(crate) enum Item<'a> {
+    /// A message to the receiver's replica of a group.
+    Replica(GroupId, &'a [u8]),
+    /// A parcel, after the number of servers that have passed it on.
+    Parcel(u8, Parcel),
+    /// The first item of a session, and again whenever it changes.
+    Hello(Hello),
+    /// The sender leads a group, whose state has about so many bytes.
+    Leads(GroupId, u64),
+    /// The sender no longer leads a group.
+    Follows(GroupId),
+    /// A piece of the sender's table, and whether it is the last one. It precedes everything that
+    /// depends on that version.
+    Table(bool, &'a [u8]),
+    /// A group has these buckets, each after so many moves.
+    Holds(GroupId, Vec<(u16, u64)>),
+    /// The sender's replicas of these groups have stored what a version of the table waits for.
+    Done(u64, Vec<GroupId>),
+}
+
+/// What a server says of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Hello {
+    /// The version of its table, and a sum of that.
+    pub(crate) version: u64,
+    pub(crate) sum: u64,
+    /// Whether it has all replicas that this version gives it, rather than that of the table alone.
+    pub(crate) runs_agents: bool,
+    pub(crate) is_ephemeral: bool,
+    pub(crate) zone: String,
+    /// The types that its program knows.
+    pub(crate) types: Vec<String>,
+}
+
+impl<'a> Item<'a> {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Replica(group, message) => {
+                out.push(0);
+                out.number(*group);
+                out.bytes(message);
+            }
+            Self::Parcel(hops, parcel) => {
+                out.extend([1, *hops]);
+                parcel.write(out);
+            }
+            Self::Hello(hello) => {
+                out.push(2);
+                out.number(hello.version);
+                out.number(hello.sum);
+                out.extend([hello.runs_agents, hello.is_ephemeral].map(u8::from));
+                out.bytes(hello.zone.as_bytes());
+                out.list(&hello.types, |out, it| out.bytes(it.as_bytes()));
+            }
+            Self::Leads(group, size) => {
+                out.push(3);
+                out.number(*group);
+                out.number(*size);
+            }
+            Self::Follows(group) => {
+                out.push(4);
+                out.number(*group);
+            }
+            Self::Table(is_last, piece) => {
+                out.extend([5, u8::from(*is_last)]);
+                out.bytes(piece);
+            }
+            Self::Holds(group, buckets) => {
+                out.push(6);
+                out.number(*group);
+                out.list(buckets, |out, (bucket, moves)| {
+                    out.number((*bucket).into());
+                    out.number(*moves);
+                });
+            }
+            Self::Done(version, groups) => {
+                out.push(7);
+                out.number(*version);
+                out.numbers(groups);
+            }
+        }
+    }
+
+    pub(crate) fn read(from: &mut &'a [u8]) -> Option<Self> {
+        Some(match from.byte()? {
+            0 => Self::Replica(from.number()?, from.bytes()?),
+            1 => Self::Parcel(from.byte()?, Parcel::read(from)?),
+            2 => Self::Hello(Hello {
+                version: from.number()?,
+                sum: from.number()?,
+                runs_agents: from.flag()?,
+                is_ephemeral: from.flag()?,
+                zone: from.text()?.into(),
+                types: from.list(|from| from.text().map(String::from))?,
+            }),
+            3 => Self::Leads(from.number()?, from.number()?),
+            4 => Self::Follows(from.number()?),
+            5 => Self::Table(from.flag()?, from.bytes()?),
+            6 => Self::Holds(
+                from.number()?,
+                from.list(|from| Some((from.small()?, from.number()?)))?,
+            ),
+            7 => Self::Done(from.number()?, from.numbers()?),
+            _ => return None,
+        })
+    }
+}

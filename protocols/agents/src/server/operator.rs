@@ -1,0 +1,250 @@
+//! The commands with which operators change the table. Each begins with `@grid`.
+
+use super::{Agents, Cx};
+use crate::composition::{AgentSpec, Composition};
+use crate::gateway::Reply;
+use crate::spec_text::{escape, unescape};
+use crate::table::{Table, put, servers};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+use chatroom_machine::Conn;
+
+/// The maximum size in bytes of the lines that describe a change, and of a table.
+const MAX_TABLE: usize = 4 << 20;
+/// How many mistakes or groups an answer names at most.
+const MAX_NAMED: usize = 20;
+
+/// A command of an operator. Answers are one line, with a tab between its parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order<'a> {
+    /// `@grid want WHAT`: adds `agent SETTINGS` or `zone SERVER NAME` to what this client wants, until its
+    /// next `plan` or `apply`. No answer.
+    Want(&'a str),
+    /// `@grid plan`: answers `plan VERSION` and the steps from that version of the table to what the
+    /// client wants.
+    Plan,
+    /// `@grid apply [VERSION]`: begins these steps, unless the table has another version by then.
+    /// Answers `applied VERSION` or `outdated`.
+    Apply(Option<u64>),
+    /// `@grid show`: answers `table VERSION SETTLED`, where the second number is that of the last version
+    /// without an unfinished change, and what the next version waits for.
+    Show,
+}
+
+impl<'a> Order<'a> {
+    pub(super) fn parse(line: &'a str) -> Result<Self, String> {
+        let order = match line.split_once(' ').unwrap_or((line, "")) {
+            ("want", what) => Some(Self::Want(what)),
+            ("plan", "") => Some(Self::Plan),
+            ("apply", "") => Some(Self::Apply(None)),
+            ("apply", version) => version.parse().ok().map(|it| Self::Apply(Some(it))),
+            ("show", "") => Some(Self::Show),
+            _ => None,
+        };
+        order.ok_or_else(|| {
+            let line = crate::agent::echo(line.as_bytes());
+            format!("@grid {line}: expected want WHAT, plan, apply VERSION or show")
+        })
+    }
+}
+
+impl Composition {
+    /// Returns the lines with which a client says that it [wants](Order::Want) these agents and zones.
+    #[must_use]
+    pub fn to_orders(&self) -> String {
+        let zones = self
+            .zones
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| !it.is_empty());
+        let zones = zones.map(|(id, zone)| format!("@grid want zone {id} {}\n", escape(zone)));
+        let agents = self
+            .agents
+            .iter()
+            .map(|it| format!("@grid want agent {it}\n"));
+        zones.chain(agents).collect()
+    }
+}
+
+impl Agents {
+    pub(super) fn obey(&mut self, cx: &mut Cx<'_>, client: Conn, order: Order<'_>) {
+        let table = &self.directory.table;
+        let answer = match order {
+            Order::Want(what) => {
+                let lines = self.gateway.wants(client);
+                // Anything longer is refused as a whole, later.
+                if lines.len() <= MAX_TABLE {
+                    lines.extend([what, "\n"]);
+                }
+                return;
+            }
+            Order::Show => Ok(self.show()),
+            Order::Plan => self.prepare(client).map(|next| {
+                let size = |group| self.sizes.get(&group).copied().unwrap_or_default();
+                let table = &self.directory.table;
+                let steps = next
+                    .steps(table, &size)
+                    .into_iter()
+                    .map(|it| format!("\t{it}"));
+                format!("plan {}{}", table.version, steps.collect::<String>())
+            }),
+            Order::Apply(version) => {
+                let is_outdated = version.is_some_and(|it| it != table.version);
+                match self.prepare(client) {
+                    Ok(_) if is_outdated => Ok("outdated".into()),
+                    Ok(next) => {
+                        self.ask_table(cx, Some(client), put(self.id, &next.to_bytes()));
+                        return;
+                    }
+                    Err(refusal) => Err(refusal),
+                }
+            }
+        };
+        let reply = match answer {
+            Ok(text) => Reply::Text(Some(text.into())),
+            Err((code, why)) => Reply::Error(code, why),
+        };
+        let replies = self.gateway.reply(client, reply);
+        self.reply(cx, replies);
+    }
+
+    fn show(&self) -> String {
+        let table = &self.directory.table;
+        let mut answer = format!("table {} {}", table.version, table.settled);
+        let is_down = |id: &u32| *id != self.id && !self.peers[*id as usize].is_up;
+        for (id, mut missing) in self.unfinished().take(MAX_NAMED) {
+            let Some(group) = self.directory.find_group(id) else {
+                continue;
+            };
+            let name = self.directory.name_of(group);
+            let down: Vec<_> = self
+                .directory
+                .group(group)
+                .hosts()
+                .filter(is_down)
+                .collect();
+            missing.retain(|id| !down.contains(id));
+            answer += &match down.is_empty() {
+                true => format!("\t{name} waits for {}", servers(missing)),
+                false => format!("\t{name} waits, without a link to {}", servers(down)),
+            };
+        }
+        answer
+    }
+
+    /// Returns the agents and zones that a client wants.
+    fn goal(&self, lines: &str) -> Result<Composition, String> {
+        let mut goal = Composition {
+            types: self.file.types.clone(),
+            zones: alloc::vec![String::new(); self.peers.len()],
+            ..Composition::default()
+        };
+        if lines.len() > MAX_TABLE {
+            return Err(format!(
+                "the description of the agents has more than {MAX_TABLE} bytes"
+            ));
+        }
+        for line in lines.lines() {
+            if let Some(spec) = line.strip_prefix("agent ") {
+                goal.agents.push(spec.parse::<AgentSpec>()?);
+                continue;
+            }
+            let zone = line.strip_prefix("zone ").and_then(|it| it.split_once(' '));
+            let zone = zone.and_then(|(id, name)| {
+                Some((
+                    goal.zones.get_mut(id.parse::<usize>().ok()?)?,
+                    unescape(name)?,
+                ))
+            });
+            let Some((zone, name)) = zone else {
+                let (line, last) = (crate::agent::echo(line.as_bytes()), self.peers.len() - 1);
+                return Err(format!(
+                    "{line}: expected agent SETTINGS, or zone SERVER NAME for a server up to {last}"
+                ));
+            };
+            *zone = name;
+        }
+        if goal.agents.is_empty() {
+            return Err("there are no agents: expected at least one".into());
+        }
+        self.add_zones(&mut goal.zones);
+        Ok(goal)
+    }
+
+    /// Returns the version of the table with which the change begins that a client wants.
+    fn prepare(&mut self, client: Conn) -> Result<Table, (ErrorCode, String)> {
+        let lines = core::mem::take(self.gateway.wants(client));
+        let rejected = |why: String| Err((ErrorCode::Rejected, why));
+        let forgets = self
+            .hellos()
+            .find(|(_, it)| it.is_ephemeral)
+            .map(|(id, _)| id);
+        if !self.file.has_table {
+            return rejected("the agents of this grid can't change".into());
+        } else if let Some(id) = forgets.or(self.is_ephemeral.then_some(self.id)) {
+            return rejected(format!(
+                "server {id} stores nothing, so the agents can't change: give it --state"
+            ));
+        } else if !self.runs_agents() {
+            return Err((
+                ErrorCode::Unavailable,
+                "this server has no table of agents yet".into(),
+            ));
+        }
+        let goal = self.goal(&lines).map_err(|why| (ErrorCode::Invalid, why))?;
+        let count = self.peers.len() as u32;
+        let next = self
+            .directory
+            .table
+            .prepare(&goal, count)
+            .map_err(|mistakes| {
+                let mistakes = mistakes.iter().take(MAX_NAMED).map(ToString::to_string);
+                (ErrorCode::Invalid, mistakes.collect::<Vec<_>>().join("\t"))
+            })?;
+        for (id, hello) in self.hellos() {
+            if let Some(it) = goal
+                .agents
+                .iter()
+                .find(|it| !hello.types.contains(&it.kind))
+            {
+                let (name, kind) = (&it.name, &it.kind);
+                return rejected(format!(
+                    "agent.{name}: the program of server {id} lacks the type {kind}: restart it with one that has it"
+                ));
+            }
+        }
+        match next.to_bytes().len() {
+            size if size > MAX_TABLE => rejected(format!(
+                "the table would have {size} bytes: expected at most {MAX_TABLE}"
+            )),
+            _ => Ok(next),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chatroom_core::{Limits, Protocol};
+    use chatroom_machine::Role;
+
+    #[test]
+    fn only_administrators_change_the_table() {
+        let role =
+            |line| Agents::parse(&Limits::default(), line).map(|it| Agents::needed_role(&it));
+        for line in [
+            "@grid want agent a type=kv",
+            "@grid plan",
+            "@grid apply",
+            "@grid apply 4",
+        ] {
+            assert_eq!(role(line), Ok(Role::Admin), "{line}");
+        }
+        assert_eq!(role("@grid show"), Ok(Role::Read));
+        assert_eq!(role("grid apply"), Ok(Role::Speak));
+        let why = "@grid \"apply now\": expected want WHAT, plan, apply VERSION or show";
+        assert_eq!(role("@grid apply now"), Err(why.into()));
+    }
+}

@@ -1,0 +1,531 @@
+//! How a server follows the table, and how the table advances.
+//!
+//! Servers pass each decided version on to all peers that lack it, and store it. So everything but changes
+//! goes on while the table's own replicas are away.
+
+use super::{Agents, Cx, DISK, LOG, TABLE_RECORD};
+use crate::agent::{Agent, Place};
+use crate::codec::{PIECE, Read, Write};
+use crate::directory::{Directory, hash};
+use crate::event::AgentsEvent;
+use crate::frame::{Hello, Item};
+use crate::gateway::Reply;
+use crate::journal::{Owner, Recovered};
+use crate::replica::{Replica, ToStore};
+use crate::table::{GroupId, Register, Table, put};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use chatroom_consensus::PAUSE;
+use chatroom_machine::Conn;
+
+/// How many groups one item names at most.
+const GROUPS: usize = 1_024;
+
+/// What a server knows of the table besides its contents.
+#[derive(Debug, Default)]
+pub(super) struct Versions {
+    /// The table as peers get it, and a sum of that.
+    bytes: Vec<u8>,
+    sum: u64,
+    /// Whether this server has had the latest version since its disk was empty. An older one could have it
+    /// begin a group again that has moved on.
+    is_confirmed: bool,
+    /// The server's own request to the table's agent that is unanswered, and the version that an answer
+    /// named.
+    request: Option<u64>,
+    latest: Option<u64>,
+    /// How many messages the table's agent had handled when it was last looked at.
+    handled: u64,
+    /// The groups whose replicas here are done with this version.
+    pub(super) done: BTreeSet<GroupId>,
+    /// Those that will be once the log is durable below a position.
+    pub(super) storing: Option<(u64, Vec<GroupId>)>,
+    /// Whether anything happened that may let the table advance.
+    pub(super) has_news: bool,
+}
+
+/// Returns what owns the records of a server's replica of a group, if it has one.
+pub(super) fn owner(directory: &Directory, group: usize, server: u32) -> Option<Owner> {
+    let group = directory.group(group);
+    Some(mix(group.id, group.since(server)?))
+}
+
+/// Returns a number that depends on both, and is none of those that have a meaning of their own.
+pub(super) fn mix(a: u64, b: u64) -> u64 {
+    hash([a, b].map(u64::to_le_bytes).as_flattened()).clamp(2, u64::MAX - 1)
+}
+
+impl Agents {
+    /// Returns whether this server has the replicas of other agents than that of the table.
+    pub(super) fn runs_agents(&self) -> bool {
+        // Without a disk nothing can be changed, so no version is outdated.
+        self.versions.is_confirmed || self.is_ephemeral || !self.file.has_table
+    }
+
+    /// Begins with what was recovered.
+    pub(super) fn recover(&mut self, cx: &mut Cx<'_>) {
+        let mut recovered = core::mem::take(&mut self.recovery).groups;
+        recovered.retain(|_, it| it.is_whole);
+        if let Some(disk) = recovered.remove(&DISK) {
+            let mut from = &*disk.snapshot;
+            self.disk = from.number().unwrap_or_default();
+            self.versions.is_confirmed = from.flag().unwrap_or_default();
+            self.journal.keep(DISK, &disk);
+        }
+        if let Some(stored) = recovered.remove(&TABLE_RECORD) {
+            self.journal.keep(TABLE_RECORD, &stored);
+            let Some(table) = Table::read(&stored.snapshot) else {
+                let why =
+                    "the stored table of agents can't be read: start the program that wrote it";
+                return self.refusal.refuse(why);
+            };
+            let wanted: BTreeMap<_, _> = table.wanted().map(|it| (&it.name, it)).collect();
+            if wanted != self.file.agents.iter().map(|it| (&it.name, it)).collect() {
+                cx.emit(AgentsEvent::Outdated);
+            }
+            self.set_table(cx, table);
+        } else {
+            self.versions.sum = hash(&self.directory.table.to_bytes());
+        }
+        if !self.is_ephemeral && self.disk == 0 {
+            self.disk = self.incarnation;
+            self.disk_storing = Some(self.store_own(cx, DISK));
+        }
+        self.create_replicas(cx, &mut recovered);
+        // With a table, these are what is left of replicas that it has deleted.
+        if !recovered.is_empty() && self.directory.table.version == 0 {
+            let count = recovered.len();
+            self.refusal.refuse(format!(
+                "{count} replicas are stored here that the grid's file does not have, or not on these \
+                 servers: undo that change of the file"
+            ));
+        }
+    }
+
+    /// Stores the identity of the disk or the table, and returns the position of the last record.
+    pub(super) fn store_own(&mut self, cx: &mut Cx<'_>, what: Owner) -> u64 {
+        let mut bytes = Vec::new();
+        if what == DISK {
+            bytes.number(self.disk);
+            bytes.push(self.versions.is_confirmed.into());
+        } else {
+            bytes.clone_from(&self.versions.bytes);
+        }
+        let checkpoint = ToStore::Checkpoint(bytes, Vec::new());
+        self.journal
+            .store(what, checkpoint, |record| cx.store(LOG, record));
+        self.journal.end() - 1
+    }
+
+    /// Creates the replicas that this server lacks, from what was recovered of them.
+    fn create_replicas(&mut self, cx: &mut Cx<'_>, recovered: &mut BTreeMap<Owner, Recovered>) {
+        let directory = Arc::clone(&self.directory);
+        for group in 0..directory.groups.len() {
+            let owner = owner(&directory, group, self.id);
+            let Some(owner) = owner.filter(|_| self.replicas[group].is_none()) else {
+                continue;
+            };
+            let (here, is_stored) = (self.here(cx, &directory, group), self.is_stored(group));
+            let found = recovered.remove(&owner).filter(|_| is_stored);
+            // The table's own replicas say which version is the latest. Several can't begin again.
+            let is_register = directory.register_group() == Some(group)
+                && (found.is_some()
+                    || directory.table.version == 0
+                    || here.scope.group.founders != 1);
+            if !self.runs_agents() && !is_register {
+                continue;
+            }
+            let mut replica = Replica::new(here, is_stored, self.times.patience(PAUSE));
+            self.owners.insert(owner, group);
+            if let Some(found) = found {
+                self.journal.keep(owner, &found);
+                let records: Vec<_> = found.records.iter().map(|(_, it)| &**it).collect();
+                if !replica.recover(here, &found.snapshot, &records) {
+                    let agent = here.scope.agent;
+                    return self.refusal.refuse(format!(
+                        "the stored state of the agent {} can't be read by its type {}: start the \
+                         program that wrote it",
+                        agent.name, agent.kind.name
+                    ));
+                }
+            } else if is_stored {
+                let (snapshot, records) = replica.checkpoint();
+                self.store(cx, group, ToStore::Checkpoint(snapshot, records));
+            }
+            self.replicas[group] = Some(replica);
+            if !is_stored || self.disk_storing.is_none() {
+                self.start_replica(cx, group);
+            }
+        }
+    }
+
+    /// Makes a version the one of this server, and keeps the replicas that it still has there. Returns the
+    /// others.
+    fn set_table(&mut self, cx: &mut Cx<'_>, table: Table) -> Vec<Owner> {
+        let (table, servers) = (Arc::new(table), self.peers.len());
+        let directory = match table.zones.len() {
+            needed if needed > servers => Err(format!(
+                "the grid's table of agents is for {needed} servers, and this server's file has {servers}: \
+                 give it the file that the others have"
+            )),
+            _ => Directory::new(Arc::clone(&table), &self.file.types),
+        };
+        let directory = match directory {
+            Ok(directory) => Arc::new(directory),
+            Err(why) => {
+                self.refusal.refuse(why);
+                cx.crash();
+                return Vec::new();
+            }
+        };
+        let before = core::mem::replace(&mut self.directory, Arc::clone(&directory));
+        let count = directory.groups.len();
+        let replicas = core::mem::replace(&mut self.replicas, (0..count).map(|_| None).collect());
+        let routes = core::mem::replace(&mut self.routes, alloc::vec![None; count]);
+        let mut deleted = Vec::new();
+        self.owners.clear();
+        for (was, (replica, route)) in replicas.into_iter().zip(routes).enumerate() {
+            let group = directory.find_group(before.group(was).id);
+            let known = owner(&before, was, self.id).filter(|_| replica.is_some());
+            if let Some(group) = group {
+                self.routes[group] = route.filter(|leader| *leader != self.id);
+                if let Some(known) =
+                    known.filter(|it| Some(*it) == owner(&directory, group, self.id))
+                {
+                    (self.replicas[group], self.routes[group]) = (replica, route);
+                    self.owners.insert(known, group);
+                    continue;
+                }
+            }
+            deleted.extend(known);
+        }
+        self.dirty = self.owners.values().copied().collect();
+        self.ticking.clear();
+        self.alarms.clear();
+        self.alarm_of.clear();
+        self.sizes
+            .retain(|id, _| directory.find_group(*id).is_some());
+        if table.settled != before.table.settled {
+            self.holders.clear();
+        }
+        self.versions.bytes = table.to_bytes();
+        self.versions.sum = hash(&self.versions.bytes);
+        self.versions.done.clear();
+        (self.versions.storing, self.versions.has_news) = (None, true);
+        self.peers.iter_mut().for_each(|peer| peer.done.clear());
+        cx.emit(AgentsEvent::Table(table));
+        deleted
+    }
+
+    /// Goes on with a version that was decided, if it is a later one. Returns `None` if it is invalid.
+    pub(super) fn install(&mut self, cx: &mut Cx<'_>, bytes: &[u8]) -> Option<()> {
+        if (&mut &*bytes).number()? <= self.directory.table.version {
+            return Some(());
+        }
+        let table = Table::read(bytes)?;
+        // Wishes name groups by their index.
+        while !self.wishes.is_empty() {
+            self.grant(cx);
+        }
+        let deleted = self.set_table(cx, table);
+        if self.refusal.reason().is_some() {
+            return Some(());
+        }
+        if !self.is_ephemeral {
+            self.store_own(cx, TABLE_RECORD);
+            deleted.into_iter().for_each(|it| self.journal.delete(it));
+        }
+        let replies = self.gateway.forget(&self.directory.table.removed);
+        self.reply(cx, replies);
+        self.gateway.doubt();
+        self.arrange(cx);
+        Some(())
+    }
+
+    /// Creates the replicas that this server should have, and tells its peers.
+    fn arrange(&mut self, cx: &mut Cx<'_>) {
+        self.create_replicas(cx, &mut BTreeMap::new());
+        for peer in 0..self.peers.len() as u32 {
+            self.teach(cx, peer);
+            self.greet(cx, peer);
+            self.pair_all(peer);
+            self.announce_all(cx, peer);
+        }
+        self.send_again(cx.now(), |_, _| true);
+    }
+
+    /// Sends a peer the table, if it has an older one.
+    fn teach(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        let (it, version) = (&mut self.peers[peer as usize], self.directory.table.version);
+        if it
+            .hello
+            .as_ref()
+            .is_none_or(|hello| hello.version.max(it.taught) >= version)
+        {
+            return;
+        }
+        it.taught = version;
+        let bytes = self.versions.bytes.clone();
+        let count = bytes.len().div_ceil(PIECE);
+        for (number, piece) in (1..).zip(bytes.chunks(PIECE)) {
+            self.push(cx, peer, &Item::Table(number == count, piece));
+        }
+    }
+
+    /// Tells a peer what this server is like.
+    pub(super) fn greet(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        let hello = Item::Hello(Hello {
+            version: self.directory.table.version,
+            sum: self.versions.sum,
+            runs_agents: self.runs_agents(),
+            is_ephemeral: self.is_ephemeral,
+            zone: self.file.own_zone.clone(),
+            types: { self.file.types.iter().map(|it| it.name.into()) }.collect(),
+        });
+        if self.peers[peer as usize].is_up {
+            hello.write(&mut self.peers[peer as usize].frame);
+            self.send(cx, peer);
+        }
+    }
+
+    /// Handles what a peer says of itself.
+    pub(super) fn meet(&mut self, cx: &mut Cx<'_>, peer: u32, hello: Hello) {
+        let version = self.directory.table.version;
+        if hello.version == version && hello.sum != self.versions.sum {
+            cx.emit(AgentsEvent::Differs { peer });
+        }
+        self.peers[peer as usize].hello = Some(hello);
+        self.versions.has_news = true;
+        self.teach(cx, peer);
+        self.pair_all(peer);
+        self.announce_all(cx, peer);
+        let done: Vec<_> = self.versions.done.iter().copied().collect();
+        self.report(cx, peer, &done);
+        self.send_again(cx.now(), |agents, party| {
+            agents.server_of(party) == Some(peer)
+        });
+    }
+
+    /// Begins and ends the sessions of all replicas with a peer.
+    pub(super) fn pair_all(&mut self, peer: u32) {
+        for group in 0..self.replicas.len() {
+            self.pair(group, peer);
+        }
+    }
+
+    /// Lets a replica have a session with a peer if, and only if, both know each other's replica.
+    pub(super) fn pair(&mut self, group: usize, peer: u32) {
+        let it = self.directory.group(group);
+        let (Some(replica), Some(seat)) = (&mut self.replicas[group], it.seat(peer)) else {
+            return;
+        };
+        let is_register = self.directory.register_group() == Some(group);
+        let hello = self.peers[peer as usize].hello.as_ref();
+        let version = hello
+            .filter(|it| it.runs_agents || is_register)
+            .map(|it| it.version);
+        let since = it
+            .since(peer)
+            .filter(|since| version >= it.since(self.id).max(Some(*since)));
+        if replica.paired.get(&peer) == since.as_ref() {
+            return;
+        }
+        if replica.paired.remove(&peer).is_some() {
+            replica.handle_peer(seat, false);
+        }
+        if let Some(since) = since {
+            replica.paired.insert(peer, since);
+            replica.handle_peer(seat, true);
+        }
+        self.dirty.insert(group);
+    }
+
+    fn report(&mut self, cx: &mut Cx<'_>, peer: u32, done: &[GroupId]) {
+        let version = self.directory.table.version;
+        for groups in done.chunks(GROUPS) {
+            self.push(cx, peer, &Item::Done(version, groups.into()));
+        }
+    }
+
+    /// Stores that replicas are done with this version. Called every 100 ms while it is not settled.
+    pub(super) fn look_for_done(&mut self, cx: &mut Cx<'_>) {
+        if self.versions.storing.is_some() {
+            return;
+        }
+        let (directory, mut done) = (Arc::clone(&self.directory), Vec::new());
+        let awaited = directory
+            .table
+            .awaited()
+            .filter(|it| it.voters.contains(&self.id));
+        for id in awaited
+            .map(|it| it.id)
+            .filter(|id| !self.versions.done.contains(id))
+        {
+            let Some(group) = directory.find_group(id) else {
+                continue;
+            };
+            let here = self.here(cx, &directory, group);
+            if let Some(replica) = self.replicas[group].as_mut().filter(|it| it.is_done(here)) {
+                replica.record(here, &mut self.wishes);
+                done.push(id);
+            }
+        }
+        if !done.is_empty() {
+            self.grant(cx);
+            self.versions.storing = Some((self.journal.end(), done));
+            self.report_stored(cx);
+        }
+    }
+
+    /// Tells everybody of the replicas that are done, once no crash can undo that.
+    pub(super) fn report_stored(&mut self, cx: &mut Cx<'_>) {
+        let is_durable = |(end, _): &mut (u64, _)| *end <= self.journal.durable;
+        if let Some((_, done)) = self.versions.storing.take_if(is_durable) {
+            for peer in 0..self.peers.len() as u32 {
+                self.report(cx, peer, &done);
+            }
+            self.versions.done.extend(done);
+            self.versions.has_news = true;
+        }
+    }
+
+    /// Returns the groups for which the next version waits, each with its voters that are not done.
+    pub(super) fn unfinished(&self) -> impl Iterator<Item = (GroupId, Vec<u32>)> {
+        self.directory.table.awaited().filter_map(|group| {
+            let done = |id: u32| match id == self.id {
+                true => &self.versions.done,
+                false => &self.peers[id as usize].done,
+            };
+            let missing = group
+                .voters
+                .iter()
+                .copied()
+                .filter(|id| !done(*id).contains(&group.id));
+            let missing: Vec<_> = missing.collect();
+            (2 * missing.len() >= group.voters.len()).then_some((group.id, missing))
+        })
+    }
+
+    /// Returns whether the server has something to do for the table now and then.
+    pub(super) fn tends_table(&self) -> bool {
+        let table = &self.directory.table;
+        self.file.has_table && (table.version == 0 || !table.is_settled() || !self.runs_agents())
+    }
+
+    /// Does what follows from the state of the table's agent, its answers and the reports of peers.
+    pub(super) fn tend_table(&mut self, cx: &mut Cx<'_>) {
+        let Some(group) = self.directory.register_group() else {
+            return;
+        };
+        if let Some(replica) = &self.replicas[group]
+            && core::mem::replace(&mut self.versions.handled, replica.state.handled())
+                != replica.state.handled()
+            && let Some(bucket) = replica.state.buckets.get(&0)
+        {
+            let mut snapshot = Vec::new();
+            bucket.agent.snapshot(&mut snapshot);
+            // Nothing is in it before the first version.
+            Register::restore(&snapshot).and_then(|it| self.install(cx, &it.table));
+        }
+        for (request, reply) in core::mem::take(&mut self.gateway.own) {
+            if self.versions.request.take_if(|it| *it == request).is_some()
+                && let Reply::Text(Some(text)) = reply
+            {
+                let version = text.rsplit(|byte| *byte == b' ').next().unwrap_or_default();
+                let version = String::from_utf8_lossy(version).parse().ok();
+                self.versions.latest = self.versions.latest.or(version);
+                self.versions.has_news |= version.is_some();
+            }
+        }
+        if core::mem::take(&mut self.versions.has_news) {
+            self.confirm(cx);
+            self.advance(cx);
+        }
+    }
+
+    /// Finds out whether this server has the latest version, if it never had.
+    fn confirm(&mut self, cx: &mut Cx<'_>) {
+        let version = self.directory.table.version;
+        if self.runs_agents() || version == 0 {
+            return;
+        }
+        if self.versions.latest.is_some_and(|latest| latest <= version) {
+            self.versions.is_confirmed = true;
+            self.store_own(cx, DISK);
+            self.arrange(cx);
+        } else if self.versions.latest.is_none() && self.versions.request.is_none() {
+            self.versions.request = self.ask_table(cx, None, [Vec::new()].into());
+        }
+    }
+
+    /// Proposes the next version, if this server leads the table's agent and nothing is awaited.
+    fn advance(&mut self, cx: &mut Cx<'_>) {
+        let (table, group) = (&self.directory.table, self.directory.register_group());
+        if self.versions.request.is_some() || group.and_then(|it| self.leader(it)) != Some(self.id)
+        {
+            return;
+        }
+        let next = if table.version == 0 {
+            let mut goal = self.file.clone();
+            self.add_zones(&mut goal.zones);
+            // Zones that the surroundings report are only known of servers that are up.
+            if !self.file.own_zone.is_empty() && self.hellos().count() + 1 < self.peers.len() {
+                return;
+            }
+            if let Some(mistake) = goal.mistakes(self.peers.len() as u32).first() {
+                self.refusal.refuse(mistake.to_string());
+                return cx.crash();
+            }
+            table.first(goal.zones)
+        } else if !table.is_settled() && self.unfinished().next().is_none() {
+            table.advance()
+        } else {
+            return;
+        };
+        self.versions.request = self.ask_table(cx, None, put(self.id, &next.to_bytes()));
+    }
+
+    /// Returns what the peers that are up have said of themselves.
+    pub(super) fn hellos(&self) -> impl Iterator<Item = (u32, &Hello)> {
+        let peers = (0..).zip(&self.peers);
+        peers.filter_map(|(id, peer)| Some((id, peer.hello.as_ref()?)))
+    }
+
+    /// Completes the zones of a file by those that servers report, or last reported.
+    pub(super) fn add_zones(&self, zones: &mut Vec<String>) {
+        zones.resize(self.peers.len(), String::new());
+        for (id, zone) in zones.iter_mut().enumerate().filter(|(_, it)| it.is_empty()) {
+            let reported = match id == self.id as usize {
+                true => Some(&self.file.own_zone),
+                false => self.peers[id].hello.as_ref().map(|it| &it.zone),
+            };
+            let last = self
+                .directory
+                .table
+                .zones
+                .get(id)
+                .filter(|_| !self.file.own_zone.is_empty());
+            *zone = reported.or(last).cloned().unwrap_or_default();
+        }
+    }
+
+    /// Sends messages to the table's agent. A client gets the answer to the last one, whose number is
+    /// returned.
+    pub(super) fn ask_table(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Option<Conn>,
+        messages: Vec<Vec<u8>>,
+    ) -> Option<u64> {
+        let agent = self.directory.agents[self.directory.register?].id;
+        let (place, mut request) = (Place { agent, bucket: 0 }, None);
+        for (number, message) in (1..).zip(&messages) {
+            let client = client.filter(|_| number == messages.len());
+            request = Some(self.submit(cx, (client, message), place));
+        }
+        request
+    }
+}

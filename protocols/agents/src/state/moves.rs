@@ -1,0 +1,249 @@
+//! Buckets that move from one group to another.
+//!
+//! The giver stops handling a bucket's messages at one place of its log, and keeps the packed bucket until
+//! the taker has decided all of it in its own. Every move of a bucket has a higher number than the one
+//! before, so one that is repeated changes nothing. Meanwhile senders keep their messages, as always.
+
+use super::{Bucket, Effects, Scope, State};
+use crate::codec::{Read, Write};
+use crate::directory::hash;
+use crate::letter::Part;
+use crate::table::GroupId;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// How many buckets with a state a group gives away at a time. Their messages wait meanwhile.
+const AT_ONCE: usize = 4;
+/// How much of a bucket has arrived, once it is taken.
+pub(crate) const ALL: u64 = u64::MAX;
+
+#[derive(Debug, Default)]
+pub(crate) struct Moves {
+    /// For each bucket that came or went: the number of that move, and whether it came.
+    pub(crate) last: BTreeMap<u16, (u64, bool)>,
+    pub(crate) leaving: BTreeMap<u16, Leaving>,
+    /// The first pieces of buckets, after the sum of the whole.
+    arriving: BTreeMap<u16, (u64, Vec<u8>)>,
+}
+
+/// A bucket that was given to a group, and may not have arrived.
+#[derive(Debug)]
+pub(crate) struct Leaving {
+    pub(crate) to: GroupId,
+    /// The version of the orders by which it was given.
+    pub(crate) version: u64,
+    /// Nothing if it has no state yet, else what [`Packed`] writes.
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) sum: u64,
+}
+
+/// A bucket between two groups.
+#[derive(Debug)]
+pub(crate) struct Packed {
+    /// The type of its state.
+    kind: String,
+    /// Its time, which stands still while it moves.
+    pub(crate) now: u64,
+    /// Its timers in order, each after the time that is left.
+    pub(crate) timers: Vec<(u64, Vec<u8>)>,
+    pub(crate) bucket: Bucket,
+}
+
+impl Packed {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.bytes(self.kind.as_bytes());
+        out.number(self.now);
+        out.list(&self.timers, |out, (left, message)| {
+            out.number(*left);
+            out.bytes(message);
+        });
+        self.bucket.write(&mut out);
+        out
+    }
+
+    pub(crate) fn read(scope: Scope<'_>, mut bytes: &[u8]) -> Option<Self> {
+        let from = &mut bytes;
+        let kind = from.text()?;
+        Some(Self {
+            kind: kind.into(),
+            now: from.number()?,
+            timers: from.list(|from| Some((from.number()?, from.bytes()?.to_vec())))?,
+            bucket: Bucket::read(scope.directory.kind(kind)?, from)?,
+        })
+    }
+}
+
+impl Moves {
+    /// Returns the number of a bucket's last move to or from here.
+    pub(crate) fn count(&self, bucket: u16) -> u64 {
+        self.last.get(&bucket).map_or(0, |(count, _)| *count)
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.list(&self.last, |out, (bucket, (count, came))| {
+            out.number((*bucket).into());
+            out.number(*count);
+            out.push((*came).into());
+        });
+        out.list(&self.leaving, |out, (bucket, it)| {
+            for number in [(*bucket).into(), it.to, it.version, it.sum] {
+                out.number(number);
+            }
+            out.bytes(&it.bytes);
+        });
+        out.list(&self.arriving, |out, (bucket, (sum, bytes))| {
+            out.number((*bucket).into());
+            out.number(*sum);
+            out.bytes(bytes);
+        });
+    }
+
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        let last = from.list(|from| Some((from.small()?, (from.number()?, from.flag()?))))?;
+        let leaving = from.list(|from| {
+            let bucket = from.small()?;
+            let leaving = Leaving {
+                to: from.number()?,
+                version: from.number()?,
+                sum: from.number()?,
+                bytes: from.bytes()?.into(),
+            };
+            Some((bucket, leaving))
+        })?;
+        let arriving =
+            from.list(|from| Some((from.small()?, (from.number()?, from.bytes()?.into()))))?;
+        Some(Self {
+            last: last.into_iter().collect(),
+            leaving: leaving.into_iter().collect(),
+            arriving: arriving.into_iter().collect(),
+        })
+    }
+}
+
+impl State {
+    /// Returns whether this group handles the messages of a bucket.
+    pub(crate) fn holds(&self, scope: Scope<'_>, bucket: u16) -> bool {
+        let last = self.moves.last.get(&bucket);
+        last.map_or_else(|| scope.group.buckets.contains(&bucket), |(_, came)| *came)
+    }
+
+    /// Returns whether it has the buckets that its orders give it, and no others.
+    pub(crate) fn has_its_buckets(&self, scope: Scope<'_>) -> bool {
+        let mut owners = self.orders.owners();
+        self.moves.leaving.is_empty()
+            && owners.all(|(bucket, owner)| self.holds(scope, bucket) == (owner == scope.group.id))
+    }
+
+    /// Gives away the next buckets that belong elsewhere, once the last ones have arrived.
+    pub(super) fn give(&mut self, scope: Scope<'_>) {
+        if !self.moves.leaving.is_empty() {
+            return;
+        }
+        let misplaced = self.orders.owners();
+        let misplaced =
+            misplaced.filter(|(id, owner)| *owner != scope.group.id && self.holds(scope, *id));
+        let (used, unused): (Vec<_>, Vec<_>) =
+            misplaced.partition(|(id, _)| self.buckets.contains_key(id));
+        for (id, to) in used.into_iter().take(AT_ONCE).chain(unused) {
+            let bytes = self.pack(id).map_or_else(Vec::new, |it| it.to_bytes());
+            let (version, sum) = (self.orders.version, hash(&bytes));
+            let count = self.moves.count(id) + 1;
+            self.moves.last.insert(id, (count, false));
+            self.moves.leaving.insert(
+                id,
+                Leaving {
+                    to,
+                    version,
+                    bytes,
+                    sum,
+                },
+            );
+        }
+    }
+
+    fn pack(&mut self, id: u16) -> Option<Packed> {
+        let bucket = self.buckets.remove(&id)?;
+        self.waiting -= bucket.waiting();
+        let mut timers = Vec::new();
+        self.timers.retain(|(at, _), (of, message)| {
+            if *of == id {
+                timers.push((at.saturating_sub(self.now), core::mem::take(message)));
+            }
+            *of != id
+        });
+        Some(Packed {
+            kind: (*self.settings.kind).into(),
+            now: self.now.wrapping_add(bucket.offset),
+            timers,
+            bucket,
+        })
+    }
+
+    /// Forgets a bucket that has arrived.
+    pub(super) fn gave(&mut self, bucket: u16, count: u64) {
+        if self.moves.count(bucket) == count {
+            self.moves.leaving.remove(&bucket);
+        }
+    }
+
+    /// Handles a piece of a bucket. Returns how much of the bucket has arrived, if the giver should know.
+    pub(super) fn take(
+        &mut self,
+        scope: Scope<'_>,
+        part: &Part<'_>,
+        effects: &mut Effects,
+    ) -> Option<u64> {
+        let id = part.bucket;
+        if self.moves.count(id) >= part.count {
+            return Some(ALL);
+        }
+        // Neither the settings of a bucket nor its type may go back.
+        if part.version > self.orders.version {
+            return None;
+        }
+        let (sum, bytes) = self.moves.arriving.entry(id).or_default();
+        // Another replica of the giver may write the same state in another way.
+        if core::mem::replace(sum, part.sum) != part.sum {
+            bytes.clear();
+        }
+        if bytes.len() as u64 == part.at {
+            bytes.extend_from_slice(part.bytes);
+        }
+        if (bytes.len() as u64) < part.length {
+            return Some(bytes.len() as u64);
+        }
+        let (_, bytes) = self.moves.arriving.remove(&id)?;
+        if !bytes.is_empty() && self.unpack(scope, id, &bytes).is_none() {
+            effects.unreadable = true;
+            return None;
+        }
+        // It may come back before this group has heard that it arrived there.
+        self.moves.leaving.remove(&id);
+        self.moves.last.insert(id, (part.count, true));
+        effects.taken.push(id);
+        Some(ALL)
+    }
+
+    fn unpack(&mut self, scope: Scope<'_>, id: u16, bytes: &[u8]) -> Option<()> {
+        let Packed {
+            kind,
+            now,
+            timers,
+            mut bucket,
+        } = Packed::read(scope, bytes)?;
+        if *kind != *self.settings.kind {
+            bucket.agent = self.kind(scope).upgrade(&*bucket.agent)?;
+        }
+        bucket.offset = now.wrapping_sub(self.now);
+        for (left, message) in timers {
+            self.timers_set += 1;
+            self.timers
+                .insert((self.now + left, self.timers_set), (id, message));
+        }
+        self.waiting += bucket.waiting();
+        self.buckets.insert(id, bucket);
+        Some(())
+    }
+}

@@ -1,0 +1,370 @@
+//! From one version of the table to the next.
+
+use super::{Group, Listed, Seat, Stage, Table, own_spec, place};
+use crate::composition::{AgentSpec, Composition, Mistake};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec;
+use alloc::vec::Vec;
+
+/// Returns the shard of each bucket if there are so many shards: all have about as many, and as few as
+/// possible have another one than in `homes`.
+pub(super) fn distribute(homes: &[u16], shards: usize) -> Vec<u16> {
+    let share = |shard: usize| homes.len() / shards + usize::from(shard < homes.len() % shards);
+    let homed = homes.iter().max().map_or(0, |last| usize::from(*last) + 1);
+    if homed == shards {
+        return homes.into();
+    }
+    let mut room: Vec<_> = (0..shards).map(share).collect();
+    let mut stays = |home: &u16| {
+        let room = room.get_mut(usize::from(*home)).filter(|it| **it > 0)?;
+        *room -= 1;
+        Some(*home)
+    };
+    let kept: Vec<_> = homes.iter().map(&mut stays).collect();
+    let mut free = { (0..).zip(room) }.flat_map(|(shard, room)| vec![shard; room]);
+    let owners = kept.into_iter().map(|kept| kept.or_else(|| free.next()));
+    owners.map(Option::unwrap_or_default).collect()
+}
+
+pub(super) fn same(a: &[u32], b: &[u32]) -> bool {
+    a.len() == b.len() && a.iter().all(|id| b.contains(id))
+}
+
+impl Listed {
+    /// Returns the servers that should vote in a shard, with these settings.
+    pub(super) fn voters(&self, spec: &AgentSpec, zones: &[String], shard: usize) -> Vec<u32> {
+        match spec.durable && shard < spec.shards.unwrap_or(1) as usize {
+            true => place(zones, spec, shard),
+            false => self.groups[shard].voters.clone(),
+        }
+    }
+
+    /// Returns whether buckets move, with these settings.
+    pub(super) fn reshards(&self, spec: &AgentSpec) -> bool {
+        !self.owners.is_empty() || spec.shards != self.spec.shards
+    }
+
+    /// Returns why it can't get these settings: the setting, its value, and the reason.
+    fn obstacle(&self, spec: &AgentSpec, goal: &Composition) -> Option<(&str, String, String)> {
+        const ANEW: &str = "remove the agent with one change, and add it with the next";
+        let was = &self.spec;
+        let shards = spec.shards.map_or_else(String::new, |it| it.to_string());
+        if spec.durable != was.durable {
+            let why = format!("this can't change while the agent exists: {ANEW}");
+            return Some(("durable", spec.durable.to_string(), why));
+        }
+        if spec.shards.is_some() != was.shards.is_some() {
+            let why = match was.shards {
+                Some(_) => {
+                    "its keys have separate states, which can't be merged: expected shards = 1"
+                }
+                None => {
+                    "it has one state, which can't be split: only an agent that began with \
+                         shards, such as shards = 1, can get more"
+                }
+            };
+            return Some(("shards", shards, why.into()));
+        }
+        if !spec.durable
+            && (spec.voters, spec.shards, &spec.servers) != (was.voters, was.shards, &was.servers)
+        {
+            let why =
+                format!("the voters, shards and servers of such an agent can't change: {ANEW}");
+            return Some(("durable", "false".into(), why));
+        }
+        if spec.kind == was.kind {
+            return None;
+        }
+        let (from, to) = (goal.kind(&was.kind), goal.kind(&spec.kind));
+        let why = if !spec.durable {
+            format!("the type of an agent that is not durable can't change: {ANEW}")
+        } else if !from.zip(to).is_some_and(|(from, to)| to.can_upgrade(from)) {
+            format!(
+                "it can't take over the state of the type {}: see AgentType::upgrading",
+                was.kind
+            )
+        } else if self.is_upgrading && self.former.last() != Some(&spec.kind) {
+            format!(
+                "the upgrade to {} is unfinished: wait for it, or take it back",
+                was.kind
+            )
+        } else {
+            return None;
+        };
+        Some(("type", format!("{:?}", spec.kind), why))
+    }
+
+    /// Gets these settings in a version of the table.
+    fn start(&mut self, spec: &AgentSpec, zones: &[String], version: u64) {
+        let reshards = self.reshards(spec);
+        if reshards {
+            self.owners = distribute(&self.homes, spec.shards.unwrap_or(1) as usize);
+        }
+        if spec.kind != self.spec.kind {
+            self.former.retain(|it| *it != self.spec.kind);
+            self.former.push(self.spec.kind.clone());
+            self.is_upgrading = true;
+        }
+        for shard in 0..self.groups.len() {
+            let voters = self.voters(spec, zones, shard);
+            let group = &mut self.groups[shard];
+            (group.is_spare, group.must_begin) = (false, false);
+            if reshards || !same(&voters, &group.voters) {
+                group.move_to(voters, version);
+            }
+        }
+        (self.spec, self.is_leaving) = (spec.clone(), false);
+    }
+
+    fn settle(&mut self, version: u64) {
+        self.groups.truncate(self.spec.shards.unwrap_or(1) as usize);
+        if !self.owners.is_empty() {
+            self.homes = core::mem::take(&mut self.owners);
+        }
+        self.is_upgrading = false;
+        for group in self.groups.iter_mut().filter(|it| it.is_changing) {
+            let seats = group.seats.iter_mut();
+            let left = seats.filter(|it| !group.voters.contains(&it.server));
+            left.for_each(|seat| seat.since = None);
+            group.steady.clone_from(&group.voters);
+            (group.version, group.is_changing) = (version, false);
+        }
+    }
+}
+
+impl Group {
+    /// Lets its buckets change, and its voters become these. All replicas stay until that has happened.
+    fn move_to(&mut self, voters: Vec<u32>, version: u64) {
+        for &server in &voters {
+            match self.seats.iter_mut().find(|it| it.server == server) {
+                Some(seat) => seat.since = seat.since.or(Some(version)),
+                None => self.seats.push(Seat {
+                    server,
+                    since: Some(version),
+                }),
+            }
+        }
+        self.steady.retain(|id| voters.contains(id));
+        (self.voters, self.founders) = (voters, 0);
+        (self.version, self.is_changing) = (version, true);
+    }
+}
+
+impl Table {
+    /// Returns the version with which a change to these agents begins, in a grid of so many servers.
+    ///
+    /// # Errors
+    /// The mistakes of the agents, or else why they can't be reached from here.
+    pub(crate) fn prepare(&self, goal: &Composition, servers: u32) -> Result<Self, Vec<Mistake>> {
+        let mut mistakes = goal.mistakes(servers);
+        if !mistakes.is_empty() {
+            return Err(mistakes);
+        }
+        let mut next = self.clone();
+        (next.version, next.stage) = (self.version + 1, Stage::Preparing);
+        next.zones.clone_from(&goal.zones);
+        next.zones.resize(servers as usize, String::new());
+        next.goal.clone_from(&goal.agents);
+        next.goal.push(own_spec(&goal.agents, &next.zones));
+        // What an earlier change has only prepared is not needed.
+        next.agents.retain(|it| !it.is_spare());
+        for agent in &mut next.agents {
+            agent.groups.retain(|it| !it.is_spare);
+            agent.groups.iter_mut().for_each(|it| it.must_begin = false);
+        }
+        let known = next.by_name();
+        for spec in &next.goal {
+            let Some(agent) = known.get(&spec.name).map(|at| &mut next.agents[*at]) else {
+                next.agents
+                    .push(Listed::new(spec, &next.zones, next.version));
+                continue;
+            };
+            if let Some((setting, value, problem)) = agent.obstacle(spec, goal) {
+                let (agent, setting) = (spec.name.clone(), setting.into());
+                mistakes.push(Mistake {
+                    agent,
+                    setting,
+                    value,
+                    problem,
+                });
+                continue;
+            }
+            for shard in 0..agent.groups.len() {
+                let voters = agent.voters(spec, &next.zones, shard);
+                let moves = agent.reshards(spec) || !same(&voters, &agent.groups[shard].voters);
+                let group = &mut agent.groups[shard];
+                // Once it may have moved, nobody can begin it.
+                group.must_begin = moves && group.founders > 0;
+            }
+            for shard in agent.groups.len()..spec.shards.unwrap_or(1) as usize {
+                let voters = place(&next.zones, spec, shard);
+                agent
+                    .groups
+                    .push(Group::new(agent.id, shard, voters, 0..0, next.version));
+            }
+        }
+        match mistakes.is_empty() {
+            true => Ok(next),
+            false => Err(mistakes),
+        }
+    }
+
+    fn by_name(&self) -> BTreeMap<String, usize> {
+        let names = self.agents.iter().map(|it| it.spec.name.clone());
+        names.zip(0..).collect()
+    }
+
+    /// Returns the version that follows once no group is [awaited](Self::awaited) any more.
+    pub(crate) fn advance(&self) -> Self {
+        let mut next = self.clone();
+        next.version += 1;
+        match self.stage {
+            Stage::Preparing => next.start(),
+            Stage::Moving | Stage::Settled => next.settle(),
+        }
+        next
+    }
+
+    fn start(&mut self) {
+        self.stage = Stage::Moving;
+        let (known, before) = (self.by_name(), self.settings());
+        self.agents.iter_mut().for_each(|it| it.is_leaving = true);
+        let goal = core::mem::take(&mut self.goal);
+        for spec in &goal {
+            self.agents[known[&spec.name]].start(spec, &self.zones, self.version);
+        }
+        let differs = before.into_iter().zip(self.settings()).map(|(a, b)| a != b);
+        for (agent, _) in self.agents.iter_mut().zip(differs).filter(|(_, it)| *it) {
+            for group in &mut agent.groups {
+                (group.version, group.is_changing) = (self.version, true);
+            }
+        }
+        let order: BTreeMap<_, _> = goal.iter().map(|it| &it.name).zip(0..).collect();
+        let rank = |it: &Listed| order.get(&it.spec.name).copied().unwrap_or(usize::MAX);
+        self.agents.sort_by_cached_key(rank);
+    }
+
+    fn settle(&mut self) {
+        (self.stage, self.settled) = (Stage::Settled, self.version);
+        let leaving = self.agents.iter().filter(|it| it.is_leaving);
+        let leaving: BTreeSet<_> = leaving.map(|it| it.id).collect();
+        self.agents.retain(|it| !it.is_leaving);
+        self.removed.extend(leaving);
+        for agent in &mut self.agents {
+            agent.settle(self.version);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::composition::BUCKETS;
+    use crate::types;
+
+    fn goal(lines: &[&str]) -> Composition {
+        Composition {
+            types: types(),
+            agents: lines.iter().map(|it| it.parse().unwrap()).collect(),
+            has_table: true,
+            ..Composition::default()
+        }
+    }
+
+    fn first(lines: &[&str]) -> Table {
+        Table::of(&goal(lines), 4).first(vec![String::new(); 4])
+    }
+
+    #[test]
+    fn few_buckets_move_and_all_shards_have_as_many() {
+        let mut homes = vec![0; BUCKETS.into()];
+        for (shards, moved) in [
+            (8, 896),
+            (2, 768),
+            (3, 341),
+            (3, 0),
+            (1_024, 1_021),
+            (1, 1_023),
+        ] {
+            let owners = distribute(&homes, shards);
+            assert_eq!(
+                homes.iter().zip(&owners).filter(|(a, b)| a != b).count(),
+                moved
+            );
+            for shard in 0..shards {
+                let count = owners
+                    .iter()
+                    .filter(|it| usize::from(**it) == shard)
+                    .count();
+                assert!(
+                    count.abs_diff(homes.len() / shards) <= 1,
+                    "{shard} of {shards}"
+                );
+            }
+            homes = owners;
+        }
+    }
+
+    #[test]
+    fn a_change_that_is_taken_back_keeps_every_replica_until_it_is_settled() {
+        let (before, after) = (["a type=locks shards=2 servers=0"], ["b type=kv"]);
+        let moved = ["a type=locks shards=5 voters=3 servers=1,2,3"];
+        let mut table = first(&before);
+        let homes = table.agents[0].homes.clone();
+        for lines in [moved, after, before] {
+            table = table.prepare(&goal(&lines), 4).unwrap().advance();
+            assert_eq!(Table::read(&table.to_bytes()).as_ref(), Some(&table));
+        }
+        assert_eq!(table.agents[0].groups.len(), 5);
+        assert_eq!(table.agents[0].groups[0].hosts().count(), 4);
+        let table = table.advance();
+        assert!(table.wanted().eq(&goal(&before).agents));
+        let hosts = table.agents[0].groups.iter().flat_map(Group::hosts);
+        assert_eq!(hosts.collect::<Vec<_>>(), [0, 0]);
+        assert_eq!((&table.agents[0].homes, table.removed.len()), (&homes, 1));
+    }
+
+    #[test]
+    fn what_would_lose_a_state_is_refused() {
+        for (before, after, expected) in [
+            (
+                "a type=locks",
+                "a type=locks shards=2",
+                "shards = 2: it has one state",
+            ),
+            (
+                "a type=locks shards=2",
+                "a type=locks",
+                "shards: its keys have separate",
+            ),
+            (
+                "a type=locks",
+                "a type=kv",
+                "type = \"kv\": it can't take over",
+            ),
+            (
+                "a type=kv",
+                "a type=kv durable=false",
+                "durable = false: this can't",
+            ),
+            (
+                "a type=kv durable=false",
+                "a type=kv durable=false voters=3",
+                "durable = false: the voters",
+            ),
+            (
+                "a type=kv",
+                "a type=kv voters=5",
+                "voters = 5: only 4 servers",
+            ),
+        ] {
+            let mistake = first(&[before]).prepare(&goal(&[after]), 4).unwrap_err()[0].to_string();
+            assert!(
+                mistake.starts_with(&format!("agent.a: {expected}")),
+                "{mistake}"
+            );
+        }
+    }
+}

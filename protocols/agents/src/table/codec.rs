@@ -1,0 +1,122 @@
+//! The table as bytes, for links and disks.
+
+use super::{Group, Listed, Seat, Stage, Table};
+use crate::codec::{Read, Write};
+use crate::composition::{AgentSpec, BUCKETS};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+const STAGES: [Stage; 3] = [Stage::Settled, Stage::Preparing, Stage::Moving];
+
+fn write_texts(out: &mut Vec<u8>, texts: &[impl ToString]) {
+    out.list(texts, |out, it| out.bytes(it.to_string().as_bytes()));
+}
+
+fn texts(from: &mut &[u8]) -> Option<Vec<String>> {
+    from.list(|from| from.text().map(String::from))
+}
+
+fn spec(from: &mut &[u8]) -> Option<AgentSpec> {
+    from.text()?.parse().ok()
+}
+
+impl Table {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.number(self.version);
+        out.push(self.stage as u8);
+        out.number(self.settled);
+        write_texts(&mut out, &self.goal);
+        write_texts(&mut out, &self.zones);
+        out.list(&self.agents, |out, it| it.write(out));
+        out.numbers(&Vec::from_iter(self.removed.iter().copied()));
+        out
+    }
+
+    pub(crate) fn read(mut bytes: &[u8]) -> Option<Self> {
+        let from = &mut bytes;
+        let table = Self {
+            version: from.number()?,
+            stage: *STAGES.get(usize::from(from.byte()?))?,
+            settled: from.number()?,
+            goal: from.list(spec)?,
+            zones: texts(from)?,
+            agents: from.list(Listed::read)?,
+            removed: from.numbers()?.into_iter().collect(),
+        };
+        let groups = table.agents.iter().flat_map(|it| &it.groups);
+        let mut seats = groups.flat_map(|it| &it.seats);
+        let has_servers = seats.all(|it| (it.server as usize) < table.zones.len());
+        drop(seats);
+        (has_servers && from.is_empty()).then_some(table)
+    }
+}
+
+impl Listed {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.number(self.id);
+        out.bytes(self.spec.to_string().as_bytes());
+        write_texts(out, &self.former);
+        out.extend([self.is_upgrading, self.is_leaving].map(u8::from));
+        out.numbers(&self.homes);
+        out.numbers(&self.owners);
+        out.list(&self.groups, |out, it| it.write(out));
+    }
+
+    fn read(from: &mut &[u8]) -> Option<Self> {
+        let agent = Self {
+            id: from.number()?,
+            spec: spec(from)?,
+            former: texts(from)?,
+            is_upgrading: from.flag()?,
+            is_leaving: from.flag()?,
+            homes: from.numbers()?,
+            owners: from.numbers()?,
+            groups: from.list(Group::read)?,
+        };
+        let mut shards = agent.homes.iter().chain(&agent.owners);
+        let is_valid = shards.all(|it| usize::from(*it) < agent.groups.len())
+            && agent.homes.len() == agent.spec.shards.map_or(1, |_| BUCKETS.into());
+        is_valid.then_some(agent)
+    }
+}
+
+impl Group {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.number(self.id);
+        out.number(self.version);
+        out.number(self.buckets.start.into());
+        out.number(self.buckets.end.into());
+        out.list(&self.seats, |out, seat| {
+            out.number(seat.server.into());
+            out.number(seat.since.map_or(0, |since| since + 1));
+        });
+        out.number(self.founders.into());
+        out.numbers(&self.voters);
+        out.numbers(&self.steady);
+        out.extend([self.is_spare, self.must_begin, self.is_changing].map(u8::from));
+    }
+
+    fn read(from: &mut &[u8]) -> Option<Self> {
+        let seat = |from: &mut &[u8]| {
+            let (server, since) = (from.small()?, from.number()?.checked_sub(1));
+            Some(Seat { server, since })
+        };
+        let group = Self {
+            id: from.number()?,
+            version: from.number()?,
+            buckets: from.small()?..from.small()?,
+            seats: from.list(seat)?,
+            founders: from.small()?,
+            voters: from.numbers()?,
+            steady: from.numbers()?,
+            is_spare: from.flag()?,
+            must_begin: from.flag()?,
+            is_changing: from.flag()?,
+        };
+        let is_valid = group.voters.iter().all(|id| group.since(*id).is_some())
+            && group.founders as usize <= group.seats.len()
+            && !group.voters.is_empty();
+        is_valid.then_some(group)
+    }
+}

@@ -1,0 +1,110 @@
+//! The agent that decides the versions of the table: it takes each one that follows its own.
+
+use crate::agent::{Agent, Turn};
+use crate::codec::{PIECE, Read, Write};
+use crate::directory::hash;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+
+/// Answers `applied VERSION` to the last [piece](put) of a table that it takes, and `table VERSION` to an
+/// empty message.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Register {
+    /// Begins with its version.
+    pub(crate) table: Vec<u8>,
+    /// What has arrived of each server's last proposal.
+    drafts: BTreeMap<u32, Vec<u8>>,
+}
+
+/// Returns the messages with which a server proposes a table.
+pub(crate) fn put(server: u32, table: &[u8]) -> Vec<Vec<u8>> {
+    let sum = hash(table);
+    let message = |(index, piece): (usize, &[u8])| {
+        let mut out = Vec::new();
+        let (at, length) = ((index * PIECE) as u64, table.len() as u64);
+        for number in [server.into(), at, length, sum] {
+            out.number(number);
+        }
+        out.bytes(piece);
+        out
+    };
+    table.chunks(PIECE).enumerate().map(message).collect()
+}
+
+fn version(mut table: &[u8]) -> u64 {
+    table.number().unwrap_or_default()
+}
+
+impl Register {
+    /// Handles a piece. Returns whether the table was taken, if it is the last one.
+    fn add(&mut self, mut message: &[u8]) -> Option<bool> {
+        let from = &mut message;
+        let (server, at, length) = (from.small()?, from.number()?, from.number()?);
+        let (sum, piece) = (from.number()?, from.bytes()?);
+        let draft = self.drafts.entry(server).or_default();
+        draft.truncate(at.try_into().ok()?);
+        draft.extend_from_slice(piece);
+        if at + (piece.len() as u64) < length {
+            return None;
+        }
+        // A server gives up messages that wait for too long, so pieces may be missing.
+        let draft = self.drafts.remove(&server)?;
+        let follows = hash(&draft) == sum && version(&draft) == version(&self.table) + 1;
+        if follows {
+            self.table = draft;
+        }
+        Some(follows)
+    }
+}
+
+impl Agent for Register {
+    const MESSAGES: &'static [&'static str] = &[];
+
+    fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+        match self.add(message) {
+            Some(true) => turn.reply(format!("applied {}", version(&self.table))),
+            Some(false) => turn.reply("outdated"),
+            None => turn.reply(format!("table {}", version(&self.table))),
+        }
+    }
+
+    fn snapshot(&self, out: &mut Vec<u8>) {
+        out.bytes(&self.table);
+        for (server, draft) in &self.drafts {
+            out.number((*server).into());
+            out.bytes(draft);
+        }
+    }
+
+    fn restore(mut snapshot: &[u8]) -> Option<Self> {
+        let from = &mut snapshot;
+        let (table, mut drafts) = (from.bytes()?.into(), BTreeMap::new());
+        while !from.is_empty() {
+            drafts.insert(from.small()?, from.bytes()?.into());
+        }
+        Some(Self { table, drafts })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec;
+
+    #[test]
+    fn only_a_whole_table_that_follows_is_taken() {
+        let mut register = Register::default();
+        let mut propose = |version, missing| {
+            let pieces = put(0, &vec![version; 3 * PIECE]).into_iter().enumerate();
+            let pieces = pieces.filter(|(index, _)| *index != missing);
+            let taken: Vec<_> = pieces.filter_map(|(_, it)| register.add(&it)).collect();
+            taken
+        };
+        assert_eq!(propose(2, 9), [false]);
+        assert_eq!(propose(1, 1), [false]);
+        assert_eq!(propose(1, 2), [false; 0]);
+        assert_eq!(propose(1, 9), [true]);
+        assert_eq!(propose(1, 9), [false]);
+    }
+}

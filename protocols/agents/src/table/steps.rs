@@ -1,0 +1,143 @@
+//! What a change does, in words.
+
+use super::change::{distribute, same};
+use super::{Group, GroupId, Listed, TABLE, Table};
+use crate::composition::AgentSpec;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+/// Returns servers as in `servers 0, 2`.
+pub(crate) fn servers(ids: impl IntoIterator<Item = u32>) -> String {
+    let ids: BTreeSet<_> = ids.into_iter().collect();
+    let ids: Vec<_> = ids.iter().map(u32::to_string).collect();
+    let plural = if ids.len() == 1 { "" } else { "s" };
+    format!("server{plural} {}", ids.join(", "))
+}
+
+fn amount(bytes: u64) -> String {
+    match bytes {
+        0..100_000 => "under 100 kB".into(),
+        100_000..10_000_000 => format!("about {} kB", bytes / 1_000),
+        _ => format!("about {} MB", bytes / 1_000_000),
+    }
+}
+
+impl Listed {
+    /// Returns the name of a group: that of its agent, with the shard if there may be several.
+    pub(crate) fn name_of(&self, shard: usize) -> String {
+        match self.spec.shards {
+            Some(_) => format!("{}/{shard}", self.spec.name),
+            None => self.spec.name.clone(),
+        }
+    }
+
+    /// Returns the steps by which it gets these settings.
+    fn steps(
+        &self,
+        spec: &AgentSpec,
+        zones: &[String],
+        size: &dyn Fn(GroupId) -> u64,
+    ) -> Vec<String> {
+        let (name, was, mut steps) = (&spec.name, &self.spec, Vec::new());
+        let spare = || self.groups.iter().filter(|it| it.is_spare);
+        let founders = servers(spare().flat_map(Group::hosts));
+        if self.is_spare() {
+            return [format!(
+                "add {name}, of type {}; waits for {founders}",
+                spec.kind
+            )]
+            .into();
+        }
+        if self.is_leaving {
+            steps.push(format!("keep {name}"));
+        }
+        if spec.kind != was.kind {
+            steps.push(format!(
+                "upgrade {name} from type {} to {}",
+                was.kind, spec.kind
+            ));
+        }
+        let settings = [
+            ("attrs", spec.attributes != was.attributes),
+            ("routes", spec.routes != was.routes),
+            ("reads", spec.local_reads != was.local_reads),
+            ("without", spec.without != was.without),
+        ];
+        let changed = settings.iter().filter(|(_, differs)| *differs);
+        steps.extend(changed.map(|(setting, _)| format!("set {setting} of {name}")));
+        for (shard, group) in self.groups.iter().enumerate() {
+            let voters = self.voters(spec, zones, shard);
+            if same(&voters, &group.voters) {
+                continue;
+            }
+            let (from, to) = (servers(group.voters.clone()), servers(voters.clone()));
+            let mut step = format!("move {} from {from} to {to}", self.name_of(shard));
+            let new: Vec<_> = voters
+                .into_iter()
+                .filter(|id| group.since(*id).is_none())
+                .collect();
+            if !new.is_empty() {
+                let bytes = amount(size(group.id) * new.len() as u64);
+                step += &format!(": copies {bytes}; waits for {}", servers(new));
+            }
+            steps.push(step);
+        }
+        if let Some((from, to)) = was.shards.zip(spec.shards).filter(|(from, to)| from != to) {
+            let now = if self.owners.is_empty() {
+                &self.homes
+            } else {
+                &self.owners
+            };
+            let owners = distribute(&self.homes, to as usize);
+            let moved = now
+                .iter()
+                .zip(&owners)
+                .filter(|(from, to)| from != to)
+                .count();
+            let all: u64 = self.groups.iter().map(|it| size(it.id)).sum();
+            let bytes = amount(all * moved as u64 / now.len() as u64);
+            let verb = if to > from { "split" } else { "merge" };
+            let mut step =
+                format!("{verb} {name} from {from} to {to} shards: moves {moved} buckets, {bytes}");
+            if spare().next().is_some() {
+                step += &format!("; waits for {founders}");
+            }
+            steps.push(step);
+        }
+        if steps.is_empty() && spec != was {
+            steps.push(format!("set servers of {name}, which moves no replica"));
+        }
+        steps
+    }
+}
+
+impl Table {
+    /// Returns the steps of the change that this version [prepares](Self::prepare) after another one.
+    /// `size` returns that of a group's state in bytes. Those that begin with `delete` come last.
+    pub(crate) fn steps(&self, before: &Self, size: &dyn Fn(GroupId) -> u64) -> Vec<String> {
+        let mut listed: BTreeMap<_, _> =
+            self.agents.iter().map(|it| (&*it.spec.name, it)).collect();
+        let mut steps = Vec::new();
+        let first = |table: &Self| table.wanted().next().map(|it| it.name.clone());
+        if let Some(name) = first(self).filter(|_| first(self) != first(before)) {
+            steps.push(format!("send clients that name no agent to {name}"));
+        }
+        for spec in &self.goal {
+            if let Some(agent) = listed.remove(&*spec.name) {
+                steps.extend(agent.steps(spec, &self.zones, size));
+            }
+        }
+        if !before.is_settled() {
+            steps.push(
+                "finish what remains of the last change, as far as it is still wanted".into(),
+            );
+        }
+        for (name, agent) in listed.into_iter().filter(|(name, _)| *name != TABLE) {
+            let bytes = amount(agent.groups.iter().map(|it| size(it.id)).sum());
+            steps.push(format!("delete {name} with its state, {bytes}"));
+        }
+        steps
+    }
+}
