@@ -203,6 +203,7 @@ def run(grid: Grid, rate: int, values: int, agents: int) -> None:
     for server in range(SERVERS):
         grid.start(server)
     grid.await_ready()
+    assert grid.ask(["codes", "@grid plan"]) == ["codes", "error invalid there are no agents: expected at least one"]
     value = "x" * 32_768
     for first in range(0, values, 32):
         puts = [f"put value{key} {value}" for key in range(first, first + 32)]

@@ -590,6 +590,10 @@ impl Protocol for Agents {
     }
 
     fn parse<'a>(_: &Limits, line: &'a str) -> Result<Command<'a>, String> {
+        // The node answers that, unless it is a command.
+        if line == "codes" {
+            return Err("expected a message".into());
+        }
         if let Some(order) = line.strip_prefix("@grid ") {
             return Order::parse(order).map(Command::Order);
         }

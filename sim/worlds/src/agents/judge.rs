@@ -18,6 +18,8 @@ pub const PROGRESS: &str = "progress";
 
 /// The time after the heal by which a server must be back to count as up.
 const BACK: Duration = Duration::from_millis(400);
+/// The size in bytes of the buffers below which links are narrow.
+const NARROW: u32 = 16 << 10;
 
 /// Checks a run by a [`Reference`], and that the grid recovers.
 #[derive(Debug)]
@@ -26,6 +28,8 @@ pub struct Judge {
     heal: Instant,
     end: Instant,
     slow: Duration,
+    /// Whether links carry so little at a time that moving a thousand buckets takes many seconds.
+    is_narrow: bool,
     is_damaged: bool,
     /// Whether nothing fails and nothing is slow, so that not even a change may cause an error.
     is_calm: bool,
@@ -73,8 +77,10 @@ impl Judge {
             heal: plan.phases.heal,
             end: plan.phases.end,
             slow: slow::allowance(plan),
+            is_narrow: plan.net.buffer < NARROW,
             is_damaged: plan.events.iter().any(|event| damages(&event.change)),
             is_calm: slow::allowance(plan) == Duration::ZERO
+                && plan.net.buffer >= NARROW
                 && plan.events.iter().all(|it| is_harmless(&it.change)),
             loses_disk: plan.events.iter().any(|event| loses(&event.change)),
             connections: BTreeMap::new(),
@@ -98,7 +104,7 @@ impl Judge {
         let is_busy = |(version, since): (u64, Instant)| {
             self.unsettled.contains(&version) || now < since + PROGRESS_BOUND + self.slow.times(2)
         };
-        self.slow > Duration::ZERO && self.table.is_some_and(is_busy)
+        (self.slow > Duration::ZERO || self.is_narrow) && self.table.is_some_and(is_busy)
     }
 
     fn check_end(&mut self) -> Result<(), Violation> {
