@@ -618,7 +618,7 @@ mod tests {
     }
 
     #[test]
-    fn lagging_master_uses_bounded_memory() {
+    fn lagging_client_uses_bounded_memory() {
         let (mut clients, mut out) = new();
         let conn = clients.handle_accepted(&mut out, Incoming::default());
         for _ in 0..1000 {

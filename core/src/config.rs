@@ -38,10 +38,10 @@ pub const BACKOFF_RETURNING_PEER: Duration = Duration::from_millis(900);
 /// If the gap between two calls exceeds a heartbeat by more than this, the server concludes that
 /// its own process was suspended.
 pub const WAKEUP_SLACK: Duration = Duration::from_millis(50);
-/// How long a peer that takes no bytes may block the masters that broadcast, while it is far from
+/// How long a peer that takes no bytes may block the clients that broadcast, while it is far from
 /// its lag limit.
 pub const STALL: Duration = Duration::from_millis(50);
-/// A peer that has used three quarters of its lag limit may block the masters that broadcast only
+/// A peer that has used three quarters of its lag limit may block the clients that broadcast only
 /// if it takes another [`PROGRESS_STEP`] within this time: at least 64 KiB in 2.5 s. Enough for a
 /// reader at 0.1 MB/s whose kernel opens the receive window in jumps.
 pub const PROGRESS_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -57,10 +57,10 @@ pub const HEARTBEAT_SLACK: Duration = Duration::from_millis(150);
 /// How long an unidentified connection must have been silent before it may be closed to make room
 /// for new ones: its first bytes arrive in a later packet than the connection itself.
 pub const GRACE: Duration = Duration::from_millis(10);
-/// How long a master must have sent nothing and had no queued output before its place may be given
+/// How long a client must have sent nothing and had no queued output before its place may be given
 /// to another.
 pub const IDLE: Duration = Duration::from_millis(10_000);
-/// How long a new client waits for a place among the masters before it is refused.
+/// How long a new client waits for a place among the clients before it is refused.
 pub const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long broadcasts are held back on a link whose peer has sent its first `ping` but no `hello`
 /// yet. A `hello` follows its `ping` at once; a server that speaks only the lab's original protocol
@@ -209,24 +209,24 @@ pub struct Limits {
     /// command. At the limit, accepting pauses until one of them identifies itself, leaves, or has
     /// been silent for [`GRACE`] and is closed.
     pub unidentified: usize,
-    /// Masters that have sent a valid command. At the limit, one that has been idle for at least
-    /// [`IDLE`] is closed for the next; if there is none, the new master waits for
+    /// Clients that have sent a valid command. At the limit, one that has been idle for at least
+    /// [`IDLE`] is closed for the next; if there is none, the new client waits for
     /// [`PLACE_TIMEOUT`] and is then refused with an `error` line.
     pub masters: usize,
     /// Connections accepted per second at each listener, not counting those that identify
     /// themselves or leave. At the limit, the listener pauses for the rest of that second; new
     /// connections wait in the operating system's backlog.
     pub accepts: u32,
-    /// How many bytes a peer that makes progress may lag before the masters that broadcast are no
+    /// How many bytes a peer that makes progress may lag before the clients that broadcast are no
     /// longer read from, until it has caught up.
     pub high_water: usize,
     /// How many bytes any peer may lag, in addition to a single longer message. A peer that lags
     /// further is disconnected, and may come back.
     pub lag: usize,
-    /// How many bytes of replies may be queued for a master before it is no longer read from, until
+    /// How many bytes of replies may be queued for a client before it is no longer read from, until
     /// it reads.
     pub replies: usize,
-    /// How many bytes may be queued for a master that watches, in addition to a single longer line.
+    /// How many bytes may be queued for a client that watches, in addition to a single longer line.
     /// One that lags further is closed.
     pub watch: usize,
 }

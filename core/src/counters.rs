@@ -16,13 +16,13 @@ pub struct Counters {
     pub deliveries: u64,
     /// Messages from peers that were lost, or for which the protocol had no room.
     pub missed: u64,
-    /// Bytes received on links and from masters.
+    /// Bytes received on links and from clients.
     pub bytes_in: u64,
-    /// Bytes that the transport took on links and to masters.
+    /// Bytes that the transport took on links and to clients.
     pub bytes_out: u64,
     /// Lines of unknown kinds from known peers.
     pub skipped: u64,
-    /// Requests of masters that were answered with an error.
+    /// Requests of clients that were answered with an error.
     pub errors: u64,
     /// Connections accepted, at both listeners.
     pub accepted: u64,
@@ -99,10 +99,10 @@ pub struct Gauges {
     pub peers: usize,
     /// Links that have not identified their peer.
     pub unidentified: usize,
-    /// Connected masters, including those that have sent no valid command.
+    /// Connected clients, including those that have sent no valid command.
     pub masters: usize,
     /// Bytes of broadcasts retained for the peer that lags most.
     pub lag_bytes: u64,
-    /// Bytes queued for all masters.
+    /// Bytes queued for all clients.
     pub queued_bytes: u64,
 }

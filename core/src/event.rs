@@ -26,7 +26,7 @@ pub enum NodeEvent<E> {
         /// How long the peer had been silent.
         silence: Duration,
     },
-    /// A connection without a session ended: a dial, an unidentified link or a master.
+    /// A connection without a session ended: a dial, an unidentified link or a client.
     Closed {
         /// The connection.
         conn: Conn,
@@ -201,13 +201,13 @@ pub enum CloseReason {
     OtherGrid,
     /// The peer's grid has another number of servers.
     OtherSize,
-    /// An HTTP client, such as a web browser, connected to the masters' listener.
+    /// An HTTP client, such as a web browser, connected to the clients' listener.
     Http,
-    /// A TLS client connected to the masters' listener, which has no TLS.
+    /// A TLS client connected to the clients' listener, which has no TLS.
     Tls,
-    /// All places for masters were taken.
+    /// All places for clients were taken.
     Full,
-    /// An idle master lost its place to another.
+    /// An idle client lost its place to another.
     Idle,
     /// The peer was removed from the grid.
     Removed,

@@ -88,7 +88,7 @@
 //! [`handle_sent`](chatroom_machine::Machine::handle_sent) how much the transport took, and stops
 //! when the socket would block. The server can therefore detect slow readers, bound what it keeps
 //! for them, and prevent them from blocking others. A broadcast is encoded once, whatever the
-//! number of links. To slow down a master that sends faster than the grid, the server uses
+//! number of links. To slow down a client that sends faster than the grid, the server uses
 //! [`Action::Pause`](chatroom_machine::Action::Pause).
 //!
 //! # Connections
