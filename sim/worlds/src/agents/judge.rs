@@ -39,6 +39,8 @@ pub struct Judge {
     connections: BTreeMap<(Incarnation, Conn), u64>,
     answers: BTreeMap<u64, VecDeque<Answer>>,
     links: BTreeMap<Client, u64>,
+    /// The links that their clients have left, or replaced by another one.
+    left: BTreeSet<u64>,
     /// The versions of the table with an unfinished change.
     unsettled: BTreeSet<u64>,
     /// The latest version that any server has, and when one first had it.
@@ -86,6 +88,7 @@ impl Judge {
             connections: BTreeMap::new(),
             answers: BTreeMap::new(),
             links: BTreeMap::new(),
+            left: BTreeSet::new(),
             up: BTreeSet::new(),
             hosts: plan.hosts.into(),
             is_late: false,
@@ -114,6 +117,12 @@ impl Judge {
             return Ok(());
         }
         self.sometimes.hit("judged progress");
+        // A server may read a client's messages after the client has left.
+        for ((who, conn), link) in &self.connections {
+            if self.left.contains(link) {
+                self.reference.left(who.host.0.into(), *conn);
+            }
+        }
         let late_from = self.late_from.unwrap_or(u64::MAX);
         for open in self.reference.unfinished() {
             let is_up = |id: &u32| self.up.iter().any(|host| u32::from(host.0) == *id);
@@ -237,6 +246,7 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
         } else if let Event::Ended { who, .. } = event {
             self.is_late |= is_late;
             self.up.remove(&who.host);
+            self.connections.retain(|(of, _), _| of != who);
             self.reference.ended(who.host.0.into(), false);
         } else if let Event::Change {
             change: Change::Disk(host, DiskFault::Lose),
@@ -253,12 +263,9 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
         {
             self.connections.insert((*who, *conn), *link);
         } else if let Event::ClientClosed { link, .. } | Event::ClientLost { link, .. } = event {
-            let mut connections = self.connections.iter();
-            if let Some(((who, conn), _)) = connections.find(|(_, it)| *it == link) {
-                self.reference.left(who.host.0.into(), *conn);
-            }
+            self.left.insert(*link);
         } else if let Event::ClientOpened { client, link } = event {
-            self.links.insert(*client, *link);
+            self.left.extend(self.links.insert(*client, *link));
         } else if let Event::Emitted {
             who,
             event: NodeEvent::Protocol(event),
