@@ -1,6 +1,6 @@
 //! The servers that a client can use.
 
-use super::connection::{Stream, Tls};
+use super::connection::{Dialler, Stream, Tls};
 use chatroom_serve::failure::Failure;
 use clap::Args;
 use std::io::ErrorKind;
@@ -48,7 +48,14 @@ pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
 
 /// Connects to the first of `servers` that responds. Returns its address, too.
 pub(crate) fn connect(servers: &[SocketAddr], tls: &Tls) -> Result<(Stream, SocketAddr), Failure> {
-    let dialler = tls.dialler()?;
+    connect_by(&tls.dialler()?, servers)
+}
+
+/// Does the same with a dialler.
+pub(crate) fn connect_by(
+    dialler: &Dialler,
+    servers: &[SocketAddr],
+) -> Result<(Stream, SocketAddr), Failure> {
     let mut refusals = Vec::new();
     for patience in [DIAL, PATIENT_DIAL] {
         let mut is_slow = false;
