@@ -7,6 +7,7 @@ use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::ListenerId;
 use std::env;
 use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -131,8 +132,10 @@ fn is_same(site: &Site, id: u32, before: &[SocketAddr]) -> bool {
 
 /// Returns whether a folder has a log of records, or cannot be read.
 fn has_log(folder: &Path) -> bool {
-    let Ok(mut entries) = fs::read_dir(folder) else {
-        return folder.exists();
+    let mut entries = match fs::read_dir(folder) {
+        Ok(entries) => entries,
+        // A server that starts at the same time may have created it since.
+        Err(error) => return error.kind() != ErrorKind::NotFound && folder.exists(),
     };
     entries.any(|entry| {
         let name = entry.map(|entry| entry.file_name()).unwrap_or_default();
