@@ -63,7 +63,7 @@ fn a_store_says_whether_a_command_may_have_an_effect() {
         &alone,
         &[
             ("add 3", "error rejected no server 3: "),
-            ("@9 1 put a 2", "error rejected no session 9: "),
+            ("@9 1 put a 2", "error expired no session 9: "),
             ("get a", "value 1"),
         ],
     );

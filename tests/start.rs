@@ -71,7 +71,7 @@ fn an_empty_variable_counts_as_unset() {
     let held = text(&run("serve --help").stdout).to_owned();
     let named = held.split("[env: ").skip(1);
     let mut names: Vec<_> = named.filter_map(|rest| rest.split('=').next()).collect();
-    assert_eq!(names.len(), 47, "{names:?}");
+    assert_eq!(names.len(), 48, "{names:?}");
     names.retain(|name| *name != "CHATROOM_HOST");
     command.envs(names.iter().map(|name| (name, "")));
     command.args(["--host", &host.to_string()]);
@@ -161,17 +161,22 @@ fn every_variable_in_the_sources_is_known() {
         let mut command = chatroom("serve 3 3 10000 --protocol");
         let output = command.arg(protocol).envs(values).output().unwrap();
         let said = text(&output.stderr);
-        assert!(said.starts_with("error: id 3 in a grid of 3"), "{said}");
+        let expected = match protocol {
+            "agents" => "error: there are no agents to run",
+            _ => "error: id 3 in a grid of 3",
+        };
+        assert!(said.starts_with(expected), "{said}");
     };
     // Some belong only to other protocols; the chat accepts all the rest.
     let own = ["COMMIT", "PIPELINE", "VOTE", "FRAMING", "STATE"];
     let (commits, mut chats): (Vec<&str>, Vec<_>) =
         (names.iter().copied()).partition(|name| own.contains(&&name["CHATROOM_".len()..]));
     let replicated = ["CHATROOM_MEMBERS", "CHATROOM_DURABILITY"];
-    chats.retain(|name| !replicated.contains(name));
+    chats.retain(|name| !replicated.contains(name) && *name != "CHATROOM_ZONE");
     is_known("chat", &chats);
     is_known("commit", &commits);
     is_known("paxos", &replicated);
+    is_known("agents", &["CHATROOM_ZONE"]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 // Not every test uses all of this.
 #![allow(dead_code, unreachable_pub, missing_docs)]
 
+use rustix::process::{Pid, WaitOptions, waitpid};
 use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -100,6 +101,10 @@ impl Server {
         let pid = self.child.id().to_string();
         let done = Command::new("kill").args(["-s", name, &pid]).status();
         assert!(done.unwrap().success());
+        // Until the signal has reached all its threads, a server may still answer.
+        if name == "STOP" {
+            waitpid(Some(Pid::from_child(&self.child)), WaitOptions::UNTRACED).unwrap();
+        }
     }
 
     pub fn status(&mut self) -> Option<i32> {

@@ -5,6 +5,7 @@ import inspect
 import itertools
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import tempfile
@@ -74,6 +75,11 @@ class Grid:
     def cert(self, *words):
         command = [PROGRAM, "cert", *words, "--dir", self.folder]
         subprocess.run(command, check=True, capture_output=True, env={})
+
+    def stop(self, address):
+        self.servers[address].send_signal(signal.SIGSTOP)
+        # Until the signal has reached all its threads, a server may still answer.
+        os.waitpid(self.servers[address].pid, os.WUNTRACED)
 
     def kill(self, address):
         self.servers[address].kill()

@@ -4,7 +4,6 @@ import asyncio
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -72,7 +71,7 @@ class Services:
         store = self.client("Store", ",".join(all_))
         self.assertTrue(store.create("a", "1"))
         first = store.server()
-        grid.servers[first].send_signal(signal.SIGSTOP)
+        grid.stop(first)
         self.assertTrue(store.cas("a", "1", "2"))
         self.assertNotEqual(store.server(), first)
 
@@ -149,7 +148,7 @@ class TestBlocking(Services, support.Blocking):
         grid = Grid(self)
         events = self.closing(self.client("Chat", grid.addresses).watch())
         events.timeout = 4
-        grid.servers[grid.addresses[0]].send_signal(signal.SIGSTOP)
+        grid.stop(grid.addresses[0])
         self.assertIn(Event("reconnected"), events)
 
     def test_threads_and_forks_share_a_client(self):
