@@ -80,6 +80,8 @@ pub const ACK_EVERY: u64 = 4 << 20;
 pub const BACKOFF_INCOMPATIBLE: Duration = Duration::from_millis(700);
 /// How long a shutdown may take to flush queued output.
 pub const SHUTDOWN: Duration = Duration::from_millis(1000);
+/// How long a protocol may [hand over](crate::Protocol::hand_over) its work before that.
+pub const HAND_OVER: Duration = Duration::from_millis(400);
 /// How long a listener stays paused after a connection could not be accepted for lack of a
 /// resource.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);

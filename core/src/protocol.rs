@@ -360,6 +360,13 @@ pub trait Protocol: Sized {
         None
     }
 
+    /// Called when the driver asks for a shutdown. Returns whether the protocol first hands work over to its
+    /// peers. It is then [flushed](Self::flush), and the node goes on as usual until [`Context::shut_down`] is
+    /// called, or for [`HAND_OVER`](crate::HAND_OVER) at most.
+    fn hand_over(&mut self) -> bool {
+        false
+    }
+
     /// Called before the node ends, after a complete shutdown or because its time ran out, to queue
     /// the last output for clients. May be called more than once.
     fn ending(&mut self, cx: &mut Context<'_, Self::Event>) {

@@ -111,6 +111,10 @@ impl Timers {
         *slot = deadline(timer, at).min(*slot);
     }
 
+    pub(crate) const fn is_set(&self, timer: Timer) -> bool {
+        self.0[timer as usize] != UNSET
+    }
+
     /// Returns whether the timer should have fired more than `by` ago.
     #[inline]
     pub(crate) fn is_late(&self, timer: Timer, now: Instant, by: Duration) -> bool {

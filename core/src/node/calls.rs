@@ -327,7 +327,10 @@ impl<P: Protocol> Machine for Node<P> {
             self.with(P::timeout);
         }
         if self.out.timers.fired(Timer::Shutdown, now) {
-            self.halt(Halt::Unfinished);
+            match self.phase {
+                Phase::Running => self.begin_shutdown(),
+                _ => self.halt(Halt::Unfinished),
+            }
         }
         if self.out.timers.fired(Timer::ResumeAccept, now) {
             self.out.recheck_gates();
@@ -337,13 +340,18 @@ impl<P: Protocol> Machine for Node<P> {
 
     fn handle_shutdown(&mut self, now: Instant) {
         self.set_now(now);
-        if self.phase != Phase::Running {
+        if self.phase != Phase::Running || self.out.timers.is_set(Timer::Shutdown) {
             return;
         }
-        match P::HOSTS {
+        if P::HOSTS {
             // The node ends with the last service.
-            true => drop(self.call_service(ClientCall::Shutdown)),
-            false => self.begin_shutdown(),
+            let _ = self.call_service(ClientCall::Shutdown);
+        } else if self.protocol.hand_over() {
+            self.needs_flush = true;
+            let until = self.out.now + crate::HAND_OVER;
+            self.out.timers.set(Timer::Shutdown, Some(until));
+        } else {
+            self.begin_shutdown();
         }
         self.finish_call();
     }
