@@ -603,7 +603,7 @@ impl<P: Protocol> Node<P> {
         };
         match command {
             Ok(command) => {
-                if let Some(reason) = refusal(P::needed_role(&command)) {
+                if let Some(reason) = rights.and_then(|_| refusal(P::needed_role(&command))) {
                     self.refuse(conn, ErrorCode::Forbidden, &reason);
                     return true;
                 }
@@ -829,8 +829,7 @@ impl<P: Protocol> Node<P> {
         out.update_gates();
         self.mesh.retire(out);
         self.clients.retire(out);
-        out.timers
-            .set_at_latest(Timer::Shutdown, out.now + SHUTDOWN);
+        out.timers.set(Timer::Shutdown, Some(out.now + SHUTDOWN));
     }
 
     /// Ends a shutdown by closing all connections.

@@ -2,9 +2,11 @@
 //! sends the heartbeats and detects failures.
 
 use super::{Node, Phase};
+use crate::counters::{NamedGauge, ProtocolGauge};
 use crate::protocol::Protocol;
 use crate::services::ServiceEvent;
 use alloc::string::String;
+use alloc::vec::Vec;
 use chatroom_machine::{Instant, Machine, Mapped};
 use core::any::Any;
 
@@ -15,6 +17,10 @@ pub(crate) trait Hosted: Machine<Event = ServiceEvent> + Send {
 
     /// See [`Node::unready`].
     fn unready(&self) -> Option<String>;
+
+    /// See [`Protocol::gauges`] and [`Protocol::named_gauges`].
+    fn gauges(&self) -> Vec<ProtocolGauge>;
+    fn named_gauges(&self) -> Vec<NamedGauge>;
 
     /// Handles that this server may have been taken for failed, if that matters to the protocol.
     fn handle_suspicion(&mut self, now: Instant);
@@ -34,6 +40,14 @@ where
 
     fn unready(&self) -> Option<String> {
         self.machine().unready()
+    }
+
+    fn gauges(&self) -> Vec<ProtocolGauge> {
+        self.machine().protocol().gauges()
+    }
+
+    fn named_gauges(&self) -> Vec<NamedGauge> {
+        self.machine().protocol().named_gauges()
     }
 
     fn handle_suspicion(&mut self, now: Instant) {

@@ -8,8 +8,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{Action, ApiMisuse, Conn, Disconnect, Incoming, Rights, gather};
 
-/// What precedes the name of a service.
-const CHOICE: &[u8] = b"service ";
+/// What precedes the name of a service, and that of an agent, which may be one.
+const SERVICE: &[u8] = b"service ";
+const AGENT: &[u8] = b"agent ";
 
 pub(super) struct Client {
     conn: Conn,
@@ -33,8 +34,8 @@ pub(super) struct Client {
 /// Splits what a client sent into the service that its first line names, if any, and the rest. `None`
 /// if the line is incomplete.
 fn choice(begun: &[u8], is_all: bool) -> Option<(Option<&[u8]>, &[u8])> {
-    let Some(named) = begun.strip_prefix(CHOICE) else {
-        let may_name = CHOICE.starts_with(begun) && !is_all;
+    let Some(named) = begun.strip_prefix(SERVICE).or(begun.strip_prefix(AGENT)) else {
+        let may_name = (SERVICE.starts_with(begun) || AGENT.starts_with(begun)) && !is_all;
         return (!may_name).then_some((None, begun));
     };
     let line = named.iter().take(Services::MAX_NAME + 2);
@@ -194,6 +195,11 @@ impl Services {
         let Some((name, rest)) = choice(&begun, is_all) else {
             client.begun = Some(begun);
             return;
+        };
+        let is_service = |name| self.services.iter().any(|it| it.name.as_bytes() == name);
+        let (name, rest) = match begun.starts_with(AGENT) && !name.is_some_and(is_service) {
+            true => (None, &*begun),
+            false => (name, rest),
         };
         let index = match name {
             None => Some(0),

@@ -12,6 +12,7 @@ pub use event::ServiceEvent;
 pub use options::ServiceList;
 
 use crate::config::{Config, ConfigError, Limits};
+use crate::counters::{NamedGauge, ProtocolGauge};
 use crate::event::CloseReason;
 use crate::node::{Hosted, LINKS, MASTERS, Node};
 use crate::protocol::{ClientCall, Context, Protocol, Receipt};
@@ -70,6 +71,7 @@ type Cx<'a> = Context<'a, ServiceEvent>;
 /// ```
 ///
 /// A client is one of the first service, or of the one that it names in its first line, `service NAME`.
+/// `agent NAME` does the same if there is such a service, and is otherwise a line for the first.
 ///
 /// The services share links, heartbeats, failure detection and a stored log, and nothing else. A peer's
 /// fault ends a service's session with that peer; a full service stops reading from its own clients; one
@@ -553,6 +555,15 @@ impl Protocol for Services {
             };
             Some(format!("{}: {reason}", service.name))
         })
+    }
+
+    // Those of the first service: two services may have gauges of one name.
+    fn gauges(&self) -> Vec<ProtocolGauge> {
+        self.services[0].node.gauges()
+    }
+
+    fn named_gauges(&self) -> Vec<NamedGauge> {
+        self.services[0].node.named_gauges()
     }
 
     fn warnings(&self) -> Vec<Warning> {
