@@ -6,7 +6,7 @@ use crate::input;
 use crate::output::print_line;
 use crate::sim::{Failures, duration, range, report_failure};
 use chatroom_sim::generate::Profile;
-use chatroom_sim::subject::{AnySubject, run_seed};
+use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{SEEDS_FOR_ALL_CASES, Sweep, SweepReport};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -258,7 +258,7 @@ impl SweepSeeds {
             time: self.time,
         };
         let swept = sweep.run(
-            |seed| run_seed(subject, seed, self.profile).verdict,
+            |seed| sweep_seed(subject, seed, self.profile),
             &mut |swept: &SweepReport| bar.set_position(swept.seeds),
         );
         bar.finish_and_clear();

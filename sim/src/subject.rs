@@ -1,7 +1,7 @@
 //! What a sweep, the shrinker and a command line need from a protocol: a plan for each seed, a
 //! world of machines, and a judge.
 
-use crate::engine::{Outcome, World, run};
+use crate::engine::{Engine, Outcome, World};
 use crate::generate::Profile;
 use crate::observer::{Observer, Violation};
 use crate::plan::{Plan, PlanError};
@@ -65,6 +65,14 @@ pub trait AnySubject {
     /// The plan is out of bounds, or unsuitable for this protocol.
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError>;
 
+    /// Like [`judge`](Self::judge), but faster, since it has no hash.
+    ///
+    /// # Errors
+    /// The plan is out of bounds, or unsuitable for this protocol.
+    fn verdict(&self, plan: &Plan) -> Result<Verdict, PlanError> {
+        self.judge(plan).map(|judged| judged.verdict)
+    }
+
     /// Runs a plan, judges it and records everything.
     ///
     /// # Errors
@@ -87,20 +95,15 @@ impl<S: Subject> AnySubject for S {
     }
 
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {
-        let outcome = run_observed(self, plan, None)?;
-        Ok(Judged {
-            verdict: Verdict {
-                violation: outcome.violation,
-                sometimes: S::sometimes(outcome.observer.1),
-                events: outcome.steps,
-                simulated: outcome.ended.as_micros(),
-            },
-            hash: outcome.hash,
-        })
+        run_observed(self, plan, None, true).map(judged::<S>)
+    }
+
+    fn verdict(&self, plan: &Plan) -> Result<Verdict, PlanError> {
+        run_observed(self, plan, None, false).map(|outcome| judged::<S>(outcome).verdict)
     }
 
     fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
-        let outcome = run_observed(self, plan, Some(Recorder::default()))?;
+        let outcome = run_observed(self, plan, Some(Recorder::default()), false)?;
         let recorder = outcome.observer.0.unwrap_or_default();
         Ok((recorder, outcome.violation))
     }
@@ -136,10 +139,27 @@ fn run_observed<S: Subject>(
     subject: &S,
     plan: &Plan,
     recorder: Option<Recorder>,
+    has_hash: bool,
 ) -> Result<ObservedOutcome<S::Judge>, PlanError> {
     plan.check()?;
     let (world, judge) = subject.prepare(plan)?;
-    Ok(run(&world, plan, (recorder, judge)))
+    let engine = Engine::new(&world, plan, (recorder, judge));
+    Ok(match has_hash {
+        true => engine.run(),
+        false => engine.without_hash().run(),
+    })
+}
+
+fn judged<S: Subject>(outcome: ObservedOutcome<S::Judge>) -> Judged {
+    Judged {
+        verdict: Verdict {
+            violation: outcome.violation,
+            sometimes: S::sometimes(outcome.observer.1),
+            events: outcome.steps,
+            simulated: outcome.ended.as_micros(),
+        },
+        hash: outcome.hash,
+    }
 }
 
 /// Runs a plan and judges it.
@@ -150,15 +170,24 @@ pub fn judge(subject: &dyn AnySubject, plan: &Plan) -> Result<Judged, PlanError>
     subject.judge(plan)
 }
 
-/// Runs the plan of a seed, as a sweep does.
+/// Runs the plan of a seed.
 ///
 /// # Panics
 /// If the generator creates a plan that is out of bounds.
 pub fn run_seed(subject: &dyn AnySubject, seed: u64, profile: Profile) -> Judged {
-    match subject.judge(&subject.plan(seed, profile)) {
-        Ok(judged) => judged,
-        Err(error) => panic!("the plan of seed {seed} is out of bounds: {error}"),
-    }
+    generated(seed, subject.judge(&subject.plan(seed, profile)))
+}
+
+/// Runs the plan of a seed as a sweep does, without a hash.
+///
+/// # Panics
+/// If the generator creates a plan that is out of bounds.
+pub fn sweep_seed(subject: &dyn AnySubject, seed: u64, profile: Profile) -> Verdict {
+    generated(seed, subject.verdict(&subject.plan(seed, profile)))
+}
+
+fn generated<T>(seed: u64, result: Result<T, PlanError>) -> T {
+    result.unwrap_or_else(|error| panic!("the plan of seed {seed} is out of bounds: {error}"))
 }
 
 /// Runs a plan, judges it and records everything.
@@ -180,8 +209,7 @@ pub fn shrink_plan(
     budget: Budget,
 ) -> Shrunk {
     shrink(plan, budget, &mut |plan| {
-        let judged = subject.judge(plan);
-        let violation = judged.ok().and_then(|judged| judged.verdict.violation);
+        let violation = subject.verdict(plan).ok().and_then(|it| it.violation);
         violation.is_some_and(|violation| violation.property == property)
     })
 }

@@ -65,6 +65,11 @@ impl Mark {
     }
 }
 
+/// Returns whether all bytes are zero. Without an early exit, the compiler can vectorize this.
+fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().fold(0, |all, byte| all | byte) == 0
+}
+
 /// Returns the encoded length of a record. Padding has the length zero.
 fn encode_length(record: &[u8]) -> [u8; 4] {
     let length = u32::try_from(record.len() + 1);
@@ -230,8 +235,12 @@ impl<'a> Scan<'a> {
     /// If the header is damaged.
     pub fn new(file: &'a [u8]) -> Result<Self, Damage> {
         let header = &file[..file.len().min(CONTENT)];
-        let written = header.iter().rposition(|byte| *byte != 0);
-        let begins = written.map_or(0, |at| at + 1).min(MAGIC.len());
+        let (magic, rest) = header.split_at(header.len().min(MAGIC.len()));
+        let written = magic.iter().rposition(|byte| *byte != 0);
+        let begins = match is_zero(rest) {
+            true => written.map_or(0, |at| at + 1),
+            false => MAGIC.len(),
+        };
         if header[..begins] != MAGIC[..begins] {
             return Err(Damage::NotAVolume);
         }
@@ -261,7 +270,7 @@ impl<'a> Scan<'a> {
         }
         let (fields, rest) = header.split_at(HEADER);
         let (checksum, padding) = rest.split_at(4);
-        if checksum != crc32c(0, fields).to_le_bytes() || padding.iter().any(|byte| *byte != 0) {
+        if checksum != crc32c(0, fields).to_le_bytes() || !is_zero(padding) {
             return Err(corrupt("the header's checksum is wrong"));
         }
         let kind = match fields[9] {
@@ -324,7 +333,7 @@ impl<'a> Scan<'a> {
     /// last record this is a torn batch, which must be cut off.
     #[must_use]
     pub fn is_torn(&self) -> bool {
-        self.file[self.intact..].iter().any(|byte| *byte != 0)
+        !is_zero(&self.file[self.intact..])
     }
 
     /// Returns the next record, or `None` at the end of the file, torn or not.
@@ -335,7 +344,7 @@ impl<'a> Scan<'a> {
     pub fn next(&mut self) -> Result<Option<Record<'_>>, Damage> {
         // Padding has the length zero.
         while self.batch[self.at..].iter().take(4).all(|byte| *byte == 0) {
-            if self.batch[self.at..].iter().any(|byte| *byte != 0) {
+            if !is_zero(&self.batch[self.at..]) {
                 return self.corrupt("the end of a batch is not zero");
             }
             if !self.next_batch()? {

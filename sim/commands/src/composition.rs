@@ -8,7 +8,7 @@ use chatroom_cli::sim::report_failure;
 use chatroom_serve::GridFile;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::MAX_HOSTS;
-use chatroom_sim::subject::run_seed;
+use chatroom_sim::subject::sweep_seed;
 use chatroom_sim::sweep::{Sweep, SweepReport};
 use chatroom_worlds::agents::AgentServers;
 use std::path::Path;
@@ -69,7 +69,7 @@ pub fn simulate(
         jobs: std::thread::available_parallelism().map_or(1, usize::from),
         time: Some(time),
     };
-    let run = |seed| run_seed(&subject, seed, profile(seed)).verdict;
+    let run = |seed| sweep_seed(&subject, seed, profile(seed));
     let report = sweep.run(run, &mut |_: &SweepReport| {});
     if let Some((seed, _)) = report.first {
         let folder = Path::new("sim-failures");

@@ -145,6 +145,13 @@ impl<'a, O: 'a> Engine<'a, O> {
         }
     }
 
+    /// Leaves [`Outcome::hash`] at 0. Formatting every event for it takes a fifth of a run.
+    #[must_use]
+    pub(crate) fn without_hash(mut self) -> Self {
+        self.run.reporter.digest = None;
+        self
+    }
+
     /// Runs to the end of the plan or to the first violation. Where panics unwind, a panic of a
     /// machine or an observer is caught and reported as a violation of `panic`.
     pub fn run(mut self) -> Outcome<O> {

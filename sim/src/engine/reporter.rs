@@ -220,7 +220,8 @@ impl Write for Digest {
 
 pub(super) struct EventReporter<'a> {
     observer: Box<dyn AnyObserver + 'a>,
-    digest: Digest,
+    /// `None` if nobody will ask for the hash.
+    pub(super) digest: Option<Digest>,
     pub(super) steps: u64,
 }
 
@@ -228,13 +229,13 @@ impl<'a> EventReporter<'a> {
     pub(super) fn new(observer: Box<dyn AnyObserver + 'a>) -> Self {
         Self {
             observer,
-            digest: Digest(0x6a09_e667_f3bc_c908),
+            digest: Some(Digest(0x6a09_e667_f3bc_c908)),
             steps: 0,
         }
     }
 
-    pub(super) const fn hash(&self) -> u64 {
-        self.digest.0
+    pub(super) fn hash(&self) -> u64 {
+        self.digest.map_or(0, |digest| digest.0)
     }
 
     #[inline(always)]
@@ -244,7 +245,9 @@ impl<'a> EventReporter<'a> {
         machines: &[Option<Checked<AnyMachine>>],
         event: &Event<'_, AnyEvent>,
     ) -> Result<(), Box<Violation>> {
-        self.digest.event(now, event);
+        if let Some(digest) = &mut self.digest {
+            digest.event(now, event);
+        }
         let step = self.steps;
         self.steps += 1;
         self.observer
