@@ -113,6 +113,7 @@ fn for_service(command: &[u8]) -> &[u8] {
 impl<S: StateMachine> StateMachine for Sessions<S> {
     const WORD: &'static str = S::WORD;
     const COMMAND_TIMEOUT: Option<Duration> = S::COMMAND_TIMEOUT;
+    const REPLIES_FIRST: bool = S::REPLIES_FIRST;
     const CRASH_POINTS: bool = S::CRASH_POINTS;
     const FRAMES: bool = S::FRAMES;
     const FULL: &'static str = S::FULL;
