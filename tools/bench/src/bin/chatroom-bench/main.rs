@@ -435,7 +435,9 @@ impl Session<'_> {
         let count = self.options.detections.div_ceil(2);
         for signal in [Signal::SIGKILL, Signal::SIGSTOP] {
             self.on_disk(&format!("failover, {signal}"), |results, store, files| {
-                let count = if store.is_ours() {
+                let count = if !store.is_replicated() {
+                    0
+                } else if store.is_ours() {
                     count
                 } else {
                     count.div_ceil(10)

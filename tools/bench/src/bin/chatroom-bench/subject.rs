@@ -74,8 +74,9 @@ impl Subject {
         u16::try_from(MASTERS + id).expect("a small grid")
     }
 
-    pub(crate) fn command(&self, id: usize, n: usize) -> Command {
-        let mut command = match &self.how {
+    /// Returns the command that starts a server, without the arguments that say which.
+    pub(crate) fn program(&self) -> Command {
+        match &self.how {
             How::Ours {
                 binary,
                 runtime,
@@ -90,7 +91,11 @@ impl Subject {
                 command.current_dir(dir);
                 command
             }
-        };
+        }
+    }
+
+    pub(crate) fn command(&self, id: usize, n: usize) -> Command {
+        let mut command = self.program();
         command
             .args([id, n, MASTERS + id].map(|number| number.to_string()))
             .stdin(Stdio::null())

@@ -47,9 +47,8 @@ fn add_percentiles(results: &mut Results, subject: &str, how: &str, times: &Hist
     }
 }
 
-/// Measures a lower bound: a record appended and synced, and two round trips of a line. With several
-/// `writers`, each appends to its own file at the same time, and the time until a majority has
-/// synced counts.
+/// Measures a lower bound: a record appended and synced. With several `writers`, each appends to its own
+/// file at the same time, and the time until a majority has synced counts, and two round trips of a line.
 pub(crate) fn floor(results: &mut Results, disk: &Path, writers: usize, count: usize) -> Res<()> {
     let trips = floor::round_trips(count)?;
     // A writer that fails before the first round would block the others.
@@ -86,16 +85,20 @@ pub(crate) fn floor(results: &mut Results, disk: &Path, writers: usize, count: u
         Ok(synced)
     })?;
     let mut times = Histogram::<u64>::new(3)?;
+    if let [alone] = &*synced {
+        for took in alone {
+            times.record(u64::try_from(took.as_nanos())?)?;
+        }
+        add_percentiles(results, "fdatasync", "", &times);
+        return Ok(());
+    }
     for (round, trip) in trips.iter().enumerate() {
         let mut syncs: Vec<_> = synced.iter().map(|times| times[round]).collect();
         syncs.sort_unstable();
         let took = syncs[writers / 2] + 2 * *trip;
         times.record(u64::try_from(took.as_nanos())?)?;
     }
-    let subject = match writers {
-        1 => "fdatasync + 2 round trips".to_owned(),
-        _ => format!("{writers} concurrent fdatasyncs + 2 round trips"),
-    };
+    let subject = format!("{writers} concurrent fdatasyncs + 2 round trips");
     add_percentiles(results, &subject, "", &times);
     Ok(())
 }

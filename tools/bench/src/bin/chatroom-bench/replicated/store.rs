@@ -31,6 +31,11 @@ enum Kind {
         subject: Subject,
         durability: &'static str,
     },
+    /// An agent of the type `kv`.
+    Agent {
+        subject: Subject,
+        voters: usize,
+    },
     Etcd,
     /// `sync` says when it syncs its writes; `None` is the default, once in some minutes.
     Nats {
@@ -43,14 +48,25 @@ impl Store {
     pub(crate) fn all(subjects: &[Subject]) -> Vec<Self> {
         let ours = subjects.iter().filter(|subject| subject.is_ours());
         let ours = ours.flat_map(|subject| {
-            [("disk", ""), ("memory", ", in memory")].map(|(durability, how)| Self {
+            let agents = [(SERVERS, ", an agent"), (1, ", an agent with one voter")];
+            let agents = agents.map(|(voters, how)| Self {
                 name: subject.name.clone(),
                 how,
-                kind: Kind::Ours {
+                kind: Kind::Agent {
                     subject: subject.clone(),
-                    durability,
+                    voters,
                 },
-            })
+            });
+            let [disk, memory] =
+                [("disk", ""), ("memory", ", in memory")].map(|(durability, how)| Self {
+                    name: subject.name.clone(),
+                    how,
+                    kind: Kind::Ours {
+                        subject: subject.clone(),
+                        durability,
+                    },
+                });
+            [disk].into_iter().chain(agents).chain([memory])
         });
         let etcd = version("etcd").map(|version| Self {
             name: format!("etcd {version}"),
@@ -72,12 +88,17 @@ impl Store {
     }
 
     pub(crate) const fn is_ours(&self) -> bool {
-        matches!(self.kind, Kind::Ours { .. })
+        matches!(self.kind, Kind::Ours { .. } | Kind::Agent { .. })
+    }
+
+    /// Returns whether it goes on without its leader.
+    pub(crate) const fn is_replicated(&self) -> bool {
+        !matches!(self.kind, Kind::Agent { voters: 1, .. })
     }
 
     fn port(&self, id: usize) -> u16 {
         let first = match self.kind {
-            Kind::Ours { .. } => return Subject::master_port(id),
+            Kind::Ours { .. } | Kind::Agent { .. } => return Subject::master_port(id),
             Kind::Etcd => 12_379,
             Kind::Nats { .. } => 14_222,
         };
@@ -92,7 +113,7 @@ impl Store {
     pub(crate) fn client(&self, id: usize) -> Res<Box<dyn Client>> {
         let port = self.port(id);
         Ok(match self.kind {
-            Kind::Ours { .. } => Box::new(Ours::connect(port)?),
+            Kind::Ours { .. } | Kind::Agent { .. } => Box::new(Ours::connect(port)?),
             Kind::Etcd => Box::new(Etcd::connect(port)?),
             Kind::Nats { .. } => Box::new(Nats::connect(port)?),
         })
@@ -114,6 +135,22 @@ impl Store {
                 if *durability == "disk" {
                     command.arg("--state").arg(files);
                 }
+                command
+            }
+            Kind::Agent { subject, voters } => {
+                let server = |id| {
+                    let (link, port) = (self.link(id), self.port(id));
+                    format!(
+                        "[[server]]\nid = {id}\nlisten = {link:?}\nmasters = \"127.0.0.1:{port}\"\n"
+                    )
+                };
+                let servers: String = (0..SERVERS).map(server).collect();
+                let agent = format!("[agent.store]\ntype = \"kv\"\nvoters = {voters}\n");
+                let file = files.join(format!("{id}.toml"));
+                fs::write(&file, format!("name = \"bench\"\n{servers}{agent}"))?;
+                let mut command = subject.program();
+                command.arg(id.to_string()).arg("--grid").arg(file);
+                command.arg("--state").arg(files);
                 command
             }
             Kind::Etcd => {
@@ -170,6 +207,10 @@ impl Store {
             Kind::Ours { .. } => {
                 let response = send_request(self.port(id), "status\n", b'\n')?;
                 Ok(response.contains("role=leader") && response.contains("up=[0,1,2]"))
+            }
+            Kind::Agent { .. } => {
+                let response = send_request(self.port(id), "status\n", b'\n')?;
+                Ok(response.contains("leads=[store]") && response.contains("up=[0,1,2]"))
             }
             Kind::Etcd => {
                 let request = "GET /metrics HTTP/1.0\r\n\r\n";
