@@ -67,6 +67,17 @@ pub trait Agent: Clone + fmt::Debug + Default + Hash + Send + Sync + 'static {
     /// Appends the whole state.
     fn snapshot(&self, out: &mut Vec<u8>);
 
+    /// Appends the next part of the [snapshot](Self::snapshot), of about `size` bytes, and returns whether
+    /// nothing is left. `from` is empty at first, and says where to continue.
+    ///
+    /// By default all is one part, and the server does nothing else while it writes that. An agent with
+    /// many MiB should have parts, and a clone that shares most of its state: they are written from one.
+    fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
+        let _ = (from, size);
+        self.snapshot(out);
+        true
+    }
+
     /// Restores the output of [`snapshot`](Self::snapshot), or returns `None` if it is invalid.
     fn restore(snapshot: &[u8]) -> Option<Self>;
 
@@ -304,6 +315,8 @@ impl Turn<'_> {
 pub(crate) trait AnyAgent: Any + fmt::Debug + Send + Sync {
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]);
     fn snapshot(&self, out: &mut Vec<u8>);
+    fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool;
+    fn duplicate(&self) -> Arc<dyn AnyAgent>;
 }
 
 impl<A: Agent> AnyAgent for A {
@@ -314,7 +327,21 @@ impl<A: Agent> AnyAgent for A {
     fn snapshot(&self, out: &mut Vec<u8>) {
         Agent::snapshot(self, out);
     }
+
+    fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
+        Agent::snapshot_part(self, from, size, out)
+    }
+
+    fn duplicate(&self) -> Arc<dyn AnyAgent> {
+        Arc::new(self.clone())
+    }
 }
+
+/// Calls a function, and returns whether it ended without a panic. That takes `std`, so programs have one.
+pub type Guard = fn(&mut dyn FnMut()) -> bool;
+
+/// The answer to a client whose message let its agent panic.
+const PANICKED: &str = "error the agent has failed on this message";
 
 /// A type of agents, by the name that it has in the grid's file.
 #[derive(Clone, Copy)]
@@ -327,6 +354,7 @@ pub struct AgentType {
     pub routes: &'static [&'static str],
     /// See [`Agent::ATTRIBUTES`].
     pub attributes: &'static [&'static str],
+    pub(crate) guard: Option<Guard>,
     pub(crate) key: fn(&[u8]) -> Key<'_>,
     pub(crate) changes: fn(&[u8]) -> bool,
     pub(crate) new: fn() -> Box<dyn AnyAgent>,
@@ -344,6 +372,7 @@ impl AgentType {
             messages: A::MESSAGES,
             routes: A::ROUTES,
             attributes: A::ATTRIBUTES,
+            guard: None,
             key: A::key,
             changes: A::changes,
             new: || Box::new(A::default()),
@@ -363,6 +392,38 @@ impl AgentType {
             convert: |old| Some(Box::new(A::from(old.downcast_ref::<Old>()?.clone()))),
             ..Self::of::<A>(name)
         }
+    }
+
+    /// Lets servers survive a message on which the agent panics, as each replica would in turn, and again
+    /// after every start. What it has sent in that turn is dropped, a client is told, and its state stays as
+    /// the panic left it, alike on all replicas.
+    #[must_use]
+    pub const fn guarded(self, guard: Guard) -> Self {
+        Self {
+            guard: Some(guard),
+            ..self
+        }
+    }
+
+    /// Lets an agent handle a message. Returns `false` if it has panicked.
+    pub(crate) fn handle(
+        &self,
+        agent: &mut dyn AnyAgent,
+        turn: &mut Turn<'_>,
+        message: &[u8],
+    ) -> bool {
+        let Some(guard) = self.guard else {
+            agent.handle(turn, message);
+            return true;
+        };
+        let is_fine = guard(&mut || agent.handle(turn, message));
+        if !is_fine {
+            turn.outputs.clear();
+            if let Origin::Client { .. } = turn.sender.0 {
+                turn.reply(PANICKED);
+            }
+        }
+        is_fine
     }
 
     pub(crate) fn upgrade(&self, old: &dyn AnyAgent) -> Option<Box<dyn AnyAgent>> {

@@ -56,6 +56,9 @@ pub struct AgentSpec {
     pub local_reads: bool,
     /// Whether its state is stored. If not, it is lost once a majority of its replicas has ended.
     pub durable: bool,
+    /// Whether its replicas are a chain, which stores everything on all of them and goes on with the last one,
+    /// rather than deciding by a majority. The table takes those out that fail.
+    pub by_chain: bool,
 }
 
 impl AgentSpec {
@@ -73,6 +76,7 @@ impl AgentSpec {
             servers: BTreeSet::new(),
             local_reads: false,
             durable: true,
+            by_chain: false,
         }
     }
 
@@ -203,6 +207,10 @@ impl Composition {
                 check.add("name", format!("{:?}", agent.name), problem);
             }
             self.check_wiring(&mut check, agent, &names);
+            if agent.by_chain && !(agent.durable && self.has_table) {
+                let problem = "a chain needs stored replicas and a table: expected \"paxos\"";
+                check.add("by", "\"chain\"", problem.into());
+            }
             check_replicas(&mut check, agent, &zones, &all);
             found.append(&mut check.found);
         }

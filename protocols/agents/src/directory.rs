@@ -37,6 +37,8 @@ pub(crate) struct Directory {
     pub(crate) types: Vec<AgentType>,
     /// The agent that decides the versions of the table, if there is one.
     pub(crate) register: Option<usize>,
+    /// The groups that are chains, and should have other members.
+    pub(crate) open_chains: Vec<usize>,
 }
 
 /// Returns a number that depends on all bytes (FNV-1a, with a final mix).
@@ -95,6 +97,9 @@ impl Directory {
             for (shard, group) in listed.groups.iter().enumerate() {
                 directory.groups_by_id.insert(group.id, agent.first + shard);
                 directory.groups.push((index, shard));
+                if group.has_open_chain() {
+                    directory.open_chains.push(agent.first + shard);
+                }
             }
             directory.agents.push(agent);
         }
@@ -127,6 +132,13 @@ impl Directory {
             .homes
             .get(usize::from(place.bucket))?;
         Some(self.agents[agent].first + usize::from(*home))
+    }
+
+    /// Returns the group that should get a place, while buckets move.
+    pub(crate) fn owner_of(&self, place: Place) -> Option<usize> {
+        let agent = self.agent(place.agent)?;
+        let owners = &self.table.agents[agent].owners;
+        Some(self.agents[agent].first + usize::from(*owners.get(usize::from(place.bucket))?))
     }
 
     pub(crate) fn find_group(&self, id: GroupId) -> Option<usize> {
@@ -175,9 +187,9 @@ impl Directory {
 }
 
 fn bucket(is_sharded: bool, key: fn(&[u8]) -> Key<'_>, message: &[u8]) -> Option<u16> {
-    match (is_sharded, key(message)) {
-        (false, _) => Some(0),
-        (true, Key::One(key)) => Some((hash(key) % u64::from(BUCKETS)) as u16),
-        (true, Key::All) => None,
+    match is_sharded.then(|| key(message)) {
+        None => Some(0),
+        Some(Key::One(key)) => Some((hash(key) % u64::from(BUCKETS)) as u16),
+        Some(Key::All) => None,
     }
 }

@@ -34,6 +34,11 @@ pub enum AgentsEvent {
         /// The name of the agent.
         agent: Arc<str>,
     },
+    /// An agent has panicked on a message, and goes on without what it sent in that turn.
+    Panicked {
+        /// The name of the agent.
+        agent: Arc<str>,
+    },
     /// A peer's file has other agents, and there is no table yet. They share only those that both have.
     Differs {
         /// The peer.
@@ -97,6 +102,7 @@ impl Event for AgentsEvent {
             Self::Lost { .. }
             | Self::Outdated
             | Self::Unreadable { .. }
+            | Self::Panicked { .. }
             | Self::Differs { .. }
             | Self::Disagreement { .. } => Level::Warn,
         }
@@ -109,6 +115,7 @@ impl Event for AgentsEvent {
             Self::Table(_) => ("table", None),
             Self::Outdated => ("outdated", None),
             Self::Unreadable { .. } => ("unreadable", None),
+            Self::Panicked { .. } => ("panicked", None),
             Self::Differs { peer } => ("differs", Some(*peer)),
             Self::Disagreement { .. } => ("disagreement", None),
             Self::Restored { .. } => ("restored", None),
@@ -142,6 +149,9 @@ impl fmt::Display for AgentsEvent {
                 f,
                 "{agent} can't restore its own snapshot of a bucket that moves: its keys wait for a program that can"
             ),
+            Self::Panicked { agent } => {
+                write!(f, "{agent} has panicked on a message: its state stays as the panic left it")
+            }
             Self::Differs { peer } => write!(
                 f,
                 "server {peer} has other agents: all servers need the same file at their first start"

@@ -36,6 +36,8 @@ pub(crate) struct Hello {
     /// Whether it has all replicas that this version gives it, rather than that of the table alone.
     pub(crate) runs_agents: bool,
     pub(crate) is_ephemeral: bool,
+    /// The identity of its disk, or 0 until that is durable.
+    pub(crate) disk: u64,
     pub(crate) zone: String,
     /// The types that its program knows.
     pub(crate) types: Vec<String>,
@@ -58,6 +60,7 @@ impl<'a> Item<'a> {
                 out.number(hello.version);
                 out.number(hello.sum);
                 out.extend([hello.runs_agents, hello.is_ephemeral].map(u8::from));
+                out.number(hello.disk);
                 out.bytes(hello.zone.as_bytes());
                 out.list(&hello.types, |out, it| out.bytes(it.as_bytes()));
             }
@@ -99,6 +102,7 @@ impl<'a> Item<'a> {
                 sum: from.number()?,
                 runs_agents: from.flag()?,
                 is_ephemeral: from.flag()?,
+                disk: from.number()?,
                 zone: from.text()?.into(),
                 types: from.list(|from| from.text().map(String::from))?,
             }),

@@ -2,9 +2,11 @@
 //! it numbers its clients' messages, and repeats them until they took effect.
 
 use crate::agent::{Address, Origin, Place};
+use crate::codec::Write;
 use crate::letter::{Entry, Letter, Party, Position};
 use crate::parcel::{Content, Parcel};
 use crate::replica::RESEND;
+use crate::window::{Window, find};
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
@@ -21,6 +23,8 @@ const OVERHEAD: usize = 128;
 /// How many requests of a client that its agent handled without an answer may be answered later. Beyond
 /// that the oldest one is forgotten.
 const MAX_UNANSWERED: usize = 1_024;
+/// The size in bytes beyond which a letter gets no more messages.
+const RUN: usize = 16 << 10;
 /// How many times longer a message may wait while its agent has a leader: the disks or links are just
 /// slow.
 const WITH_LEADER: u64 = 16;
@@ -43,12 +47,14 @@ pub(crate) struct Gateway {
     last: u64,
     pub(crate) clients: BTreeMap<Conn, Client>,
     /// Who sent each request that may still be answered, unless the server itself did, and to which place.
-    requests: BTreeMap<u64, (Option<Conn>, Option<Place>)>,
+    requests: Window<(Option<Conn>, Option<Place>)>,
     /// The replies to the server's own requests.
     pub(crate) own: Vec<(u64, Reply)>,
     /// The last request whose answer this server may have missed, because its replicas changed.
     doubtful: u64,
     pub(crate) streams: BTreeMap<Place, Stream>,
+    /// The places with messages that were not sent yet.
+    pub(crate) unsent: Vec<Place>,
     /// The last answer of each place that this server was sent.
     answered: BTreeMap<Place, Position>,
     size: usize,
@@ -73,6 +79,8 @@ pub(crate) struct Stream {
     pub(crate) last: Position,
     /// In ascending order of numbers and of requests.
     pub(crate) waiting: VecDeque<Waiting>,
+    /// How many of the last ones were not sent yet.
+    unsent: usize,
     sent: Attempt,
 }
 
@@ -115,7 +123,7 @@ impl Gateway {
         let waiting = self.streams.values().flat_map(|it| &it.waiting);
         let waiting: BTreeSet<_> = waiting.map(|it| it.request).collect();
         self.requests
-            .retain(|request, (conn, _)| conn.is_none_or(&is_open) || waiting.contains(request));
+            .retain(|request, (conn, _)| conn.is_none_or(&is_open) || waiting.contains(&request));
     }
 
     pub(crate) fn knows(&self, conn: Conn) -> bool {
@@ -146,7 +154,7 @@ impl Gateway {
             let client = self.clients.entry(conn).or_default();
             client.replies.push_back((self.last, None));
         }
-        self.requests.insert(self.last, (conn, place));
+        self.requests.push(self.last, (conn, place));
         self.last
     }
 
@@ -175,13 +183,13 @@ impl Gateway {
         now: Instant,
         (conn, message): (Option<Conn>, &[u8]),
         place: Place,
-        parcels: &mut Vec<Parcel>,
     ) -> u64 {
         let request = self.begin(conn, Some(place));
         let epoch = self.incarnation;
         let stream = self.streams.entry(place).or_insert_with(|| Stream {
             last: Position { epoch, number: 0 },
             waiting: VecDeque::new(),
+            unsent: 0,
             sent: Attempt::default(),
         });
         if stream.waiting.is_empty() {
@@ -196,34 +204,58 @@ impl Gateway {
         });
         self.size += message.len() + OVERHEAD;
         self.is_full |= self.size >= MAX_WAITING;
-        self.send(place, 1, parcels);
+        stream.unsent += 1;
+        if stream.unsent == 1 {
+            self.unsent.push(place);
+        }
         request
     }
 
+    /// Sends what was submitted.
+    pub(crate) fn flush(&mut self, parcels: &mut Vec<Parcel>) {
+        for place in core::mem::take(&mut self.unsent) {
+            let count = self.streams.get(&place).map_or(0, |it| it.unsent);
+            self.send(place, count, parcels);
+        }
+    }
+
     /// Sends the last `count` messages to a place.
-    fn send(&self, place: Place, count: usize, parcels: &mut Vec<Parcel>) {
-        let Some(stream) = self.streams.get(&place) else {
+    fn send(&mut self, place: Place, count: usize, parcels: &mut Vec<Parcel>) {
+        let Some(stream) = self.streams.get_mut(&place) else {
             return;
         };
+        stream.unsent = 0;
+        let stream = &self.streams[&place];
         let skip = stream.waiting.len().saturating_sub(count);
         let before = skip.checked_sub(1).and_then(|at| stream.waiting.get(at));
         let mut after = before.map_or(0, |it| it.number);
-        for it in stream.waiting.range(skip..) {
-            let mut entry = Vec::with_capacity(it.message.len() + 64);
+        let (mut waiting, mut more) = (stream.waiting.range(skip..).peekable(), Vec::new());
+        while let Some(first) = waiting.next() {
+            let mut last = first;
+            more.clear();
+            while first.message.len() + more.len() < RUN
+                && let Some(next) = waiting.next_if(|it| it.number == last.number + 1)
+            {
+                more.number(next.request - last.request);
+                more.bytes(&next.message);
+                last = next;
+            }
+            let mut entry = Vec::with_capacity(first.message.len() + more.len() + 64);
             Entry::Letter(Letter {
                 bucket: place.bucket,
                 from: Party::Server(self.server),
                 at: Position {
-                    number: it.number,
+                    number: first.number,
                     ..stream.last
                 },
                 after,
                 port: "",
-                sender: self.sender(it.request),
-                body: &it.message,
+                sender: self.sender(first.request),
+                body: &first.message,
+                more: (last.number - first.number, &more),
             })
             .write(&mut entry);
-            after = it.number;
+            after = last.number;
             parcels.push(Parcel {
                 to: Party::Agent(place),
                 content: Content::Letter(entry),
@@ -232,21 +264,19 @@ impl Gateway {
     }
 
     /// Sends everything again that waits for a place.
-    pub(crate) fn send_all(&self, place: Place, parcels: &mut Vec<Parcel>) {
+    pub(crate) fn send_all(&mut self, place: Place, parcels: &mut Vec<Parcel>) {
         self.send(place, usize::MAX, parcels);
     }
 
-    /// Handles the answer to a request.
-    pub(crate) fn handle_answer(
-        &mut self,
-        incarnation: u64,
-        request: u64,
-        text: Option<Vec<u8>>,
-    ) -> Replies {
-        match incarnation == self.incarnation {
-            true => self.complete(request, Reply::Text(text)),
-            false => Vec::new(),
+    /// Handles answers, each after the incarnation and the number of its request.
+    pub(crate) fn handle_answers(&mut self, answers: Vec<(u64, u64, Option<Vec<u8>>)>) -> Replies {
+        let mut sends = Vec::with_capacity(answers.len());
+        for (incarnation, request, text) in answers {
+            if incarnation == self.incarnation {
+                self.complete_into(request, Reply::Text(text), &mut sends);
+            }
         }
+        sends
     }
 
     /// Handles an answer that an agent keeps until it is told that it arrived.
@@ -267,11 +297,17 @@ impl Gateway {
 
     /// Notes the answer to a request, and returns everything that clients may be sent now.
     fn complete(&mut self, request: u64, reply: Reply) -> Replies {
-        let Some((conn, place)) = self.requests.get(&request).copied() else {
-            return Vec::new();
+        let mut sends = Vec::new();
+        self.complete_into(request, reply, &mut sends);
+        sends
+    }
+
+    fn complete_into(&mut self, request: u64, reply: Reply, sends: &mut Replies) {
+        let Some((conn, place)) = self.requests.get(request).copied() else {
+            return;
         };
         if let Some(stream) = place.and_then(|place| self.streams.get_mut(&place))
-            && let Ok(at) = { &stream.waiting }.binary_search_by_key(&request, |it| it.request)
+            && let Some(at) = find(&stream.waiting, request, |it| it.request)
             && let Some(waiting) = stream.waiting.remove(at)
         {
             stream.sent.reset();
@@ -279,20 +315,17 @@ impl Gateway {
             self.is_full &= self.size > MAX_WAITING / 2;
         }
         let Some(conn) = conn else {
-            self.requests.remove(&request);
-            self.own.push((request, reply));
-            return Vec::new();
+            self.requests.remove(request);
+            return self.own.push((request, reply));
         };
         let Some(client) = self.clients.get_mut(&conn) else {
-            self.requests.remove(&request);
-            return Vec::new();
+            return self.requests.remove(request);
         };
         let is_answer = reply != Reply::Text(None);
         if is_answer {
-            self.requests.remove(&request);
+            self.requests.remove(request);
         }
-        let mut sends = Vec::new();
-        if let Ok(at) = client.replies.binary_search_by_key(&request, |it| it.0) {
+        if let Some(at) = find(&client.replies, request, |it| it.0) {
             client.replies[at].1 = Some(reply);
             if !is_answer {
                 client.unanswered.push_back(request);
@@ -300,7 +333,7 @@ impl Gateway {
             if client.unanswered.len() > MAX_UNANSWERED
                 && let Some(oldest) = client.unanswered.pop_front()
             {
-                self.requests.remove(&oldest);
+                self.requests.remove(oldest);
             }
             while client.replies.front().is_some_and(|(_, it)| it.is_some())
                 && let Some((request, Some(reply))) = client.replies.pop_front()
@@ -312,7 +345,6 @@ impl Gateway {
             client.unanswered.retain(|it| *it != request);
             sends.push((conn, request, reply));
         }
-        sends
     }
 
     /// Handles the news of how far this server's messages to a place took effect. Only matters if that
@@ -350,7 +382,7 @@ impl Gateway {
         let is_removed = |place: &Place| removed.contains(&place.agent);
         let requests = self.requests.iter();
         let requests = requests.filter(|(_, (_, place))| place.as_ref().is_some_and(is_removed));
-        let requests: Vec<_> = requests.map(|(request, _)| *request).collect();
+        let requests: Vec<_> = requests.map(|(request, _)| request).collect();
         let error = Reply::Error(ErrorCode::Uncertain, "the agent was removed".into());
         let complete = |request| self.complete(request, error.clone());
         let replies = requests.into_iter().flat_map(complete).collect();

@@ -134,6 +134,12 @@ pub fn check<A: Agent>(messages: u64) {
         if choose(20) == 0 {
             let mut snapshot = Vec::new();
             other.agent.snapshot(&mut snapshot);
+            let (mut parts, mut from) = (Vec::new(), Vec::new());
+            while !other.agent.snapshot_part(&mut from, 16, &mut parts) {}
+            assert_eq!(
+                parts, snapshot,
+                "the parts of its snapshot differ from the whole"
+            );
             let restored = A::restore(&snapshot);
             other.agent = restored.unwrap_or_else(|| panic!("it can't restore {snapshot:?}"));
         }

@@ -5,7 +5,6 @@
 //! the group with the oldest records stores everything again that it needs, at the end.
 
 use crate::codec::{Read, Write};
-use crate::replica::ToStore;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
@@ -14,6 +13,24 @@ const PIECE: usize = 1 << 20;
 
 /// Whose records they are: a replica's, or the server's own.
 pub(crate) type Owner = u64;
+
+/// What a group stores.
+#[derive(Debug)]
+pub(crate) enum ToStore {
+    /// A record. The replica must be told when it is durable.
+    Record(Vec<u8>),
+    /// A record that nothing waits for.
+    Note(Vec<u8>),
+    /// The beginning of a checkpoint, which replaces all earlier records once it has ended. Records may come
+    /// between its parts.
+    Begin,
+    /// A piece of its snapshot.
+    Piece(Vec<u8>),
+    /// Its end, with the length of the snapshot.
+    End(usize),
+    /// It will not end.
+    Abandon,
+}
 
 /// What a group needs of the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,6 +56,8 @@ pub(crate) struct Journal {
     needed: BTreeMap<Owner, Needed>,
     /// The size of what is needed, in all.
     pub(crate) needed_size: usize,
+    /// The position of the first record of each checkpoint that has not ended.
+    open: BTreeMap<Owner, u64>,
     /// Checkpoints that are not durable yet: the position of the last and of the first record.
     checkpoints: VecDeque<(u64, u64, Owner)>,
     /// Replicas that were deleted, each after the position of the record that says so. Until that is
@@ -152,21 +171,25 @@ impl Journal {
             ToStore::Note(record) => {
                 write(0, &record);
             }
-            ToStore::Checkpoint(snapshot, records) => {
+            ToStore::Begin => {
                 let first = write(1, &[]);
-                for piece in snapshot.chunks(PIECE) {
+                self.open.insert(group, first);
+            }
+            ToStore::Piece(bytes) => {
+                for piece in bytes.chunks(PIECE) {
                     write(2, piece);
                 }
-                for record in records {
-                    write(0, &record);
-                }
+            }
+            ToStore::Abandon => drop(self.open.remove(&group)),
+            ToStore::End(size) => {
                 let last = write(3, &[]);
+                let first = self.open.remove(&group).expect("the checkpoint has begun");
                 let needed = self.needed.entry(group).or_insert(Needed {
                     from: first,
                     size: 0,
                 });
-                let before = core::mem::replace(&mut needed.size, snapshot.len());
-                self.needed_size = self.needed_size - before + snapshot.len();
+                let before = core::mem::replace(&mut needed.size, size);
+                self.needed_size = self.needed_size - before + size;
                 self.checkpoints.push_back((last, first, group));
             }
         }
@@ -179,6 +202,7 @@ impl Journal {
 
     /// Notes that the last record deletes a replica.
     pub(crate) fn delete(&mut self, owner: Owner) {
+        self.open.remove(&owner);
         self.deleted
             .push_back((self.end().saturating_sub(1), owner));
     }
@@ -206,7 +230,10 @@ impl Journal {
         }
         let from = match durable {
             0 => None,
-            _ => self.needed.values().map(|needed| needed.from).min(),
+            _ => {
+                let needed = self.needed.values().map(|needed| &needed.from);
+                needed.chain(self.open.values()).min().copied()
+            }
         };
         let from = from.filter(|from| *from > self.first);
         while from.is_some_and(|from| self.first < from)
@@ -224,7 +251,8 @@ impl Journal {
             return None;
         }
         let (group, _) = self.needed.iter().min_by_key(|(_, needed)| needed.from)?;
-        let is_stored = self.checkpoints.iter().any(|(.., it)| it == group);
+        let is_stored =
+            self.open.contains_key(group) || self.checkpoints.iter().any(|(.., it)| it == group);
         let is_deleted = self.deleted.iter().any(|(_, it)| it == group);
         (!is_stored && !is_deleted).then_some(*group)
     }

@@ -3,7 +3,7 @@
 //! Every sender numbers what it sends to a place, and keeps it until it took effect there. So a message
 //! that is repeated takes effect once, and none takes effect before an earlier one.
 
-use crate::agent::{Address, Place};
+use crate::agent::{Address, Origin, Place};
 use crate::codec::{Read, Write};
 use crate::settings::{Orders, Settings};
 use crate::table::GroupId;
@@ -26,7 +26,7 @@ pub(crate) struct Position {
     pub(crate) number: u64,
 }
 
-/// A message to an agent.
+/// A message to an agent, or a run of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Letter<'a> {
     /// The bucket of the agent that receives it.
@@ -38,6 +38,32 @@ pub(crate) struct Letter<'a> {
     pub(crate) port: &'a str,
     pub(crate) sender: Address,
     pub(crate) body: &'a [u8],
+    /// How many messages of a server's clients follow with the next numbers, and each of them after the
+    /// distance of its request from the one before. A run is routed and admitted at the price of one.
+    pub(crate) more: (u64, &'a [u8]),
+}
+
+impl Letter<'_> {
+    /// Returns the position of its last message.
+    pub(crate) const fn last(&self) -> Position {
+        Position {
+            number: self.at.number.saturating_add(self.more.0),
+            ..self.at
+        }
+    }
+
+    /// Goes on to its next message, if there is one.
+    pub(crate) fn advance(&mut self) -> Option<()> {
+        let (count, rest) = &mut self.more;
+        let Origin::Client { request, .. } = &mut self.sender.0 else {
+            return None;
+        };
+        *count = count.checked_sub(1)?;
+        *request = request.checked_add(rest.number()?)?;
+        self.body = rest.bytes()?;
+        self.at.number = self.at.number.checked_add(1)?;
+        Some(())
+    }
 }
 
 /// A piece of a bucket that moves.
@@ -129,7 +155,7 @@ impl Entry<'_> {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Letter(letter) => {
-                out.push(1);
+                out.push(if letter.more.0 == 0 { 1 } else { 6 });
                 out.number(letter.bucket.into());
                 letter.from.write(out);
                 letter.at.write(out);
@@ -137,6 +163,10 @@ impl Entry<'_> {
                 out.bytes(letter.port.as_bytes());
                 letter.sender.write(out);
                 out.bytes(letter.body);
+                if let (count @ 1.., more) = letter.more {
+                    out.number(count);
+                    out.bytes(more);
+                }
             }
             Self::Took(bucket, party, at) => {
                 out.push(2);
@@ -172,7 +202,7 @@ impl Entry<'_> {
 impl<'a> Entry<'a> {
     pub(crate) fn read(from: &mut &'a [u8]) -> Option<Self> {
         Some(match from.byte()? {
-            1 => Self::Letter(Letter {
+            tag @ (1 | 6) => Self::Letter(Letter {
                 bucket: from.small()?,
                 from: Party::read(from)?,
                 at: Position::read(from)?,
@@ -180,6 +210,10 @@ impl<'a> Entry<'a> {
                 port: from.text()?,
                 sender: Address::read(from)?,
                 body: from.bytes()?,
+                more: match tag {
+                    1 => (0, &[]),
+                    _ => (from.number()?, from.bytes()?),
+                },
             }),
             2 => Self::Took(from.small()?, Party::read(from)?, Position::read(from)?),
             3 => Self::Settings(from.number()?, Settings::read(from)?, Orders::read(from)?),

@@ -7,7 +7,7 @@
 //!
 //! # Rules
 //! - An agent is a state machine on a log of its own with one to n replicas, which `chatroom-consensus`
-//!   decides. With a single replica that stores nothing, messages take effect at once.
+//!   decides, by a majority or along a chain. With a single replica that stores nothing, messages take effect at once.
 //! - Every sender numbers its messages to a place, and keeps them until they took effect there. So each
 //!   takes effect once and in order, whatever fails. What an agent sends is part of its state: the leader
 //!   of its replicas sends it once it is decided, and the next leader goes on.
@@ -51,8 +51,9 @@ mod spec_text;
 mod state;
 mod table;
 mod types;
+mod window;
 
-pub use agent::{Address, Agent, AgentType, Key, MAX_MESSAGE, Output, Turn};
+pub use agent::{Address, Agent, AgentType, Guard, Key, MAX_MESSAGE, Output, Turn};
 pub use composition::{AgentSpec, BUCKETS, Composition, MAX_AGENTS, Mistake};
 pub use event::AgentsEvent;
 pub use reference::{Answer, Fault, Reference, Unfinished};

@@ -273,7 +273,9 @@ impl Reference {
                 ..Group::default()
             });
             known.servers.extend(it.hosts());
-            known.voters = known.voters.min(it.voters.len());
+            // A chain may shrink to one replica.
+            let is_chain = it.chain.is_some() && !self.is_ephemeral;
+            known.voters = known.voters.min(if is_chain { 1 } else { it.voters.len() });
         }
         let version = directory.table.version;
         if version >= self.directory.table.version {
@@ -378,6 +380,7 @@ impl Reference {
             })?,
             AgentsEvent::Leading { .. }
             | AgentsEvent::Outdated
+            | AgentsEvent::Panicked { .. }
             | AgentsEvent::Restored { .. }
             | AgentsEvent::Lost { .. }
             | AgentsEvent::Differs { .. } => {}
@@ -474,9 +477,8 @@ impl Reference {
         let texts: Vec<_> = { found.answers.iter() }
             .filter_map(|(_, text)| text.clone())
             .collect();
-        let (asked, message) = (found.step, echo(&found.message));
-        check(!texts.is_empty(), Self::ANSWERS, [asked, step], || {
-            let sender = sender.describe();
+        check(!texts.is_empty(), Self::ANSWERS, [found.step, step], || {
+            let (sender, message) = (sender.describe(), echo(&found.message));
             format!("{sender}, {message}, is answered, though no agent has answered it")
         })?;
         gateway.remove(request);
@@ -491,12 +493,11 @@ impl Reference {
         observed: &Observed,
     ) -> Result<(), Fault> {
         // The version that gave it its settings. It may only have been prepared there.
-        let (_, directory) = self
-            .versions
-            .get(&observed.version)
-            .cloned()
-            .unwrap_or_default();
-        let Some(spec) = directory.agents.iter().find(|it| *it.name == *agent) else {
+        let version = self.versions.get(&observed.version);
+        let directory = version.map(|(_, it)| Arc::clone(it)).unwrap_or_default();
+        let spec = directory.find(agent).map(|index| &directory.agents[index]);
+        let Some(spec) = spec.or_else(|| directory.agents.iter().find(|it| *it.name == *agent))
+        else {
             return check(false, Self::AGREEMENT, [step], || {
                 format!("server {server} runs {agent} by a table that nobody has decided")
             });
@@ -561,7 +562,7 @@ impl Reference {
         }
         life.settings = (observed.version, Arc::clone(&spec.settings));
         self.receive(step, (spec, place, at), observed)?;
-        self.run(step, (place, at), observed);
+        self.run(step, (spec, place, at), observed);
         Ok(())
     }
 
@@ -782,7 +783,7 @@ impl Reference {
     }
 
     /// Runs the agent on a message, and notes what it sends.
-    fn run(&mut self, step: u64, (place, at): (Place, usize), observed: &Observed) {
+    fn run(&mut self, step: u64, (spec, place, at): (&Agent, Place, usize), observed: &Observed) {
         let author = (place, self.epochs(place));
         let Some(life) = self.buckets.get_mut(&place).map(|lives| &mut lives[at]) else {
             return;
@@ -797,7 +798,8 @@ impl Reference {
             attributes: &settings.attributes,
             outputs: &mut outputs,
         };
-        life.agent.handle(&mut turn, &observed.message);
+        spec.kind
+            .handle(&mut *life.agent, &mut turn, &observed.message);
         // All answers to the client that sent the message are one.
         let mut answer: Option<Vec<u8>> = None;
         let mut answers = Vec::new();

@@ -1,26 +1,30 @@
 //! One replica of a group: its log, its state, and what its leader does for the others.
 
 mod changes;
+mod rule;
+mod snapshots;
 
 use crate::agent::{Address, Origin};
-use crate::codec::{PIECE, Read, Write};
-use crate::consensus_codec::{members, read_message, read_record, write_message, write_record};
+use crate::codec::{Read, Write};
+use crate::consensus_codec::{read_message, read_record, write_message, write_record};
 use crate::event::AgentsEvent;
+use crate::journal::ToStore;
 use crate::letter::{Entry, Letter, Party, Position};
 use crate::parcel::{Content, Parcel};
 use crate::proposals::Proposals;
 use crate::state::{ALL, Effects, Mail, Scope, State, place};
-use crate::table::TABLE;
+use crate::table::{Chain, TABLE, mix};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use changes::Duties;
 use chatroom_consensus::{
-    Attempt, Bytes, Change, Config, Consensus, Disk, InitialQuorum, MAX_ANSWER, Members,
-    Memberships, Message, Output, Record,
+    Attempt, Bytes, Change, Config, Consensus, Disk, Members, Message, Output, Record,
 };
 use chatroom_machine::{Duration, Instant};
+use rule::Rule;
+use snapshots::Snapshots;
 
 /// How long a letter may wait for its effect before everything that waits is sent again. The pause
 /// doubles.
@@ -31,7 +35,7 @@ pub(crate) const RESEND: Duration = Duration::from_millis(300);
 enum Log {
     /// At once: there is one replica, and it stores nothing.
     Direct,
-    Decided(Box<Consensus<Bytes, InitialQuorum>>),
+    Decided(Box<Consensus<Bytes, Rule>>),
 }
 
 #[derive(Debug)]
@@ -59,20 +63,9 @@ pub(crate) struct Replica {
     disk_is_full: bool,
     /// Slots below this one are stored as decided.
     recorded: u64,
-    /// The snapshot that peers are receiving, and its slot.
-    sends: Option<(u64, Arc<[u8]>)>,
-    receives: Option<Receiving>,
-}
-
-/// A snapshot that a replica receives. Each peer has one of another slot, so it stays with the first.
-#[derive(Debug)]
-struct Receiving {
-    from: u32,
-    /// The peer whose answer the log waits for, if it would have asked another one.
-    instead_of: Option<u32>,
-    slot: u64,
-    length: u64,
-    bytes: Vec<u8>,
+    snapshots: Snapshots,
+    /// The version of its chain's members, if it is in one.
+    chain: Option<u64>,
 }
 
 /// A message to the other replicas of a group.
@@ -114,16 +107,10 @@ impl Wishes {
         ];
         lists == [0; 4] && self.taken.is_empty()
     }
-}
 
-#[derive(Debug)]
-pub(crate) enum ToStore {
-    /// A record. The replica must be told when it is durable.
-    Record(Vec<u8>),
-    /// A record that nothing waits for.
-    Note(Vec<u8>),
-    /// A [checkpoint](Replica::checkpoint), which replaces all earlier records.
-    Checkpoint(Vec<u8>, Vec<Vec<u8>>),
+    pub(crate) fn has_none(&self) -> bool {
+        self.is_empty() && self.parcels.len() + self.answers.len() + self.events.len() == 0
+    }
 }
 
 /// The server of a replica, and the moment.
@@ -144,6 +131,10 @@ pub(crate) struct Here<'a> {
     /// The size in bytes of the decided slots that are kept in memory for replicas that are slightly
     /// behind. There may be twice as many.
     pub(crate) kept: usize,
+    /// How many bytes of a snapshot are written or stored at a time.
+    pub(crate) piece: usize,
+    /// The group's chain. Without stored states there is none, since its last member could not come back.
+    pub(crate) chain: Option<&'a Chain>,
 }
 
 impl Here<'_> {
@@ -152,12 +143,24 @@ impl Here<'_> {
         self.scope.group.seat(self.server).unwrap_or_default()
     }
 
-    /// Returns the voters of a replica that knows nothing of the log.
+    /// Returns the voters unless the log has others: the members of a chain, or else those that begin it.
     fn founders(&self) -> Members {
-        match self.scope.group.founders {
+        let group = self.scope.group;
+        let members: Members = match self.chain {
+            None => Members::initial(0..group.founders),
+            Some(chain) => { chain.members.iter() }
+                .filter_map(|it| {
+                    Some((
+                        group.seat(it.server)?,
+                        mix(it.disk, group.since(it.server)?),
+                    ))
+                })
+                .collect(),
+        };
+        match members.is_empty() {
             // No server has this disk.
-            0 => [(0, u64::MAX)].into_iter().collect(),
-            founders => Members::initial(0..founders),
+            true => [(0, u64::MAX)].into_iter().collect(),
+            false => members,
         }
     }
 }
@@ -207,7 +210,10 @@ impl Replica {
                 id: here.own(),
                 servers: here.servers,
                 members: here.founders(),
-                quorums: InitialQuorum::All,
+                quorums: Rule {
+                    is_chain: here.chain.is_some(),
+                    ..Rule::default()
+                },
                 pause,
             }))),
         };
@@ -226,12 +232,12 @@ impl Replica {
             is_stored,
             disk_is_full: false,
             recorded: 0,
-            sends: None,
-            receives: None,
+            snapshots: Snapshots::default(),
+            chain: here.chain.map(|it| it.version),
         }
     }
 
-    fn consensus(&mut self) -> Option<&mut Consensus<Bytes, InitialQuorum>> {
+    fn consensus(&mut self) -> Option<&mut Consensus<Bytes, Rule>> {
         match &mut self.log {
             Log::Direct => None,
             Log::Decided(consensus) => Some(consensus),
@@ -267,13 +273,15 @@ impl Replica {
         if group.is_spare || group.is_changing && !is_voter && !group.steady.contains(&server) {
             return None;
         }
+        let chain = self.chain.and(group.chain.as_ref());
+        let joins = chain.is_some_and(|it| !it.is_complete_at(server));
         if !consensus.has_quorum() {
             Some("too few of its replicas are up")
         } else if !consensus.knows_leader() {
             Some("no leader is known")
         } else if consensus.is_behind() {
             Some("this server is behind")
-        } else if !consensus.has_vote() {
+        } else if !consensus.has_vote() || joins {
             Some("this server has no vote yet")
         } else {
             None
@@ -307,8 +315,30 @@ impl Replica {
         self.run(here, wishes);
     }
 
+    /// Called when the table has changed, before sessions with peers begin or end.
+    pub(crate) fn follow_chain(&mut self, here: Here<'_>) {
+        let version = here.chain.map(|it| it.version);
+        if core::mem::replace(&mut self.chain, version) != version
+            && let Some(consensus) = self.consensus()
+        {
+            consensus.set_members(here.now, here.founders());
+        }
+    }
+
+    /// Stops leading for good, if the others can go on without this replica. Returns whether it has led.
+    pub(crate) fn retire(&mut self) -> bool {
+        let Some(consensus) = self.consensus() else {
+            return false;
+        };
+        let group = consensus.group();
+        let members = group.memberships().at(consensus.frontier());
+        let is_spare = group.voters_up(members) > group.quorum(members);
+        consensus.quorums_mut().is_retiring = is_spare;
+        is_spare && consensus.leads().is_some()
+    }
+
     pub(crate) fn handle_peer(&mut self, peer: u32, is_up: bool) {
-        self.receives.take_if(|it| it.from == peer);
+        self.snapshots.forget(peer);
         match self.consensus() {
             Some(consensus) if is_up => consensus.handle_peer_up(peer),
             Some(consensus) => consensus.handle_peer_down(peer),
@@ -331,14 +361,17 @@ impl Replica {
     ) {
         match message {
             ToReplica::Consensus(message) => {
-                let receives = self.receives.as_mut();
-                let ends =
-                    receives.filter(|it| it.from == from && matches!(message, Message::Tip(_)));
-                let instead_of = ends.and_then(|it| it.instead_of.take());
+                let mut from = from;
+                if let Message::Tip(_) = message {
+                    self.handle_tip(here, from);
+                } else if let Message::P2a(ballot, ..) = message
+                    && self.chain.is_some()
+                    && ballot.server != here.own()
+                {
+                    from = ballot.server;
+                    self.pass_on(here, from, message.clone(), wishes);
+                }
                 if let Some(consensus) = self.consensus() {
-                    if let Some(peer) = instead_of {
-                        end_answer(consensus, here.now, peer);
-                    }
                     consensus.handle_message(here.now, from, message);
                 }
             }
@@ -346,6 +379,24 @@ impl Replica {
             ToReplica::Piece(slot, length, at, bytes) => {
                 self.handle_piece(here, from, (slot, length, at), &bytes, wishes);
             }
+        }
+    }
+
+    /// Sends a proposal to the next replica of a chain that is up, unless this one is its tail.
+    fn pass_on(
+        &mut self,
+        here: Here<'_>,
+        head: u32,
+        proposal: Message<Bytes>,
+        wishes: &mut Wishes,
+    ) {
+        let Some(peers) = self.consensus().map(|it| it.group().peers()) else {
+            return;
+        };
+        let seats = (1..here.servers).map(|step| (here.own() + step) % here.servers);
+        let mut behind = seats.take_while(|seat| *seat != head);
+        if let Some(next) = behind.find(|seat| peers[*seat as usize].up) {
+            send(here, next, &ToReplica::Consensus(proposal), wishes);
         }
     }
 
@@ -363,7 +414,7 @@ impl Replica {
             }
             _ => return,
         };
-        let (bucket, from, at, after) = (letter.bucket, letter.from, letter.at, letter.after);
+        let (bucket, from, at, after) = (letter.bucket, letter.from, letter.last(), letter.after);
         let taken = self.state.taken(bucket, from);
         if at > taken {
             self.proposals
@@ -435,7 +486,9 @@ impl Replica {
                     || self.disk_is_full
                     || self.is_stored && self.recorded < self.next
                     || consensus.leads().is_some()
-                        && (self.is_sending() || !self.has_its_voters() || misses_voter(consensus))
+                        && (self.is_sending()
+                            || self.chain.is_none()
+                                && (!self.has_its_voters() || misses_voter(consensus)))
             }
         }
     }
@@ -454,8 +507,10 @@ impl Replica {
             }
             consensus.handle_tick(here.now);
             self.record(here, wishes);
-            self.mend_members(here, wishes);
-            self.change_voters(here, wishes);
+            if self.chain.is_none() {
+                self.mend_members(here, wishes);
+                self.change_voters(here, wishes);
+            }
         }
         if self.leads() && self.state.waiting > 0 && self.resent.is_late(here.now, RESEND) {
             self.resent.repeat(here.now);
@@ -519,18 +574,23 @@ impl Replica {
                     let (proposals, state) = (&mut self.proposals, &self.state);
                     let waits = proposals.wait(now, state, scope);
                     consensus.propose(now, waits, || proposals.next(now, state, scope, epoch));
-                    let mut is_idle = true;
-                    while let Some(output) = self.consensus().and_then(Consensus::poll) {
-                        is_idle = false;
-                        self.carry_out(here, output, wishes);
-                    }
-                    if is_idle {
+                    if !self.drain(here, wishes) {
                         break;
                     }
                 }
             }
         }
         self.post(here, wishes);
+    }
+
+    /// Does what the log asks for, and returns whether there was anything.
+    fn drain(&mut self, here: Here<'_>, wishes: &mut Wishes) -> bool {
+        let mut was_busy = false;
+        while let Some(output) = self.consensus().and_then(Consensus::poll) {
+            was_busy = true;
+            self.carry_out(here, output, wishes);
+        }
+        was_busy
     }
 
     fn carry_out(&mut self, here: Here<'_>, output: Output<Bytes>, wishes: &mut Wishes) {
@@ -541,18 +601,12 @@ impl Replica {
                     consensus.handle_message(here.now, own, message);
                 }
             }
-            Output::Send(to, message) => {
-                // A replica that receives a snapshot goes on with that.
-                let next = self.next;
-                self.receives.take_if(|it| it.slot <= next);
-                match (&mut self.receives, message) {
-                    (Some(it), Message::Learn(_)) => {
-                        it.instead_of = Some(to).filter(|to| *to != it.from);
-                        let fetch = ToReplica::Fetch(it.slot, it.bytes.len() as u64);
-                        send(here, it.from, &fetch, wishes);
-                    }
-                    (_, message) => send(here, to, &ToReplica::Consensus(message), wishes),
-                }
+            Output::Send(to, Message::Learn(first)) => self.learn(here, to, first, wishes),
+            // The end of an answer comes after the snapshot.
+            Output::Send(to, Message::Tip(_)) if self.snapshots.are_awaited_by(to) => {}
+            Output::Send(to, message) => send(here, to, &ToReplica::Consensus(message), wishes),
+            Output::Broadcast(proposal @ Message::P2a(..)) if self.chain.is_some() => {
+                self.pass_on(here, own, proposal, wishes);
             }
             Output::Broadcast(message) => {
                 let message = ToReplica::Consensus(message);
@@ -565,7 +619,7 @@ impl Replica {
                 wishes.records.push((here.group, record));
             }
             Output::Store(_) => self.handle_stored(1),
-            Output::SendSnapshot(to) => self.send_snapshot(here, to, (0, 0), wishes),
+            Output::SendSnapshot(to) => self.await_snapshot(to),
             Output::Decided(slot, value) => {
                 self.next = slot + 1;
                 if let Bytes::Data(value) = value {
@@ -619,6 +673,10 @@ impl Replica {
             let agent = Arc::clone(&here.scope.agent.name);
             wishes.events.push(AgentsEvent::Unreadable { agent });
         }
+        if effects.panicked {
+            let agent = Arc::clone(&here.scope.agent.name);
+            wishes.events.push(AgentsEvent::Panicked { agent });
+        }
         if self.leads() {
             for (bucket, from) in effects.took {
                 if matches!(from, Party::Agent(_)) {
@@ -659,6 +717,7 @@ impl Replica {
                             port,
                             sender,
                             body,
+                            more: (0, &[]),
                         })
                         .write(&mut entry);
                         Content::Letter(entry)
@@ -669,177 +728,10 @@ impl Replica {
             }
         }
     }
-
-    /// Drops decided slots from memory.
-    fn shorten(&mut self, kept: usize) {
-        let next = self.next;
-        // A peer that receives a snapshot needs what is decided meanwhile, or else another one.
-        let sends = self.sends.as_ref().map_or(0, |(_, bytes)| bytes.len());
-        let Log::Decided(consensus) = &mut self.log else {
-            return;
-        };
-        let log = consensus.log();
-        if log.bytes() < 2 * kept + sends {
-            return;
-        }
-        self.sends = None;
-        let mut left = log.bytes() - kept;
-        let below = log.range(log.first()).find_map(|(slot, value)| {
-            let size = chatroom_consensus::Value::size(value);
-            left = left.saturating_sub(size);
-            (left == 0).then_some(slot)
-        });
-        consensus.forget_below(below.unwrap_or(next).min(next));
-    }
-
-    /// Returns the whole state, with the slot below which it covers everything.
-    fn snapshot(&mut self) -> Vec<u8> {
-        let next = self.next;
-        let mut out = Vec::new();
-        out.number(next);
-        let memberships = self.consensus().map(|it| members(it.group().memberships()));
-        out.bytes(memberships.unwrap_or_default().as_bytes());
-        self.state.write(&mut out);
-        self.size = out.len() as u64;
-        out
-    }
-
-    /// Goes on with a snapshot. Returns whether it is valid.
-    fn restore(&mut self, here: Here<'_>, mut snapshot: &[u8]) -> bool {
-        let (size, first) = (snapshot.len() as u64, here.founders());
-        let from = &mut snapshot;
-        let parsed = from.number().and_then(|next| {
-            let memberships = Memberships::read(&mut from.text()?.as_bytes(), &first)?;
-            Some((next, memberships, State::read(here.scope, from)?))
-        });
-        let Some((next, memberships, state)) = parsed.filter(|_| from.is_empty()) else {
-            return false;
-        };
-        (self.next, self.state, self.size) = (next, state, size);
-        if let Some(consensus) = self.consensus() {
-            consensus.restore(here.now, next, memberships);
-        }
-        true
-    }
-
-    /// Returns everything that must be stored so that all earlier records may be discarded: a snapshot,
-    /// and records.
-    pub(crate) fn checkpoint(&mut self) -> (Vec<u8>, Vec<Vec<u8>>) {
-        (self.snapshot(), self.records())
-    }
-
-    /// Returns the records that a snapshot of this moment does not replace.
-    fn records(&mut self) -> Vec<Vec<u8>> {
-        let next = self.next;
-        self.recorded = next;
-        let records = self.consensus();
-        let records = records.map(|it| it.records_after(next).map(|it| encode(&it)).collect());
-        records.unwrap_or_default()
-    }
-
-    /// Sends a peer part of a snapshot, from an offset if it is the wanted one.
-    fn send_snapshot(
-        &mut self,
-        here: Here<'_>,
-        to: u32,
-        (wanted, at): (u64, u64),
-        wishes: &mut Wishes,
-    ) {
-        let first = self.consensus().map_or(0, |it| it.log().first());
-        // All peers get the same one, or each would make the others begin again.
-        if self.sends.as_ref().is_none_or(|(slot, _)| *slot < first) {
-            self.sends = Some((self.next, self.snapshot().into()));
-        }
-        let Some((next, bytes)) = self.sends.clone() else {
-            return;
-        };
-        let at = match next == wanted {
-            true => usize::try_from(at).unwrap_or(usize::MAX),
-            false => 0,
-        };
-        let end = bytes.len().min(at.saturating_add(MAX_ANSWER));
-        for from in (at..end).step_by(PIECE) {
-            let piece = bytes[from..end.min(from + PIECE)].to_vec();
-            let piece = ToReplica::Piece(next, bytes.len() as u64, from as u64, piece);
-            send(here, to, &piece, wishes);
-        }
-        let frontier = self.consensus().map_or(0, |it| it.frontier());
-        let tip = ToReplica::Consensus(Message::Tip(frontier));
-        send(here, to, &tip, wishes);
-    }
-
-    fn handle_piece(
-        &mut self,
-        here: Here<'_>,
-        from: u32,
-        (slot, length, at): (u64, u64, u64),
-        bytes: &[u8],
-        wishes: &mut Wishes,
-    ) {
-        let next = self.next;
-        let instead_of = self.receives.as_ref().and_then(|it| it.instead_of);
-        let Some(consensus) = self.consensus() else {
-            return;
-        };
-        consensus.handle_snapshot_part(here.now, instead_of.unwrap_or(from));
-        if slot <= next {
-            return;
-        }
-        if consensus.is_candidate() {
-            // No peer promises anything to a replica that lacks a snapshot: let another one lead.
-            consensus.step_down(here.now);
-        }
-        if at == 0
-            && self
-                .receives
-                .as_ref()
-                .is_none_or(|it| (it.from, it.slot) != (from, slot))
-        {
-            let bytes = Vec::new();
-            self.receives = Some(Receiving {
-                from,
-                instead_of,
-                slot,
-                length,
-                bytes,
-            });
-        }
-        let is_next =
-            |it: &&mut Receiving| (it.from, it.slot, it.bytes.len() as u64) == (from, slot, at);
-        let Some(receiving) = self.receives.as_mut().filter(is_next) else {
-            return;
-        };
-        receiving.bytes.extend_from_slice(bytes);
-        if let Some(whole) = self
-            .receives
-            .take_if(|it| it.bytes.len() as u64 >= it.length)
-        {
-            if self.restore(here, &whole.bytes) {
-                wishes.events.push(AgentsEvent::Restored {
-                    agent: Arc::clone(&here.scope.agent.name),
-                    shard: here.scope.shard,
-                });
-                wishes.skipped.push(here.group);
-                if self.is_stored {
-                    let checkpoint = ToStore::Checkpoint(whole.bytes, self.records());
-                    wishes.records.push((here.group, checkpoint));
-                }
-            }
-            if let Some((consensus, peer)) = self.consensus().zip(instead_of) {
-                end_answer(consensus, here.now, peer);
-            }
-        }
-    }
-}
-
-/// Lets a log stop waiting for a peer, because another one has answered instead.
-fn end_answer(consensus: &mut Consensus<Bytes, InitialQuorum>, now: Instant, peer: u32) {
-    let frontier = consensus.group().peers()[peer as usize].status.frontier;
-    consensus.handle_message(now, peer, Message::Tip(frontier));
 }
 
 /// Returns the members that are up with another disk, each with that disk.
-fn replaced(consensus: &Consensus<Bytes, InitialQuorum>, members: &Members) -> Vec<(u32, u64)> {
+fn replaced(consensus: &Consensus<Bytes, Rule>, members: &Members) -> Vec<(u32, u64)> {
     let disks = consensus.group().up().map(|(peer, it)| (peer, it.disk));
     let is_new = |(peer, disk): &(u32, u64)| {
         let known = members.disk(*peer);
@@ -849,7 +741,7 @@ fn replaced(consensus: &Consensus<Bytes, InitialQuorum>, members: &Members) -> V
 }
 
 /// Returns whether a voter is up that has lost its vote with its disk.
-fn misses_voter(consensus: &Consensus<Bytes, InitialQuorum>) -> bool {
+fn misses_voter(consensus: &Consensus<Bytes, Rule>) -> bool {
     !replaced(consensus, consensus.group().memberships().latest()).is_empty()
 }
 

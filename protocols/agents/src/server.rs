@@ -1,5 +1,6 @@
 //! A server's host for all of its agents.
 
+mod chains;
 #[doc(hidden)]
 pub mod flaws;
 mod operator;
@@ -17,12 +18,12 @@ use crate::directory::Directory;
 use crate::event::AgentsEvent;
 use crate::frame::{Hello, Item};
 use crate::gateway::{Gateway, Replies, Reply};
-use crate::journal::{Journal, Owner, Recovery};
+use crate::journal::{Journal, Owner, Recovery, ToStore};
 use crate::letter::Party;
 use crate::parcel::{Content, Parcel};
-use crate::replica::{Here, Replica, ToReplica, ToStore, Wishes};
+use crate::replica::{Here, Replica, ToReplica, Wishes};
 use crate::state::Scope;
-use crate::table::{GroupId, Table};
+use crate::table::{GroupId, Table, mix};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -34,7 +35,7 @@ use chatroom_core::{
     Refusal, Times,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
-use versions::{Versions, mix, owner};
+use versions::{Versions, owner};
 
 /// The only volume.
 const LOG: VolumeId = VolumeId(0);
@@ -49,6 +50,10 @@ const STEPS: usize = 10_000;
 /// How many bytes may wait for the disk, in addition to twice the size of all snapshots, before replicas
 /// neither lead nor accept anything, until it is half as much.
 const UNSAVED_MAX: usize = 32 << 20;
+/// The pause between two pieces of a snapshot, in which others get the processor.
+const BREAK: Duration = Duration::from_micros(100);
+/// The time for a sync from which a snapshot is stored all at once: a sync for each piece would take too long.
+const SLOW_DISK: Duration = Duration::from_millis(100);
 /// What stores the identity of the disk and the table, as if they were replicas.
 const DISK: Owner = 0;
 const TABLE_RECORD: Owner = 1;
@@ -105,6 +110,12 @@ pub struct Agents {
     /// When to look at single groups.
     alarms: BTreeSet<(Instant, usize)>,
     alarm_of: BTreeMap<usize, Instant>,
+    /// Replicas with an unfinished snapshot, each with the position below which the log must be durable before
+    /// it goes on, and when the next ones may.
+    working: BTreeMap<Owner, u64>,
+    works_at: Option<Instant>,
+    /// If the server is about to end: the replicas that have led, and know no other leader yet.
+    handing_over: Option<Vec<Owner>>,
 }
 
 #[derive(Debug, Default)]
@@ -144,6 +155,13 @@ impl Agents {
             observes: cx.observes(),
             generation: self.replicas[group].as_ref().map_or(0, |it| it.generation),
             kept: self.kept,
+            piece: match cx.storing_time() < SLOW_DISK {
+                true => 2 * self.kept,
+                false => usize::MAX,
+            },
+            chain: { &directory.group(group).chain }
+                .as_ref()
+                .filter(|_| !self.is_ephemeral),
         }
     }
 
@@ -194,11 +212,8 @@ impl Agents {
 
     /// Sends a message to a place: a client's, or the server's own. Returns the number of the request.
     fn submit(&mut self, cx: &Cx<'_>, message: (Option<Conn>, &[u8]), place: Place) -> u64 {
-        let mut parcels = Vec::new();
-        let request = self.gateway.submit(cx.now(), message, place, &mut parcels);
-        self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
         self.ticks_at.get_or_insert(cx.now() + TICK);
-        request
+        self.gateway.submit(cx.now(), message, place)
     }
 
     /// Handles what is for this server's clients.
@@ -210,9 +225,9 @@ impl Agents {
             }
             Content::Answer(from, at, after, mail) => {
                 if self.gateway.receive(from, (at, after), &mut parcels)
-                    && let Some((incarnation, request, text)) = mail.into_answer()
+                    && let Some(answer) = mail.into_answer()
                 {
-                    let replies = self.gateway.handle_answer(incarnation, request, text);
+                    let replies = self.gateway.handle_answers([answer].into());
                     self.reply(cx, replies);
                 }
             }
@@ -222,6 +237,14 @@ impl Agents {
     }
 
     fn reply(&self, cx: &mut Cx<'_>, replies: Replies) {
+        // Answers in a row to one client are queued together.
+        let mut lines = (None, Vec::new());
+        let send = |cx: &mut Cx<'_>, (client, text): &mut (Option<Conn>, Vec<u8>)| {
+            if let Some(client) = client.take() {
+                cx.reply(client, text);
+                text.clear();
+            }
+        };
         for (client, request, reply) in replies {
             if cx.observes() && reply != Reply::Text(None) {
                 cx.emit(AgentsEvent::Answered {
@@ -231,18 +254,29 @@ impl Agents {
                 });
             }
             match reply {
-                Reply::Text(Some(mut text)) => {
-                    text.push(b'\n');
-                    cx.reply(client, &text);
+                Reply::Text(Some(text)) => {
+                    if lines.0 != Some(client) {
+                        send(cx, &mut lines);
+                    }
+                    lines.0 = Some(client);
+                    lines.1.extend(text);
+                    lines.1.push(b'\n');
                 }
                 Reply::Text(None) => {}
-                Reply::Error(code, why) => cx.refuse_with(client, code, &why),
+                Reply::Error(code, why) => {
+                    send(cx, &mut lines);
+                    cx.refuse_with(client, code, &why);
+                }
             }
         }
+        send(cx, &mut lines);
     }
 
     /// Does what replicas want.
     fn grant(&mut self, cx: &mut Cx<'_>) {
+        if self.wishes.has_none() {
+            return;
+        }
         let wishes = core::mem::take(&mut self.wishes);
         for event in wishes.events {
             cx.emit(event);
@@ -254,8 +288,8 @@ impl Agents {
             let id = self.directory.group(group).id;
             self.push(cx, server, &Item::Replica(id, &message));
         }
-        for (incarnation, request, text) in wishes.answers {
-            let replies = self.gateway.handle_answer(incarnation, request, text);
+        if !wishes.answers.is_empty() {
+            let replies = self.gateway.handle_answers(wishes.answers);
             self.reply(cx, replies);
         }
         let parcels = wishes.parcels.into_iter().map(|parcel| (0, parcel));
@@ -313,6 +347,12 @@ impl Agents {
             return;
         };
         replica.run(here, &mut self.wishes);
+        if replica.has_work()
+            && let Some(owner) = owner(&directory, group, self.id)
+            && *self.working.entry(owner).or_default() <= self.journal.durable
+        {
+            self.works_at.get_or_insert(cx.now() + BREAK);
+        }
         if replica.needs_ticks() {
             self.ticking.insert(group);
             self.ticks_at.get_or_insert(cx.now() + TICK);
@@ -351,7 +391,7 @@ impl Agents {
     }
 
     /// Handles a message to a replica. Returns `None` if it is invalid.
-    fn hand_over(
+    fn deliver(
         &mut self,
         cx: &mut Cx<'_>,
         peer: u32,
@@ -394,7 +434,7 @@ impl Agents {
                     .filter(|it| self.replicas[*it].is_none())
             };
             match Item::read(from)? {
-                Item::Replica(id, message) => self.hand_over(cx, peer, id, message)?,
+                Item::Replica(id, message) => self.deliver(cx, peer, id, message)?,
                 Item::Parcel(hops, parcel) => self.parcels.push_back((hops, parcel)),
                 Item::Hello(hello) => self.meet(cx, peer, hello),
                 Item::Leads(id, size) => {
@@ -441,6 +481,11 @@ impl Agents {
     fn settle(&mut self, cx: &mut Cx<'_>) {
         for _ in 0..STEPS {
             self.grant(cx);
+            if !self.gateway.unsent.is_empty() {
+                let mut parcels = Vec::new();
+                self.gateway.flush(&mut parcels);
+                self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
+            }
             if let Some((hops, parcel)) = self.parcels.pop_front() {
                 self.route(cx, hops, parcel);
             } else if let Some(group) = self.dirty.pop_first() {
@@ -448,7 +493,7 @@ impl Agents {
             } else {
                 self.tend_table(cx);
                 self.send_again_to_reachable(cx.now());
-                if self.parcels.is_empty() && self.dirty.is_empty() {
+                if !self.is_busy() {
                     break;
                 }
             }
@@ -463,17 +508,75 @@ impl Agents {
         for peer in 0..self.peers.len() as u32 {
             self.send(cx, peer);
         }
+        self.end_hand_over(cx);
+    }
+
+    /// Returns whether anything is left for [`settle`](Self::settle).
+    fn is_busy(&self) -> bool {
+        !(self.parcels.is_empty()
+            && self.dirty.is_empty()
+            && self.reachable.is_empty()
+            && self.gateway.unsent.is_empty())
+    }
+
+    /// Ends the server if it was asked to, once others lead all that it has led.
+    fn end_hand_over(&mut self, cx: &mut Cx<'_>) {
+        let Some(waiting) = &mut self.handing_over else {
+            return;
+        };
+        let replica = |owner: &Owner| self.replicas[*self.owners.get(owner)?].as_ref();
+        waiting.retain(|owner| replica(owner).is_some_and(|it| it.leader().is_none()));
+        if waiting.is_empty() && !self.gateway.is_waiting() {
+            cx.shut_down();
+        }
+    }
+
+    /// Lets replicas go on with their snapshots, each once the disk has its last piece.
+    fn work(&mut self, cx: &mut Cx<'_>) {
+        let (directory, durable) = (Arc::clone(&self.directory), self.journal.durable);
+        let ready = self.working.iter().filter(|(_, end)| **end <= durable);
+        for owner in Vec::from_iter(ready.map(|(owner, _)| *owner)) {
+            self.working.remove(&owner);
+            let Some(&group) = self.owners.get(&owner) else {
+                continue;
+            };
+            let (here, end) = (self.here(cx, &directory, group), self.journal.end());
+            if let Some(replica) = &mut self.replicas[group] {
+                replica.work(here, &mut self.wishes);
+                self.dirty.insert(group);
+            }
+            self.grant(cx);
+            if self.journal.end() > end {
+                self.working.insert(owner, self.journal.end());
+            }
+        }
     }
 
     /// Stores everything again that a replica needs, or the server itself.
     fn store_again(&mut self, cx: &mut Cx<'_>, owner: Owner) {
         if [DISK, TABLE_RECORD].contains(&owner) {
             self.store_own(cx, owner);
-        } else if let Some(&group) = self.owners.get(&owner)
-            && let Some(replica) = &mut self.replicas[group]
-        {
-            let (snapshot, records) = replica.checkpoint();
-            self.store(cx, group, ToStore::Checkpoint(snapshot, records));
+        } else if let Some(&group) = self.owners.get(&owner) {
+            self.checkpoint(cx, group);
+        }
+    }
+
+    fn checkpoint(&mut self, cx: &mut Cx<'_>, group: usize) {
+        let directory = Arc::clone(&self.directory);
+        let here = self.here(cx, &directory, group);
+        if let Some(replica) = &mut self.replicas[group] {
+            replica.checkpoint(here, &mut self.wishes);
+            self.dirty.extend(replica.has_work().then_some(group));
+        }
+        self.grant(cx);
+    }
+
+    /// Returns the identity of the disk, or 0 until that is durable.
+    const fn durable_disk(&self) -> u64 {
+        if self.disk_storing.is_none() {
+            self.disk
+        } else {
+            0
         }
     }
 
@@ -501,11 +604,13 @@ impl Agents {
         }
         let mut parcels = Vec::new();
         for place in self.gateway.places() {
-            let group = self.group_of(Party::Agent(place));
-            let has_leader = group.is_some_and(|group| match &self.replicas[group] {
+            let is_led = |group: usize| match &self.replicas[group] {
                 Some(replica) => replica.leads() || replica.leader().is_some(),
                 None => self.routes[group].is_some(),
-            });
+            };
+            // A bucket that moves also needs the group that takes it.
+            let has_leader = self.group_of(Party::Agent(place)).is_some_and(is_led)
+                && directory.owner_of(place).is_none_or(is_led);
             let limits = (has_leader, self.times.patience(TIMEOUT));
             let replies = self.gateway.tick(cx.now(), place, limits, &mut parcels);
             self.reply(cx, replies);
@@ -582,6 +687,9 @@ impl Protocol for Agents {
             ticks_at: None,
             alarms: BTreeSet::new(),
             alarm_of: BTreeMap::new(),
+            working: BTreeMap::new(),
+            works_at: None,
+            handing_over: None,
         }
     }
 
@@ -650,6 +758,13 @@ impl Protocol for Agents {
                     self.start_replica(cx, group);
                 }
             }
+            for peer in 0..self.peers.len() as u32 {
+                self.greet(cx, peer);
+            }
+            self.versions.has_news = true;
+        }
+        if self.working.values().any(|end| *end <= next) {
+            self.works_at.get_or_insert(cx.now() + BREAK);
         }
         self.report_stored(cx);
     }
@@ -664,6 +779,7 @@ impl Protocol for Agents {
 
     fn peer_down(&mut self, _: &mut Cx<'_>, peer: u32) {
         self.peers[peer as usize] = Peer::default();
+        self.versions.has_news = true;
         self.pair_all(peer);
         for route in &mut self.routes {
             route.take_if(|leader| *leader == peer);
@@ -787,6 +903,18 @@ impl Protocol for Agents {
         self.settle(cx);
     }
 
+    fn hand_over(&mut self) -> bool {
+        let mut led = Vec::new();
+        for (&owner, &group) in &self.owners {
+            if self.replicas[group].as_mut().is_some_and(Replica::retire) {
+                led.push(owner);
+                self.dirty.insert(group);
+            }
+        }
+        self.handing_over = Some(led).filter(|it| !it.is_empty());
+        self.handing_over.is_some()
+    }
+
     fn is_full(&self) -> bool {
         self.gateway.is_full()
     }
@@ -800,6 +928,9 @@ impl Protocol for Agents {
         if self.ticks_at.is_some_and(|at| at <= now) {
             self.tick(cx);
         }
+        if self.works_at.take_if(|at| *at <= now).is_some() {
+            self.work(cx);
+        }
         while let Some((at, group)) = self.alarms.first().copied().filter(|(at, _)| *at <= now) {
             self.alarms.remove(&(at, group));
             self.alarm_of.remove(&group);
@@ -808,10 +939,14 @@ impl Protocol for Agents {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        if !self.parcels.is_empty() || !self.dirty.is_empty() || !self.reachable.is_empty() {
+        if self.is_busy() {
             return Some(Instant::ZERO);
         }
         let alarm = self.alarms.first().map(|(at, _)| *at);
-        alarm.into_iter().chain(self.ticks_at).min()
+        alarm
+            .into_iter()
+            .chain(self.ticks_at)
+            .chain(self.works_at)
+            .min()
     }
 }

@@ -63,6 +63,9 @@ impl fmt::Display for AgentSpec {
         if !self.durable {
             f.write_str(" durable=false")?;
         }
+        if self.by_chain {
+            f.write_str(" by=chain")?;
+        }
         for (name, value) in &self.attributes {
             write!(f, " attrs.{}={}", escape(name), escape(value))?;
         }
@@ -85,6 +88,7 @@ impl AgentSpec {
             (("without", ""), _) => self.without = items(value, unescape)?,
             (("reads", ""), "local") => self.local_reads = true,
             (("durable", ""), "false") => self.durable = false,
+            (("by", ""), "chain") => self.by_chain = true,
             (("attrs", name), _) => drop(self.attributes.insert(unescape(name)?, unescape(value)?)),
             (("routes", name), _) => {
                 self.routes.insert(unescape(name)?, items(value, unescape)?);
@@ -126,10 +130,11 @@ mod tests {
             routes in btree_map(".*", vec(".+", 0..3), 0..3),
             without in btree_set(".+", 0..3),
             servers in btree_set(any::<u32>(), 0..3),
-            (local_reads, durable) in any::<(bool, bool)>(),
+            (local_reads, durable, by_chain) in any::<(bool, bool, bool)>(),
         ) {
             let spec = AgentSpec {
                 name, kind, attributes, routes, voters, shards, without, servers, local_reads, durable,
+                by_chain,
             };
             prop_assert_eq!(spec.to_string().parse(), Ok(spec));
         }

@@ -2,8 +2,10 @@
 //! It depends on the log alone, so all replicas have the same.
 
 mod moves;
+mod writer;
 
 pub(crate) use moves::{ALL, Moves, Packed};
+pub(crate) use writer::Writer;
 
 use crate::agent::{Address, AgentType, AnyAgent, Origin, Output, Place, Turn};
 use crate::codec::{Read, Write};
@@ -68,7 +70,8 @@ pub(crate) struct State {
 /// One state of the agent, with what moves if it moves.
 #[derive(Debug)]
 pub(crate) struct Bucket {
-    pub(crate) agent: Box<dyn AnyAgent>,
+    /// Shared only with a snapshot that is being written.
+    pub(crate) agent: Arc<dyn AnyAgent>,
     pub(crate) handled: u64,
     /// That of the group in which it began.
     pub(crate) epoch: u64,
@@ -113,6 +116,10 @@ pub(crate) struct Effects {
     pub(crate) arrived: Vec<(GroupId, (u16, u64), u64)>,
     /// Whether the agent could not restore a bucket.
     pub(crate) unreadable: bool,
+    /// Whether it has panicked.
+    pub(crate) panicked: bool,
+    /// Empty between turns, which share its memory.
+    pub(crate) outputs: Vec<Output>,
     /// Every message that took effect, and what it caused, for checkers.
     pub(crate) observed: Option<Vec<Observed>>,
 }
@@ -141,13 +148,20 @@ pub struct Observed {
 impl Bucket {
     fn new(kind: &AgentType, epoch: u64) -> Self {
         Self {
-            agent: (kind.new)(),
+            agent: (kind.new)().into(),
             handled: 0,
             epoch,
             offset: 0,
             inbox: BTreeMap::new(),
             outbox: BTreeMap::new(),
         }
+    }
+
+    fn agent_mut(&mut self) -> &mut dyn AnyAgent {
+        if Arc::strong_count(&self.agent) > 1 {
+            self.agent = self.agent.duplicate();
+        }
+        Arc::get_mut(&mut self.agent).expect("nobody else has it")
     }
 
     /// Returns how many messages wait for others.
@@ -245,7 +259,7 @@ impl State {
         while let Some(entry) = Entry::read(&mut value) {
             may_give |= !matches!(entry, Entry::Letter(_) | Entry::Took(..));
             match entry {
-                Entry::Letter(letter) => self.receive(scope, &letter, effects),
+                Entry::Letter(letter) => self.receive(scope, letter, effects),
                 Entry::Took(bucket, party, at) => self.forget(bucket, party, at, effects),
                 Entry::Settings(epoch, settings, orders) => {
                     if !self.has_begun() {
@@ -282,13 +296,16 @@ impl State {
         let kind = self.kind(scope);
         for bucket in self.buckets.values_mut().filter(|_| upgrades) {
             let upgraded = kind.upgrade(&*bucket.agent);
-            bucket.agent =
-                upgraded.expect("a change is refused unless the new type can follow the old one");
+            let why = "a change is refused unless the new type can follow the old one";
+            bucket.agent = upgraded.expect(why).into();
         }
     }
 
     /// Hands over the timers that are due. Those that are set meanwhile wait for the next value.
     fn fire_timers(&mut self, scope: Scope<'_>, effects: &mut Effects) {
+        if self.next_timer().is_none_or(|at| at > self.now) {
+            return;
+        }
         let later = self.timers.split_off(&(self.now + 1, 0));
         for (bucket, message) in core::mem::replace(&mut self.timers, later).into_values() {
             let sender = Address(Origin::Timer);
@@ -296,10 +313,11 @@ impl State {
         }
     }
 
-    fn receive(&mut self, scope: Scope<'_>, letter: &Letter<'_>, effects: &mut Effects) {
+    fn receive(&mut self, scope: Scope<'_>, mut letter: Letter<'_>, effects: &mut Effects) {
         let (id, from) = (letter.bucket, letter.from);
-        let mut known = self.taken(id, from);
-        if !self.holds(scope, id) || !known.admit(letter.at, letter.after) {
+        let before = self.taken(id, from);
+        let mut known = before;
+        if !self.holds(scope, id) || !known.admit(letter.last(), letter.after) {
             return;
         }
         let (kind, epoch) = (&self.settings.kind, self.epoch);
@@ -310,7 +328,15 @@ impl State {
             .inbox
             .insert(from, known);
         effects.took.insert((id, from));
-        self.handle(scope, id, letter.port, &letter.sender, letter.body, effects);
+        loop {
+            // A run that is sent again may begin earlier.
+            if letter.at > before {
+                self.handle(scope, id, letter.port, &letter.sender, letter.body, effects);
+            }
+            if letter.advance().is_none() {
+                break;
+            }
+        }
     }
 
     fn handle(
@@ -326,7 +352,7 @@ impl State {
             return;
         };
         let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
-        let mut outputs = Vec::new();
+        let mut outputs = core::mem::take(&mut effects.outputs);
         let mut turn = Turn {
             index: bucket.handled,
             now,
@@ -335,7 +361,7 @@ impl State {
             attributes: &self.settings.attributes,
             outputs: &mut outputs,
         };
-        bucket.agent.handle(&mut turn, message);
+        effects.panicked |= !{ &scope.agent.kind }.handle(bucket.agent_mut(), &mut turn, message);
         if let Some(observed) = &mut effects.observed {
             observed.push(Observed {
                 epoch: bucket.epoch,
@@ -351,7 +377,7 @@ impl State {
         bucket.handled += 1;
         // Several answers to one client are one, so that each of its requests gets one.
         let mut answer: Option<Vec<u8>> = None;
-        for output in outputs {
+        for output in outputs.drain(..) {
             match output {
                 Output::Answer(to, text) if to == *sender && is_client(sender) => match &mut answer
                 {
@@ -371,6 +397,7 @@ impl State {
                 }
             }
         }
+        effects.outputs = outputs;
         match sender.0 {
             Origin::Client {
                 server,
@@ -406,7 +433,9 @@ impl State {
             attributes: &self.settings.attributes,
             outputs: &mut outputs,
         };
-        bucket.agent.handle(&mut turn, message);
+        // If it panics, the log will show that to all replicas alike.
+        kind.handle(bucket.agent_mut(), &mut turn, message)
+            .then_some(())?;
         outputs.into_iter().find_map(|output| match output {
             Output::Answer(_, text) => Some(text),
             Output::Send(..) | Output::Wake(..) => None,
@@ -473,7 +502,10 @@ impl State {
         }
     }
 
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+    /// Begins a snapshot of this moment, after these bytes.
+    pub(crate) fn writer(&self, head: Vec<u8>) -> Writer {
+        let mut writer = Writer::after(head);
+        let out = &mut writer.frame;
         for number in [self.now, self.epoch, self.timers_set, self.ordered_at] {
             out.number(number);
         }
@@ -489,9 +521,10 @@ impl State {
         }
         out.number(self.buckets.len() as u64);
         for (id, bucket) in &self.buckets {
-            out.number((*id).into());
-            bucket.write(out);
+            writer.frame.number((*id).into());
+            bucket.write(&mut writer);
         }
+        writer
     }
 
     pub(crate) fn read(scope: Scope<'_>, from: &mut &[u8]) -> Option<Self> {
@@ -525,10 +558,9 @@ const fn is_client(sender: &Address) -> bool {
 }
 
 impl Bucket {
-    fn write(&self, out: &mut Vec<u8>) {
-        let mut snapshot = Vec::new();
-        self.agent.snapshot(&mut snapshot);
-        out.bytes(&snapshot);
+    fn write(&self, writer: &mut Writer) {
+        writer.add(&self.agent);
+        let out = &mut writer.frame;
         for number in [self.handled, self.epoch, self.offset] {
             out.number(number);
         }
@@ -548,7 +580,7 @@ impl Bucket {
 
     fn read(kind: &AgentType, from: &mut &[u8]) -> Option<Self> {
         let mut bucket = Self {
-            agent: (kind.restore)(from.bytes()?)?,
+            agent: (kind.restore)(from.bytes()?)?.into(),
             handled: from.number()?,
             epoch: from.number()?,
             offset: from.number()?,

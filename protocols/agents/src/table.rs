@@ -9,11 +9,13 @@
 //! 2. [`Stage::Moving`]: each group decides its new [`Orders`] in its own log, and carries them out.
 //! 3. [`Stage::Settled`]: replicas, groups and agents that are no longer wanted are deleted.
 
+mod chain;
 mod change;
 mod codec;
 mod register;
 mod steps;
 
+pub(crate) use chain::{Chain, Servers};
 pub(crate) use register::{Register, put};
 pub(crate) use steps::servers;
 
@@ -103,6 +105,8 @@ pub(crate) struct Group {
     must_begin: bool,
     /// Whether [`Stage::Moving`] waits until it has carried out its orders.
     pub(crate) is_changing: bool,
+    /// Who votes, if its agent is replicated by a chain. Otherwise the group's log says that.
+    pub(crate) chain: Option<Chain>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -111,6 +115,11 @@ pub(crate) struct Seat {
     /// The version since which the server has a replica, if it has. One that gets a replica again is
     /// another voter, since it has forgotten its promises.
     pub(crate) since: Option<u64>,
+}
+
+/// Returns a number that depends on both, and is none of those that have a meaning of their own.
+pub(crate) fn mix(a: u64, b: u64) -> u64 {
+    hash([a, b].map(u64::to_le_bytes).as_flattened()).clamp(2, u64::MAX - 1)
 }
 
 /// Returns the servers with replicas of a group: in as many zones as possible, and otherwise those with
@@ -151,7 +160,13 @@ fn own_spec(agents: &[AgentSpec], zones: &[String]) -> AgentSpec {
 
 impl Group {
     /// Creates a group of an agent, in a version of the table.
-    fn new(agent: u64, shard: usize, voters: Vec<u32>, buckets: Range<u16>, version: u64) -> Self {
+    fn new(
+        (agent, spec): (u64, &AgentSpec),
+        shard: usize,
+        voters: Vec<u32>,
+        buckets: Range<u16>,
+        version: u64,
+    ) -> Self {
         // Servers whose files differ in any of this must not take their groups for one.
         let mut identity = Vec::new();
         let (first, end) = (buckets.start.into(), buckets.end.into());
@@ -170,6 +185,7 @@ impl Group {
             is_spare: version > 0,
             must_begin: version > 0,
             is_changing: false,
+            chain: spec.by_chain.then(Chain::default),
         }
     }
 
@@ -198,6 +214,7 @@ impl Listed {
         identity.bytes(spec.kind.as_bytes());
         identity.extend([spec.shards.is_some(), spec.durable].map(u8::from));
         identity.number(version);
+        identity.extend(spec.by_chain.then_some(1));
         let id = hash(&identity);
         let shards = spec.shards.unwrap_or(1) as usize;
         let buckets = spec.shards.map_or(1, |_| usize::from(BUCKETS));
@@ -206,7 +223,7 @@ impl Listed {
             let [first, end] = [shard, shard + 1].map(|it| (it * buckets).div_ceil(shards));
             homes[first..end].fill(shard as u16);
             let voters = place(zones, spec, shard);
-            Group::new(id, shard, voters, first as u16..end as u16, version)
+            Group::new((id, spec), shard, voters, first as u16..end as u16, version)
         };
         Self {
             id,

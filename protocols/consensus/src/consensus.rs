@@ -215,7 +215,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     fn is_quorate(&self) -> bool {
         // If all disks are as slow, another leader would do no better.
         let hangs = self.disk.hangs && self.acceptor.is_overtaken(self.log.frontier());
-        !self.disk.is_full && !hangs && self.has_vote() && self.has_quorum()
+        let is_able = !self.disk.is_full && !hangs && self.group.quorums.may_lead();
+        is_able && self.has_vote() && self.has_quorum()
     }
 
     fn status(&self) -> Status {
@@ -265,6 +266,20 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Sets whether slots are used for the caller's values alone, as soon as the group has begun.
     pub const fn reserve(&mut self, is_reserved: bool) {
         self.is_reserved = is_reserved;
+    }
+
+    /// Returns the rules for quorums, to change whether this server [may lead](Quorums::may_lead).
+    pub const fn quorums_mut(&mut self) -> &mut Q {
+        &mut self.group.quorums
+    }
+
+    /// Replaces the members of a group whose log does not determine them, and stops leading. The caller must
+    /// end all sessions with servers that have other members, and each quorum of these members must have a
+    /// server that knows everything which the earlier ones may have decided.
+    pub fn set_members(&mut self, now: Instant, members: Members) {
+        self.step_down(now);
+        self.group.memberships = Memberships::new(members);
+        (self.election.next_attempt, self.election.failed_ballots) = (now, 0);
     }
 
     /// Called when the next `count` records are durable.

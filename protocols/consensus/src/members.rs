@@ -42,6 +42,11 @@ pub trait Quorums: Clone + Debug + Hash {
     fn window(&self) -> u64 {
         ALPHA
     }
+
+    /// Returns whether this server may lead. If not, it steps down, and still votes.
+    fn may_lead(&self) -> bool {
+        true
+    }
 }
 
 /// The initial members that a new group needs to start deciding.

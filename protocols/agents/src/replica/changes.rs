@@ -6,7 +6,7 @@ use crate::codec::PIECE;
 use crate::letter::{Entry, Part, Party};
 use crate::parcel::{Content, Parcel};
 use crate::state::ALL;
-use crate::table::Stage;
+use crate::table::{Chain, Stage};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use chatroom_consensus::{ALPHA, Attempt, Change, Members, Message};
@@ -57,10 +57,20 @@ impl Replica {
         let (scope, state) = (here.scope, &self.state);
         let has_obeyed = || {
             state.orders.version == scope.group.version
-                && self.has_its_voters()
+                && here.chain.map_or_else(
+                    || self.has_its_voters(),
+                    |it| it.is_within(&scope.group.voters),
+                )
                 && state.has_its_buckets(scope)
         };
         state.has_begun() && (scope.directory.table.stage == Stage::Preparing || has_obeyed())
+    }
+
+    /// Returns whether it can take the next step into its chain.
+    pub(crate) fn has_caught_up(&self, here: Here<'_>) -> bool {
+        // The head proposes orders of this version after everything that earlier members may have decided.
+        let has_orders = |chain: &Chain| self.state.orders.version >= chain.version;
+        self.state.has_begun() && here.chain.is_some_and(has_orders)
     }
 
     /// Proposes the voters of the orders, once the new ones have caught up: so the group is no slower with

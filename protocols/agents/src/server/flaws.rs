@@ -129,6 +129,8 @@ flaws! {
     UpgradedEmpty: "upgraded-empty",
     /// Only servers with a replica of the table learn it.
     TableKeptSecret: "table-kept-secret",
+    /// A replica that joins a chain counts as complete before it has caught up.
+    JoinedEarly: "joined-early",
 }
 
 /// The options of [`Flawed`].
@@ -296,6 +298,7 @@ impl Flawed {
                         port,
                         sender: Address(Origin::Agent(from, answers.clone())),
                         body,
+                        more: (0, &[]),
                     })
                     .write(&mut entry);
                     let content = Content::Letter(entry);

@@ -139,6 +139,7 @@ impl Agents {
         let mut goal = Composition {
             types: self.file.types.clone(),
             zones: alloc::vec![String::new(); self.peers.len()],
+            has_table: true,
             ..Composition::default()
         };
         if lines.len() > MAX_TABLE {

@@ -19,11 +19,11 @@ impl Agents {
         place: Place,
         message: &[u8],
     ) -> Option<Vec<u8>> {
-        let directory = Arc::clone(&self.directory);
-        let agent = &directory.agents[agent];
+        let agent = &self.directory.agents[agent];
         if !agent.local_reads || (agent.kind.changes)(message) || self.gateway.owes(client) {
             return None;
         }
+        let directory = Arc::clone(&self.directory);
         let group = self.group_of(Party::Agent(place))?;
         let (scope, state) = (
             Scope::new(&directory, group),

@@ -10,9 +10,9 @@ use crate::directory::{Directory, hash};
 use crate::event::AgentsEvent;
 use crate::frame::{Hello, Item};
 use crate::gateway::Reply;
-use crate::journal::{Owner, Recovered};
-use crate::replica::{Replica, ToStore};
-use crate::table::{GroupId, Register, Table, put};
+use crate::journal::{Owner, Recovered, ToStore};
+use crate::replica::{Here, Replica, Wishes};
+use crate::table::{GroupId, Register, Table, mix, put};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -51,11 +51,6 @@ pub(super) struct Versions {
 pub(super) fn owner(directory: &Directory, group: usize, server: u32) -> Option<Owner> {
     let group = directory.group(group);
     Some(mix(group.id, group.since(server)?))
-}
-
-/// Returns a number that depends on both, and is none of those that have a meaning of their own.
-pub(super) fn mix(a: u64, b: u64) -> u64 {
-    hash([a, b].map(u64::to_le_bytes).as_flattened()).clamp(2, u64::MAX - 1)
 }
 
 impl Agents {
@@ -114,9 +109,11 @@ impl Agents {
         } else {
             bytes.clone_from(&self.versions.bytes);
         }
-        let checkpoint = ToStore::Checkpoint(bytes, Vec::new());
-        self.journal
-            .store(what, checkpoint, |record| cx.store(LOG, record));
+        let end = ToStore::End(bytes.len());
+        for part in [ToStore::Begin, ToStore::Piece(bytes), end] {
+            self.journal
+                .store(what, part, |record| cx.store(LOG, record));
+        }
         self.journal.end() - 1
     }
 
@@ -140,8 +137,8 @@ impl Agents {
             }
             let mut replica = Replica::new(here, is_stored, self.times.patience(PAUSE));
             self.owners.insert(owner, group);
-            if let Some(found) = found {
-                self.journal.keep(owner, &found);
+            if let Some(found) = &found {
+                self.journal.keep(owner, found);
                 let records: Vec<_> = found.records.iter().map(|(_, it)| &**it).collect();
                 if !replica.recover(here, &found.snapshot, &records) {
                     let agent = here.scope.agent;
@@ -152,8 +149,12 @@ impl Agents {
                     ));
                 }
             } else if is_stored {
-                let (snapshot, records) = replica.checkpoint();
-                self.store(cx, group, ToStore::Checkpoint(snapshot, records));
+                // Without its first checkpoint no record counts, so that can't wait.
+                let (piece, mut wishes) = (usize::MAX, Wishes::default());
+                replica.checkpoint(Here { piece, ..here }, &mut wishes);
+                for (_, what) in wishes.records {
+                    self.store(cx, group, what);
+                }
             }
             self.replicas[group] = Some(replica);
             if !is_stored || self.disk_storing.is_none() {
@@ -203,6 +204,12 @@ impl Agents {
             deleted.extend(known);
         }
         self.dirty = self.owners.values().copied().collect();
+        for &group in &self.dirty {
+            let here = self.here(cx, &directory, group);
+            if let Some(replica) = &mut self.replicas[group] {
+                replica.follow_chain(here);
+            }
+        }
         self.ticking.clear();
         self.alarms.clear();
         self.alarm_of.clear();
@@ -282,6 +289,7 @@ impl Agents {
             sum: self.versions.sum,
             runs_agents: self.runs_agents(),
             is_ephemeral: self.is_ephemeral,
+            disk: self.durable_disk(),
             zone: self.file.own_zone.clone(),
             types: { self.file.types.iter().map(|it| it.name.into()) }.collect(),
         });
@@ -327,9 +335,10 @@ impl Agents {
         let version = hello
             .filter(|it| it.runs_agents || is_register)
             .map(|it| it.version);
-        let since = it
-            .since(peer)
-            .filter(|since| version >= it.since(self.id).max(Some(*since)));
+        // The members of a chain must also know that they are.
+        let chain = it.chain.as_ref().map_or(0, |it| it.version);
+        let since = it.since(peer).map(|since| since.max(chain));
+        let since = since.filter(|since| version >= it.since(self.id).max(Some(*since)));
         if replica.paired.get(&peer) == since.as_ref() {
             return;
         }
@@ -373,6 +382,18 @@ impl Agents {
                 done.push(id);
             }
         }
+        for &group in &directory.open_chains {
+            let here = self.here(cx, &directory, group);
+            let report = here.scope.group.chain_report();
+            if let Some(replica) = self.replicas[group]
+                .as_mut()
+                .filter(|it| it.has_caught_up(here))
+                && !self.versions.done.contains(&report)
+            {
+                replica.record(here, &mut self.wishes);
+                done.push(report);
+            }
+        }
         if !done.is_empty() {
             self.grant(cx);
             self.versions.storing = Some((self.journal.end(), done));
@@ -392,18 +413,22 @@ impl Agents {
         }
     }
 
+    /// Returns what a server has reported for this version.
+    pub(super) fn done_at(&self, server: u32) -> &BTreeSet<GroupId> {
+        match server == self.id {
+            true => &self.versions.done,
+            false => &self.peers[server as usize].done,
+        }
+    }
+
     /// Returns the groups for which the next version waits, each with its voters that are not done.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = (GroupId, Vec<u32>)> {
         self.directory.table.awaited().filter_map(|group| {
-            let done = |id: u32| match id == self.id {
-                true => &self.versions.done,
-                false => &self.peers[id as usize].done,
-            };
             let missing = group
                 .voters
                 .iter()
                 .copied()
-                .filter(|id| !done(*id).contains(&group.id));
+                .filter(|id| !self.done_at(*id).contains(&group.id));
             let missing: Vec<_> = missing.collect();
             (2 * missing.len() >= group.voters.len()).then_some((group.id, missing))
         })
@@ -412,7 +437,9 @@ impl Agents {
     /// Returns whether the server has something to do for the table now and then.
     pub(super) fn tends_table(&self) -> bool {
         let table = &self.directory.table;
-        self.file.has_table && (table.version == 0 || !table.is_settled() || !self.runs_agents())
+        let mends = !self.directory.open_chains.is_empty() && !self.is_ephemeral;
+        self.file.has_table
+            && (table.version == 0 || !table.is_settled() || !self.runs_agents() || mends)
     }
 
     /// Does what follows from the state of the table's agent, its answers and the reports of peers.
@@ -431,9 +458,11 @@ impl Agents {
             Register::restore(&snapshot).and_then(|it| self.install(cx, &it.table));
         }
         for (request, reply) in core::mem::take(&mut self.gateway.own) {
-            if self.versions.request.take_if(|it| *it == request).is_some()
-                && let Reply::Text(Some(text)) = reply
-            {
+            if self.versions.request.take_if(|it| *it == request).is_none() {
+                continue;
+            }
+            self.versions.has_news |= matches!(reply, Reply::Error(..));
+            if let Reply::Text(Some(text)) = reply {
                 let version = text.rsplit(|byte| *byte == b' ').next().unwrap_or_default();
                 let version = String::from_utf8_lossy(version).parse().ok();
                 self.versions.latest = self.versions.latest.or(version);
@@ -482,6 +511,10 @@ impl Agents {
             table.first(goal.zones)
         } else if !table.is_settled() && self.unfinished().next().is_none() {
             table.advance()
+        } else if !self.is_ephemeral
+            && let Some(mended) = table.mend_chains(self)
+        {
+            mended
         } else {
             return;
         };

@@ -4,7 +4,7 @@
 //! the taker has decided all of it in its own. Every move of a bucket has a higher number than the one
 //! before, so one that is repeated changes nothing. Meanwhile senders keep their messages, as always.
 
-use super::{Bucket, Effects, Scope, State};
+use super::{Bucket, Effects, Scope, State, Writer};
 use crate::codec::{Read, Write};
 use crate::directory::hash;
 use crate::letter::Part;
@@ -59,8 +59,9 @@ impl Packed {
             out.number(*left);
             out.bytes(message);
         });
-        self.bucket.write(&mut out);
-        out
+        let mut writer = Writer::after(out);
+        self.bucket.write(&mut writer);
+        writer.into_bytes()
     }
 
     pub(crate) fn read(scope: Scope<'_>, mut bytes: &[u8]) -> Option<Self> {
@@ -234,7 +235,7 @@ impl State {
             mut bucket,
         } = Packed::read(scope, bytes)?;
         if *kind != *self.settings.kind {
-            bucket.agent = self.kind(scope).upgrade(&*bucket.agent)?;
+            bucket.agent = self.kind(scope).upgrade(&*bucket.agent)?.into();
         }
         bucket.offset = now.wrapping_sub(self.now);
         for (left, message) in timers {

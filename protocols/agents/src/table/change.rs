@@ -55,6 +55,11 @@ impl Listed {
             let why = format!("this can't change while the agent exists: {ANEW}");
             return Some(("durable", spec.durable.to_string(), why));
         }
+        if spec.by_chain != was.by_chain {
+            let why = format!("this can't change while the agent exists: {ANEW}");
+            let by = if spec.by_chain { "chain" } else { "paxos" };
+            return Some(("by", format!("{by:?}"), why));
+        }
         if spec.shards.is_some() != was.shards.is_some() {
             let why = match was.shards {
                 Some(_) => {
@@ -200,9 +205,13 @@ impl Table {
             }
             for shard in agent.groups.len()..spec.shards.unwrap_or(1) as usize {
                 let voters = place(&next.zones, spec, shard);
-                agent
-                    .groups
-                    .push(Group::new(agent.id, shard, voters, 0..0, next.version));
+                agent.groups.push(Group::new(
+                    (agent.id, spec),
+                    shard,
+                    voters,
+                    0..0,
+                    next.version,
+                ));
             }
         }
         match mistakes.is_empty() {

@@ -1,6 +1,6 @@
 //! The table as bytes, for links and disks.
 
-use super::{Group, Listed, Seat, Stage, Table};
+use super::{Chain, Group, Listed, Seat, Stage, Table};
 use crate::codec::{Read, Write};
 use crate::composition::{AgentSpec, BUCKETS};
 use alloc::string::{String, ToString};
@@ -64,15 +64,17 @@ impl Listed {
     }
 
     fn read(from: &mut &[u8]) -> Option<Self> {
+        let (id, spec) = (from.number()?, spec(from)?);
+        let by_chain = spec.by_chain;
         let agent = Self {
-            id: from.number()?,
-            spec: spec(from)?,
+            id,
+            spec,
             former: texts(from)?,
             is_upgrading: from.flag()?,
             is_leaving: from.flag()?,
             homes: from.numbers()?,
             owners: from.numbers()?,
-            groups: from.list(Group::read)?,
+            groups: from.list(|from| Group::read(from, by_chain))?,
         };
         let mut shards = agent.homes.iter().chain(&agent.owners);
         let is_valid = shards.all(|it| usize::from(*it) < agent.groups.len())
@@ -95,9 +97,12 @@ impl Group {
         out.numbers(&self.voters);
         out.numbers(&self.steady);
         out.extend([self.is_spare, self.must_begin, self.is_changing].map(u8::from));
+        if let Some(chain) = &self.chain {
+            chain.write(out);
+        }
     }
 
-    fn read(from: &mut &[u8]) -> Option<Self> {
+    fn read(from: &mut &[u8], by_chain: bool) -> Option<Self> {
         let seat = |from: &mut &[u8]| {
             let (server, since) = (from.small()?, from.number()?.checked_sub(1));
             Some(Seat { server, since })
@@ -113,10 +118,17 @@ impl Group {
             is_spare: from.flag()?,
             must_begin: from.flag()?,
             is_changing: from.flag()?,
+            chain: match by_chain {
+                true => Some(Chain::read(from)?),
+                false => None,
+            },
         };
+        let mut members = group.chain.iter().flat_map(|it| &it.members);
+        let has_members = members.all(|it| group.since(it.server).is_some());
         let is_valid = group.voters.iter().all(|id| group.since(*id).is_some())
             && group.founders as usize <= group.seats.len()
-            && !group.voters.is_empty();
+            && !group.voters.is_empty()
+            && has_members;
         is_valid.then_some(group)
     }
 }

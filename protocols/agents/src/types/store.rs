@@ -22,11 +22,11 @@ impl<S: StateMachine> Machine<S> {
 }
 
 fn execute<S: StateMachine>(service: &mut S, index: u64, line: &[u8]) -> Result<String, String> {
-    let line = core::str::from_utf8(line).map_err(|_| "the command is not UTF-8")?;
-    match S::parse(line, MAX_COMMAND)? {
+    core::str::from_utf8(line).map_err(|_| "the command is not UTF-8")?;
+    match S::parse_bytes(line, MAX_COMMAND)? {
         Request::Command(command) => {
             let origin = Origin { index, server: 0 };
-            Ok(match service.apply(origin, &command) {
+            Ok(match service.apply_bytes(origin, &command) {
                 Reply::Client(text) => text.into_owned(),
                 Reply::AllClients(text) => text,
                 Reply::None | Reply::Delivered => "ok".into(),
@@ -62,13 +62,20 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
     }
 
     fn snapshot(&self, out: &mut Vec<u8>) {
-        let mut text = String::new();
-        self.0.snapshot(&mut text);
-        out.extend(text.bytes());
+        let mut from = Vec::new();
+        while !self.snapshot_part(&mut from, usize::MAX, out) {}
+    }
+
+    fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
+        // A service may expect text before its own.
+        let mut part = Vec::new();
+        let is_last = self.0.write_snapshot(from, size, &mut part);
+        out.extend(part);
+        is_last
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
-        S::restore(core::str::from_utf8(snapshot).ok()?).map(Self)
+        S::restore_bytes(snapshot).map(Self)
     }
 
     fn changes(message: &[u8]) -> bool {
@@ -92,11 +99,22 @@ impl Agent for Store {
     ];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+        // Every replica would parse this twice: it is the same in the store's own log, and sets no timer.
+        if message.starts_with(b"put ") && message.len() <= MAX_COMMAND && message.is_ascii() {
+            let (index, Machine(store)) = (turn.index(), &mut self.0);
+            if let Reply::Client(answer) = store.apply_bytes(Origin { index, server: 0 }, message) {
+                return turn.reply(answer.into_owned());
+            }
+        }
         self.0.handle(turn, message);
     }
 
     fn snapshot(&self, out: &mut Vec<u8>) {
         Agent::snapshot(&self.0, out);
+    }
+
+    fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
+        self.0.snapshot_part(from, size, out)
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {

@@ -31,6 +31,7 @@ pub(super) fn generate(
 ) -> Plan {
     let setup = |plan: &mut Plan, _, choice| {
         slow::draw(plan, profile, choice);
+        plan.phases.end = plan.phases.end + super::judge::behind_an_error(plan);
         let profile = profile.to_string();
         plan.notes
             .insert("protocol".to_owned(), "agents".to_owned());

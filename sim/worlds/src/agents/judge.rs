@@ -21,6 +21,17 @@ const BACK: Duration = Duration::from_millis(400);
 /// The size in bytes of the buffers below which links are narrow.
 const NARROW: u32 = 16 << 10;
 
+/// Returns how much longer than others a message may wait for its answer: the client's message before it may
+/// be for an agent that is down, and gets its error only after two seconds of the default times.
+pub(super) fn behind_an_error(plan: &Plan) -> Duration {
+    let error = slow::times(plan)
+        .patience(Duration::from_millis(2_000))
+        .as_micros()
+        + 100_000;
+    let usual = (PROGRESS_BOUND + slow::allowance(plan)).as_micros();
+    Duration::from_micros(error.saturating_sub(usual))
+}
+
 /// Checks a run by a [`Reference`], and that the grid recovers.
 #[derive(Debug)]
 pub struct Judge {
@@ -28,6 +39,8 @@ pub struct Judge {
     heal: Instant,
     end: Instant,
     slow: Duration,
+    /// How long anything may take after all faults.
+    bound: Duration,
     /// Whether links carry so little at a time that moving a thousand buckets takes many seconds.
     is_narrow: bool,
     is_damaged: bool,
@@ -79,6 +92,7 @@ impl Judge {
             heal: plan.phases.heal,
             end: plan.phases.end,
             slow: slow::allowance(plan),
+            bound: PROGRESS_BOUND + slow::allowance(plan) + behind_an_error(plan),
             is_narrow: plan.net.buffer < NARROW,
             is_damaged: plan.events.iter().any(|event| damages(&event.change)),
             is_calm: slow::allowance(plan) == Duration::ZERO
@@ -112,7 +126,7 @@ impl Judge {
 
     fn check_end(&mut self) -> Result<(), Violation> {
         let recovered = self.heal + Duration::from_micros(LAST_MESSAGES) + self.slow;
-        let is_short = self.end < recovered + PROGRESS_BOUND + self.slow;
+        let is_short = self.end < recovered + self.bound;
         if self.is_damaged || self.is_late || is_short || self.follows_table(self.end) {
             return Ok(());
         }
@@ -235,8 +249,7 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
         context: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
-        let finished = PROGRESS_BOUND + self.slow;
-        if self.late_from.is_none() && context.now + finished >= self.end {
+        if self.late_from.is_none() && context.now + self.bound >= self.end {
             self.late_from = Some(context.step);
         }
         let is_late = context.now > self.heal + BACK;

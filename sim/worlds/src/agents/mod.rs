@@ -26,6 +26,18 @@ const VARIANT: &str = "composition";
 /// The note of plans whose grid has a table, with how often operators change it.
 const CHANGES: &str = "changes";
 
+/// The note of plans in which some agents are replicated by chains, with a bit for each that may be.
+const CHAINS: &str = "chains";
+
+/// Lets some agents of a plan with a table be replicated by chains.
+fn with_chains(mut composition: Composition, plan: &Plan) -> Composition {
+    let bits = plan.notes.get(CHAINS).and_then(|it| it.parse().ok());
+    for (bit, agent) in composition.agents.iter_mut().enumerate() {
+        agent.by_chain = agent.durable && bits.is_some_and(|bits: u64| bits >> bit & 1 == 1);
+    }
+    composition
+}
+
 /// Servers with agents.
 #[derive(Clone, Debug)]
 pub struct AgentServers<P: Protocol = Agents> {
@@ -109,9 +121,14 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
                 }
                 let changes = choice.on("changes").between(1, 5);
                 plan.notes.insert(CHANGES.into(), changes.to_string());
+                if choice.on("has chains").chance(300) {
+                    let bits = choice.on("chains").between(1, 15);
+                    plan.notes.insert(CHAINS.into(), bits.to_string());
+                }
                 // Some changes take the ones before them back.
                 let number = |at| at * u64::from(!choice.on("back").at(at).chance(200));
-                let changed = |at| changed_chain(variant, plan.hosts, number(at));
+                let changed =
+                    |at| with_chains(changed_chain(variant, plan.hosts, number(at)), plan);
                 (0..=changes).map(changed).collect()
             }
         })
@@ -123,7 +140,10 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             None => {
                 let variant = plan.notes.get(VARIANT).and_then(|it| it.parse().ok());
                 match plan.notes.contains_key(CHANGES) {
-                    true => changed_chain(variant.unwrap_or_default(), plan.hosts, 0),
+                    true => with_chains(
+                        changed_chain(variant.unwrap_or_default(), plan.hosts, 0),
+                        plan,
+                    ),
                     false => chain(variant.unwrap_or_default(), plan.hosts),
                 }
             }

@@ -41,7 +41,7 @@ impl Flawed {
     fn spoil(&self, scope: Scope<'_>, mut packed: Packed) -> Vec<u8> {
         let bucket = &mut packed.bucket;
         match self.flaw {
-            Some(Flaw::MovedWithoutState) => bucket.agent = (scope.agent.kind.new)(),
+            Some(Flaw::MovedWithoutState) => bucket.agent = (scope.agent.kind.new)().into(),
             Some(Flaw::MovedWithoutInbox) => bucket.inbox.clear(),
             Some(Flaw::MovedWithoutOutbox) => bucket.outbox.clear(),
             Some(Flaw::MovedWithoutTimers) => packed.timers.clear(),
@@ -66,6 +66,11 @@ impl Flawed {
                     .for_each(|it| it.done.extend([scope.group.id]));
                 agents.versions.done.insert(scope.group.id);
             }
+            if flaw == Some(Flaw::JoinedEarly) {
+                let peers = agents.peers.iter_mut().map(|it| &mut it.done);
+                let all = peers.chain([&mut agents.versions.done]);
+                all.for_each(|done| done.extend([scope.group.chain_report()]));
+            }
             let Some(Replica { state, next, .. }) = &mut agents.replicas[group] else {
                 continue;
             };
@@ -82,7 +87,10 @@ impl Flawed {
                     if state.has_begun() && state.settings.kind != scope.agent.settings.kind =>
                 {
                     let new = state.kind(scope).new;
-                    state.buckets.values_mut().for_each(|it| it.agent = new());
+                    state
+                        .buckets
+                        .values_mut()
+                        .for_each(|it| it.agent = new().into());
                 }
                 Some(Flaw::NewcomersBegin)
                     if *next == 0

@@ -1,0 +1,359 @@
+//! Snapshots of a replica: for peers that are behind, and for the disk. A large one is written, sent and
+//! stored a piece at a time, while the server goes on.
+
+use super::{Here, Log, Replica, ToReplica, ToStore, Wishes, encode, send};
+use crate::codec::{PIECE, Read, Write};
+use crate::consensus_codec::members;
+use crate::event::AgentsEvent;
+use crate::state::{State, Writer};
+use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use chatroom_consensus::{MAX_ANSWER, Memberships, Message};
+
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    /// The one that peers receive, after its slot.
+    sends: Option<(u64, Writer)>,
+    /// The seats that wait until that is written.
+    awaited_by: BTreeSet<u32>,
+    receives: Option<Receiving>,
+    stores: Option<Storing>,
+    /// The peer whose answer the log waits for, although another one answers or nobody was asked.
+    unanswered: Option<u32>,
+}
+
+/// Each peer has a snapshot of another slot, so a replica stays with the first.
+#[derive(Debug)]
+struct Receiving {
+    from: u32,
+    slot: u64,
+    length: u64,
+    bytes: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct Storing {
+    snapshot: Writer,
+    /// How many of its bytes the journal has.
+    stored: usize,
+    /// The slot of a peer's snapshot. The replica goes on with that only once the journal has all of it,
+    /// since later records rely on it.
+    received: Option<u64>,
+}
+
+impl Snapshots {
+    /// Called when the session with a peer begins or ends.
+    pub(super) fn forget(&mut self, peer: u32) {
+        self.receives.take_if(|it| it.from == peer);
+        self.awaited_by.remove(&peer);
+    }
+
+    /// Returns whether the answer to a peer has not begun yet.
+    pub(super) fn are_awaited_by(&self, peer: u32) -> bool {
+        self.awaited_by.contains(&peer)
+    }
+
+    fn is_installing(&self) -> bool {
+        self.stores.as_ref().is_some_and(|it| it.received.is_some())
+    }
+}
+
+impl Replica {
+    /// Returns whether [`work`](Self::work) is needed.
+    pub(crate) fn has_work(&self) -> bool {
+        self.snapshots.stores.is_some() || !self.snapshots.awaited_by.is_empty()
+    }
+
+    /// Goes on with snapshots by a piece.
+    pub(crate) fn work(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        self.store_piece(here, wishes);
+        if !self.snapshots.awaited_by.is_empty() && self.write_for_peers(here) {
+            for to in core::mem::take(&mut self.snapshots.awaited_by) {
+                self.send_pieces(here, to, (0, 0), wishes);
+            }
+        }
+    }
+
+    /// Drops decided slots from memory.
+    pub(super) fn shorten(&mut self, kept: usize) {
+        // A peer that receives a snapshot needs what is decided meanwhile, or else another one.
+        let sends = self.snapshots.sends.as_ref();
+        let sends = sends.map_or(0, |(_, it)| {
+            it.whole().map_or(self.size as usize, <[u8]>::len)
+        });
+        let Log::Decided(consensus) = &mut self.log else {
+            return;
+        };
+        let log = consensus.log();
+        if log.bytes() < 2 * kept + sends {
+            return;
+        }
+        self.snapshots.sends = None;
+        let mut left = log.bytes() - kept;
+        let below = log.range(log.first()).find_map(|(slot, value)| {
+            let size = chatroom_consensus::Value::size(value);
+            left = left.saturating_sub(size);
+            (left == 0).then_some(slot)
+        });
+        consensus.forget_below(below.unwrap_or(self.next).min(self.next));
+    }
+
+    /// Begins to write the whole state, with the slot below which it covers everything.
+    fn snapshot(&mut self) -> Writer {
+        let mut head = Vec::new();
+        head.number(self.next);
+        let memberships = self.consensus().map(|it| members(it.group().memberships()));
+        head.bytes(memberships.unwrap_or_default().as_bytes());
+        self.state.writer(head)
+    }
+
+    /// Goes on with a snapshot. Returns whether it is valid.
+    pub(super) fn restore(&mut self, here: Here<'_>, mut snapshot: &[u8]) -> bool {
+        let (size, first) = (snapshot.len() as u64, here.founders());
+        let from = &mut snapshot;
+        let parsed = from.number().and_then(|next| {
+            let memberships = Memberships::read(&mut from.text()?.as_bytes(), &first)?;
+            Some((next, memberships, State::read(here.scope, from)?))
+        });
+        let Some((next, memberships, state)) = parsed.filter(|_| from.is_empty()) else {
+            return false;
+        };
+        (self.next, self.state, self.size) = (next, state, size);
+        if let Some(consensus) = self.consensus() {
+            consensus.restore(here.now, next, memberships);
+        }
+        true
+    }
+
+    /// Begins to store everything that is needed so that all earlier records may be discarded.
+    pub(crate) fn checkpoint(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        let snapshot = self.snapshot();
+        wishes.records.push((here.group, ToStore::Begin));
+        self.store_records(here, wishes);
+        self.store(here, snapshot, None, wishes);
+    }
+
+    /// Stores the records that a snapshot of this moment does not replace.
+    fn store_records(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        self.recorded = self.next;
+        if let Log::Decided(consensus) = &self.log {
+            let records = consensus.records_after(self.next);
+            let notes = records.map(|it| (here.group, ToStore::Note(encode(&it))));
+            wishes.records.extend(notes);
+        }
+    }
+
+    fn store(
+        &mut self,
+        here: Here<'_>,
+        snapshot: Writer,
+        received: Option<u64>,
+        wishes: &mut Wishes,
+    ) {
+        self.snapshots.stores = Some(Storing {
+            snapshot,
+            stored: 0,
+            received,
+        });
+        self.store_piece(here, wishes);
+    }
+
+    fn store_piece(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        let Some(storing) = &mut self.snapshots.stores else {
+            return;
+        };
+        let Some(bytes) = storing.snapshot.write(here.piece) else {
+            return;
+        };
+        let rest = &bytes[storing.stored..];
+        let piece = &rest[..rest.len().min(here.piece)];
+        wishes
+            .records
+            .push((here.group, ToStore::Piece(piece.into())));
+        storing.stored += piece.len();
+        let length = bytes.len();
+        let Some(whole) = self.snapshots.stores.take_if(|it| it.stored == length) else {
+            return;
+        };
+        let bytes = whole.snapshot.whole().unwrap_or_default();
+        let end = match whole.received {
+            None => {
+                self.size = length as u64;
+                ToStore::End(length)
+            }
+            Some(slot) if self.install(here, slot, bytes, wishes) => {
+                self.store_records(here, wishes);
+                ToStore::End(length)
+            }
+            Some(_) => ToStore::Abandon,
+        };
+        wishes.records.push((here.group, end));
+    }
+
+    /// Goes on with a peer's snapshot of a slot, if that is valid and still of use. Returns whether it is.
+    fn install(&mut self, here: Here<'_>, slot: u64, bytes: &[u8], wishes: &mut Wishes) -> bool {
+        // Decisions that were handed out belong to the state that is replaced.
+        self.drain(here, wishes);
+        let is_restored = slot > self.next && self.restore(here, bytes);
+        if is_restored {
+            wishes.events.push(AgentsEvent::Restored {
+                agent: Arc::clone(&here.scope.agent.name),
+                shard: here.scope.shard,
+            });
+            wishes.skipped.push(here.group);
+        }
+        self.end_answer(here);
+        is_restored
+    }
+
+    /// Lets the log stop waiting for a peer that was not asked.
+    fn end_answer(&mut self, here: Here<'_>) {
+        if let Some(peer) = self.snapshots.unanswered.take()
+            && let Some(consensus) = self.consensus()
+        {
+            let frontier = consensus.group().peers()[peer as usize].status.frontier;
+            consensus.handle_message(here.now, peer, Message::Tip(frontier));
+        }
+    }
+
+    /// Called before the end of a peer's answer is handled.
+    pub(super) fn handle_tip(&mut self, here: Here<'_>, from: u32) {
+        if { &self.snapshots.receives }
+            .as_ref()
+            .is_some_and(|it| it.from == from)
+        {
+            self.end_answer(here);
+        }
+    }
+
+    /// Asks a peer for the slots from `first` on, unless a snapshot is on its way.
+    pub(super) fn learn(&mut self, here: Here<'_>, to: u32, first: u64, wishes: &mut Wishes) {
+        let (snapshots, next) = (&mut self.snapshots, self.next);
+        snapshots.receives.take_if(|it| it.slot <= next);
+        if snapshots.is_installing() {
+            snapshots.unanswered = Some(to);
+        } else if let Some(it) = &snapshots.receives {
+            snapshots.unanswered = Some(to).filter(|to| *to != it.from);
+            let fetch = ToReplica::Fetch(it.slot, it.bytes.len() as u64);
+            send(here, it.from, &fetch, wishes);
+        } else {
+            snapshots.unanswered = None;
+            send(
+                here,
+                to,
+                &ToReplica::Consensus(Message::Learn(first)),
+                wishes,
+            );
+        }
+    }
+
+    /// Writes a piece of the snapshot for peers, and returns whether it is whole. All get the same one, or
+    /// each would make the others begin again.
+    fn write_for_peers(&mut self, here: Here<'_>) -> bool {
+        let first = self.consensus().map_or(0, |it| it.log().first());
+        let known = self.snapshots.sends.take();
+        let known = known.filter(|(slot, _)| *slot >= first);
+        let sends = known.unwrap_or_else(|| (self.next, self.snapshot()));
+        let (_, snapshot) = self.snapshots.sends.insert(sends);
+        snapshot.write(here.piece).is_some()
+    }
+
+    /// Answers a peer that lacks slots which only a snapshot has, or wants one of a slot from an offset.
+    pub(super) fn send_snapshot(
+        &mut self,
+        here: Here<'_>,
+        to: u32,
+        wanted: (u64, u64),
+        wishes: &mut Wishes,
+    ) {
+        match self.write_for_peers(here) {
+            true => self.send_pieces(here, to, wanted, wishes),
+            false => self.await_snapshot(to),
+        }
+    }
+
+    /// Lets the next [work](Self::work) answer a peer with a snapshot.
+    pub(super) fn await_snapshot(&mut self, to: u32) {
+        self.snapshots.awaited_by.insert(to);
+    }
+
+    fn send_pieces(
+        &mut self,
+        here: Here<'_>,
+        to: u32,
+        (wanted, at): (u64, u64),
+        wishes: &mut Wishes,
+    ) {
+        let frontier = self.consensus().map_or(0, |it| it.frontier());
+        if let Some((slot, snapshot)) = &self.snapshots.sends
+            && let Some(bytes) = snapshot.whole()
+        {
+            let at = match *slot == wanted {
+                true => usize::try_from(at).unwrap_or(usize::MAX),
+                false => 0,
+            };
+            let end = bytes.len().min(at.saturating_add(MAX_ANSWER));
+            for from in (at..end).step_by(PIECE) {
+                let piece = bytes[from..end.min(from + PIECE)].to_vec();
+                let piece = ToReplica::Piece(*slot, bytes.len() as u64, from as u64, piece);
+                send(here, to, &piece, wishes);
+            }
+        }
+        send(
+            here,
+            to,
+            &ToReplica::Consensus(Message::Tip(frontier)),
+            wishes,
+        );
+    }
+
+    pub(super) fn handle_piece(
+        &mut self,
+        here: Here<'_>,
+        from: u32,
+        (slot, length, at): (u64, u64, u64),
+        bytes: &[u8],
+        wishes: &mut Wishes,
+    ) {
+        let (snapshots, Log::Decided(consensus)) = (&mut self.snapshots, &mut self.log) else {
+            return;
+        };
+        consensus.handle_snapshot_part(here.now, snapshots.unanswered.unwrap_or(from));
+        if slot <= self.next || snapshots.is_installing() {
+            return;
+        }
+        if consensus.is_candidate() {
+            // No peer promises anything to a replica that lacks a snapshot: let another one lead.
+            consensus.step_down(here.now);
+        }
+        let receives = &mut snapshots.receives;
+        if at == 0
+            && receives
+                .as_ref()
+                .is_none_or(|it| (it.from, it.slot) != (from, slot))
+        {
+            *receives = Some(Receiving {
+                from,
+                slot,
+                length,
+                bytes: Vec::new(),
+            });
+        }
+        let is_next =
+            |it: &&mut Receiving| (it.from, it.slot, it.bytes.len() as u64) == (from, slot, at);
+        let Some(receiving) = receives.as_mut().filter(is_next) else {
+            return;
+        };
+        receiving.bytes.extend_from_slice(bytes);
+        let Some(whole) = receives.take_if(|it| it.bytes.len() as u64 >= it.length) else {
+            return;
+        };
+        if self.is_stored {
+            wishes.records.push((here.group, ToStore::Begin));
+            self.store(here, Writer::from(whole.bytes), Some(slot), wishes);
+        } else {
+            self.install(here, slot, &whole.bytes, wishes);
+        }
+    }
+}

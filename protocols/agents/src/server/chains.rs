@@ -1,0 +1,22 @@
+//! A server's part in mending [chains](crate::table::Chain): it reports replicas that have caught up, and the
+//! leader of the table goes by that.
+
+use super::Agents;
+use crate::table::{Group, Servers};
+
+impl Servers for Agents {
+    fn disk(&self, server: u32) -> Option<u64> {
+        let (runs_agents, disk) = match server == self.id {
+            true => (self.runs_agents(), self.durable_disk()),
+            false => {
+                let hello = self.peers[server as usize].hello.as_ref()?;
+                (hello.runs_agents, hello.disk)
+            }
+        };
+        (runs_agents && disk != 0).then_some(disk)
+    }
+
+    fn has_caught_up(&self, server: u32, group: &Group) -> bool {
+        self.done_at(server).contains(&group.chain_report())
+    }
+}

@@ -1,0 +1,118 @@
+//! A snapshot that is written a piece at a time, from the agents' states as they were when it began.
+
+use crate::agent::AnyAgent;
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+/// The bytes of the length before an agent's state, which is filled in afterwards.
+const LENGTH: usize = 5;
+
+#[derive(Debug, Default)]
+pub(crate) struct Writer {
+    /// All of the snapshot but the states of agents, and how much of that is written.
+    pub(super) frame: Vec<u8>,
+    written: usize,
+    /// The states that are left, each after its offset in the frame. They are shared with their buckets
+    /// until these change.
+    agents: VecDeque<(usize, Arc<dyn AnyAgent>)>,
+    /// Where the first of them begins in the snapshot, if it has begun, and its own bookmark.
+    open: Option<(usize, Vec<u8>)>,
+    bytes: Vec<u8>,
+}
+
+impl From<Vec<u8>> for Writer {
+    /// Returns a snapshot that is whole.
+    fn from(bytes: Vec<u8>) -> Self {
+        Self {
+            bytes,
+            ..Self::default()
+        }
+    }
+}
+
+impl Writer {
+    /// Begins a snapshot with these bytes.
+    pub(super) fn after(frame: Vec<u8>) -> Self {
+        Self {
+            frame,
+            ..Self::default()
+        }
+    }
+
+    /// Adds the state of an agent, after its length.
+    pub(super) fn add(&mut self, agent: &Arc<dyn AnyAgent>) {
+        self.agents.push_back((self.frame.len(), Arc::clone(agent)));
+    }
+
+    /// Returns the snapshot, if all of it is written.
+    pub(crate) fn whole(&self) -> Option<&[u8]> {
+        (self.agents.is_empty() && self.frame.is_empty()).then_some(&self.bytes)
+    }
+
+    /// Writes about `size` more bytes. Returns the snapshot if that was all.
+    pub(crate) fn write(&mut self, size: usize) -> Option<&[u8]> {
+        let (out, end) = (self.bytes.len(), self.bytes.len().saturating_add(size));
+        while let Some((offset, agent)) = self.agents.front() {
+            if self.bytes.len() >= end && self.bytes.len() > out {
+                return None;
+            }
+            let (begin, bookmark) = self.open.get_or_insert_with(|| {
+                self.bytes.extend(&self.frame[self.written..*offset]);
+                self.bytes.extend([0; LENGTH]);
+                self.written = *offset;
+                (self.bytes.len(), Vec::new())
+            });
+            let size = end.saturating_sub(self.bytes.len()).max(1);
+            if agent.snapshot_part(bookmark, size, &mut self.bytes) {
+                let (begin, length) = (*begin, self.bytes.len() - *begin);
+                for (at, byte) in self.bytes[begin - LENGTH..begin].iter_mut().enumerate() {
+                    *byte =
+                        (length as u64 >> (7 * at)) as u8 & 0x7f | u8::from(at + 1 < LENGTH) << 7;
+                }
+                self.open = None;
+                self.agents.pop_front();
+            }
+        }
+        let frame = core::mem::take(&mut self.frame);
+        self.bytes
+            .extend(&frame[core::mem::take(&mut self.written)..]);
+        self.whole()
+    }
+
+    /// Writes everything.
+    pub(super) fn into_bytes(mut self) -> Vec<u8> {
+        self.write(usize::MAX);
+        self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::Read;
+    use crate::harness::Alone;
+    use crate::{Agent, Store};
+    use std::format;
+
+    #[test]
+    fn pieces_are_small_and_add_up_to_the_snapshot() {
+        let mut store = Alone::<Store>::default();
+        for key in 0..1_000 {
+            store.ask(&format!("put key{key} {key:0100}"));
+        }
+        let mut writer = Writer::after(b"head".to_vec());
+        writer.add(&(Arc::new(store.agent.clone()) as _));
+        writer.frame.extend(b"tail");
+        let mut before = 0;
+        while writer.write(1_000).is_none() {
+            assert!((1..1_200).contains(&(writer.bytes.len() - before)));
+            before = writer.bytes.len();
+        }
+        let mut expected = Vec::new();
+        Agent::snapshot(&store.agent, &mut expected);
+        assert!(before + 1_200 > expected.len());
+        let mut rest = writer.whole().unwrap().strip_prefix(b"head").unwrap();
+        assert_eq!((rest.bytes(), rest), (Some(&*expected), &b"tail"[..]));
+    }
+}

@@ -1,0 +1,156 @@
+//! Chain replication (van Renesse and Schneider, OSDI 2004), with the table as its master.
+//!
+//! The head of a chain proposes values, each replica passes them on to the next, and a value is decided once
+//! all members have stored it. So any one member has everything, and the table may drop all others when they
+//! fail: f + 1 replicas survive f failures, as long as the table's own majority does.
+//!
+//! Replicas only talk to those that know the same members, and a new head first gets a promise from each. One
+//! of them was a member before, which stops the earlier chain, and reports all that this may have decided
+//! (Lamport, Malkhi and Zhou, "Vertical Paxos and Primary-Backup Replication", 2009).
+//!
+//! A replica joins in three steps: it catches up, it is needed for each decision, and once it has stored one
+//! of these with all before, it is complete.
+
+use super::{Group, Table};
+use crate::codec::{Read, Write};
+use alloc::vec::Vec;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Chain {
+    /// The version of the table in which the members last changed.
+    pub(crate) version: u64,
+    /// Empty at first. From then on at least one is complete.
+    pub(crate) members: Vec<Member>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Member {
+    pub(crate) server: u32,
+    /// The identity of the server's disk.
+    pub(crate) disk: u64,
+    /// Whether it has everything that was ever decided.
+    pub(crate) is_complete: bool,
+}
+
+/// What the master knows of the servers.
+pub(crate) trait Servers {
+    /// Returns the identity of a server's disk, if it is up.
+    fn disk(&self, server: u32) -> Option<u64>;
+
+    /// Returns whether a server's replica of a group has reported that it can take its next step.
+    fn has_caught_up(&self, server: u32, group: &Group) -> bool;
+}
+
+impl Chain {
+    pub(crate) fn member(&self, server: u32) -> Option<&Member> {
+        self.members.iter().find(|it| it.server == server)
+    }
+
+    pub(crate) fn is_complete_at(&self, server: u32) -> bool {
+        self.member(server).is_some_and(|it| it.is_complete)
+    }
+
+    /// Returns whether it has members, and only these servers among them.
+    pub(crate) fn is_within(&self, servers: &[u32]) -> bool {
+        !self.members.is_empty() && self.members.iter().all(|it| servers.contains(&it.server))
+    }
+
+    /// Returns the members that it should have next.
+    fn mended(&self, group: &Group, servers: &impl Servers) -> Vec<Member> {
+        let member = |server: &u32, is_complete| {
+            let (server, disk) = (*server, servers.disk(*server)?);
+            Some(Member {
+                server,
+                disk,
+                is_complete,
+            })
+        };
+        if self.members.is_empty() {
+            // Nothing was decided yet.
+            return Vec::from_iter(group.voters.iter().find_map(|it| member(it, true)));
+        }
+        let mut members = self.members.clone();
+        members.retain(|it| servers.disk(it.server) == Some(it.disk));
+        if !members.iter().any(|it| it.is_complete) {
+            return self.members.clone();
+        }
+        for it in &mut members {
+            it.is_complete |= servers.has_caught_up(it.server, group);
+        }
+        let is_wanted = |it: &Member| group.voters.contains(&it.server);
+        let wanted = members.iter().filter(|it| it.is_complete && is_wanted(it));
+        // Those that should leave stay until most of the others can replace them.
+        let are_replaced = 2 * wanted.count() > group.voters.len();
+        members.retain(|it| is_wanted(it) || it.is_complete && !are_replaced);
+        let joins = |id: &&u32| self.member(**id).is_none() && servers.has_caught_up(**id, group);
+        members.extend(
+            group
+                .voters
+                .iter()
+                .filter(joins)
+                .filter_map(|it| member(it, false)),
+        );
+        members
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.number(self.version);
+        out.list(&self.members, |out, it| {
+            out.number(it.server.into());
+            out.number(it.disk);
+            out.push(it.is_complete.into());
+        });
+    }
+
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        let member = |from: &mut &[u8]| {
+            Some(Member {
+                server: from.small()?,
+                disk: from.number()?,
+                is_complete: from.flag()?,
+            })
+        };
+        Some(Self {
+            version: from.number()?,
+            members: from.list(member)?,
+        })
+    }
+}
+
+impl Group {
+    /// Returns what a server reports when its replica has caught up with the chain, in the place of the id,
+    /// which says that it is done with a change.
+    pub(crate) const fn chain_report(&self) -> u64 {
+        !self.id
+    }
+
+    /// Returns whether it is a chain whose complete members are not its voters.
+    pub(crate) fn has_open_chain(&self) -> bool {
+        self.chain.as_ref().is_some_and(|chain| {
+            !chain.is_within(&self.voters)
+                || !self.voters.iter().all(|it| chain.is_complete_at(*it))
+        })
+    }
+}
+
+impl Table {
+    /// Returns the next version, if any chain should have other members. It is in the same stage.
+    pub(crate) fn mend_chains(&self, servers: &impl Servers) -> Option<Self> {
+        let mut next = None;
+        for (agent, listed) in self.agents.iter().enumerate() {
+            for (shard, group) in listed.groups.iter().enumerate() {
+                if let Some(chain) = &group.chain
+                    && let members = chain.mended(group, servers)
+                    && members != chain.members
+                {
+                    let (next, version) =
+                        (next.get_or_insert_with(|| self.clone()), self.version + 1);
+                    let group = &mut next.agents[agent].groups[shard];
+                    (next.version, group.version) = (version, version);
+                    group.chain = Some(Chain { version, members });
+                }
+            }
+        }
+        next
+    }
+}
