@@ -54,7 +54,8 @@ pub enum AgentsEvent {
         shard: u32,
     },
     /// A client of this server sent a message to an agent. Only emitted with
-    /// [`Config::observe`](chatroom_core::Config::observe), like all that follow.
+    /// [`Config::observe`](chatroom_core::Config::observe) or while a client [traces](crate::Order::Trace),
+    /// like all that follow.
     Asked {
         /// The client.
         client: Conn,
@@ -73,6 +74,8 @@ pub enum AgentsEvent {
         sender: Address,
         /// Whether it is sent an error, since the answer is unknown.
         is_error: bool,
+        /// The answer without its last newline, or the reason for the error.
+        text: Vec<u8>,
     },
     /// A replica on this server handled a message.
     Handled {

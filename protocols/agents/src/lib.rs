@@ -50,6 +50,7 @@ mod settings;
 mod spec_text;
 mod state;
 mod table;
+mod trace;
 mod types;
 
 pub use agent::{Address, Agent, AgentType, Key, MAX_MESSAGE, Output, Turn};
@@ -60,5 +61,6 @@ pub use reference::{Answer, Fault, Reference, Unfinished};
 pub use server::flaws;
 pub use server::{Agents, Command, Order};
 pub use state::Observed;
-pub use table::Table;
+pub use table::{Placement, Table};
+pub use trace::Traced;
 pub use types::{Locks, Machine, Store, types};

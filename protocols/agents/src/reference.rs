@@ -362,6 +362,7 @@ impl Reference {
                 client,
                 sender,
                 is_error,
+                ..
             } => return self.answered(step, *client, sender, *is_error).map(Some),
             AgentsEvent::Handled {
                 agent, observed, ..

@@ -23,6 +23,7 @@ use crate::parcel::{Content, Parcel};
 use crate::replica::{Here, Replica, ToReplica, ToStore, Wishes};
 use crate::state::Scope;
 use crate::table::{GroupId, Table};
+use crate::trace;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -141,7 +142,7 @@ impl Agents {
             servers: self.peers.len() as u32,
             incarnation: self.incarnation,
             now: cx.now(),
-            observes: cx.observes(),
+            observes: trace::observes(cx),
             generation: self.replicas[group].as_ref().map_or(0, |it| it.generation),
             kept: self.kept,
         }
@@ -223,12 +224,17 @@ impl Agents {
 
     fn reply(&self, cx: &mut Cx<'_>, replies: Replies) {
         for (client, request, reply) in replies {
-            if cx.observes() && reply != Reply::Text(None) {
-                cx.emit(AgentsEvent::Answered {
+            if trace::observes(cx) && reply != Reply::Text(None) {
+                let answered = AgentsEvent::Answered {
                     client,
                     sender: self.gateway.sender(request),
                     is_error: matches!(reply, Reply::Error(..)),
-                });
+                    text: match &reply {
+                        Reply::Text(text) => text.clone().unwrap_or_default(),
+                        Reply::Error(_, why) => why.clone().into(),
+                    },
+                };
+                trace::emit(cx, answered);
             }
             match reply {
                 Reply::Text(Some(mut text)) => {
@@ -245,7 +251,7 @@ impl Agents {
     fn grant(&mut self, cx: &mut Cx<'_>) {
         let wishes = core::mem::take(&mut self.wishes);
         for event in wishes.events {
-            cx.emit(event);
+            trace::emit(cx, event);
         }
         for (group, what) in wishes.records {
             self.store(cx, group, what);
@@ -605,7 +611,8 @@ impl Protocol for Agents {
 
     fn needed_role(command: &Command<'_>) -> Role {
         match command {
-            Command::Choose(_) | Command::Order(Order::Show) => Role::Read,
+            Command::Choose(_) | Command::Order(Order::Show | Order::Clock) => Role::Read,
+            Command::Order(Order::Trace) => Role::Admin,
             Command::Order(Order::Want(_) | Order::Plan | Order::Apply(_)) => Role::Admin,
             Command::Message(_) => Role::Speak,
         }
@@ -719,13 +726,14 @@ impl Protocol for Agents {
                 return self.reply(cx, replies);
             }
             let request = self.submit(cx, (Some(client), message.as_bytes()), place);
-            if cx.observes() {
-                cx.emit(AgentsEvent::Asked {
+            if trace::observes(cx) {
+                let asked = AgentsEvent::Asked {
                     client,
                     sender: self.gateway.sender(request),
                     agent: Arc::clone(&self.directory.agents[agent].name),
                     message: message.into(),
-                });
+                };
+                trace::emit(cx, asked);
             }
             return;
         } else {

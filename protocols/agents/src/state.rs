@@ -12,6 +12,7 @@ use crate::directory::{Agent, Directory};
 use crate::letter::{Entry, Letter, Party, Position};
 use crate::settings::{Orders, Settings};
 use crate::table::{Group, GroupId, Listed};
+use crate::trace;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -136,6 +137,9 @@ pub struct Observed {
     pub sender: Address,
     /// The message.
     pub message: Vec<u8>,
+    /// A number for the message, then one for each that the agent sent meanwhile to agents or to itself.
+    /// Sender and receiver have the same one for a message, and so do equal messages between them.
+    pub marks: Vec<u64>,
 }
 
 impl Bucket {
@@ -346,6 +350,7 @@ impl State {
                 port: port.into(),
                 sender: sender.clone(),
                 message: message.into(),
+                marks: trace::marks((scope, &self.settings, id), (sender, message), &outputs),
             });
         }
         bucket.handled += 1;

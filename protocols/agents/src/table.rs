@@ -11,9 +11,11 @@
 
 mod change;
 mod codec;
+mod outline;
 mod register;
 mod steps;
 
+pub use outline::Placement;
 pub(crate) use register::{Register, put};
 pub(crate) use steps::servers;
 

@@ -410,6 +410,14 @@ impl Protocol for Flawed {
         self.agents.refused(cx, client, reason);
     }
 
+    fn status(&mut self, cx: &mut Cx<'_>, client: Conn) {
+        self.agents.status(cx, client);
+    }
+
+    fn unready(&self, up: u32, servers: u32) -> Option<String> {
+        self.agents.unready(up, servers)
+    }
+
     fn flush(&mut self, cx: &mut Cx<'_>) {
         match self.flaw {
             Some(Flaw::LocalClock) => {

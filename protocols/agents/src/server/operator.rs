@@ -2,9 +2,11 @@
 
 use super::{Agents, Cx};
 use crate::composition::{AgentSpec, Composition};
+use crate::event::AgentsEvent;
 use crate::gateway::Reply;
 use crate::spec_text::{escape, unescape};
 use crate::table::{Table, put, servers};
+use crate::trace;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -31,6 +33,11 @@ pub enum Order<'a> {
     /// `@grid show`: answers `table VERSION SETTLED`, where the second number is that of the last version
     /// without an unfinished change, and what the next version waits for.
     Show,
+    /// `@grid trace`: answers with the table, and from then on sends all events, as [lines](crate::Traced)
+    /// that don't wait for earlier answers.
+    Trace,
+    /// `@grid clock`: answers at once with such a line, without an event.
+    Clock,
 }
 
 impl<'a> Order<'a> {
@@ -41,11 +48,13 @@ impl<'a> Order<'a> {
             ("apply", "") => Some(Self::Apply(None)),
             ("apply", version) => version.parse().ok().map(|it| Self::Apply(Some(it))),
             ("show", "") => Some(Self::Show),
+            ("trace", "") => Some(Self::Trace),
+            ("clock", "") => Some(Self::Clock),
             _ => None,
         };
         order.ok_or_else(|| {
             let line = crate::agent::echo(line.as_bytes());
-            format!("@grid {line}: expected want WHAT, plan, apply VERSION or show")
+            format!("@grid {line}: expected want WHAT, plan, apply VERSION, show, trace or clock")
         })
     }
 }
@@ -81,6 +90,12 @@ impl Agents {
                 return;
             }
             Order::Show => Ok(self.show()),
+            Order::Trace => {
+                let table = AgentsEvent::Table(table.clone()).to_bytes();
+                cx.subscribe(client);
+                return cx.reply(client, &trace::line(cx.now(), &table.unwrap_or_default()));
+            }
+            Order::Clock => return cx.reply(client, &trace::line(cx.now(), &[])),
             Order::Plan => self.prepare(client).map(|next| {
                 let size = |group| self.sizes.get(&group).copied().unwrap_or_default();
                 let table = &self.directory.table;
@@ -244,7 +259,8 @@ mod tests {
         }
         assert_eq!(role("@grid show"), Ok(Role::Read));
         assert_eq!(role("grid apply"), Ok(Role::Speak));
-        let why = "@grid \"apply now\": expected want WHAT, plan, apply VERSION or show";
+        let why =
+            "@grid \"apply now\": expected want WHAT, plan, apply VERSION, show, trace or clock";
         assert_eq!(role("@grid apply now"), Err(why.into()));
     }
 }

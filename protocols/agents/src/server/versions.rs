@@ -216,7 +216,7 @@ impl Agents {
         self.versions.done.clear();
         (self.versions.storing, self.versions.has_news) = (None, true);
         self.peers.iter_mut().for_each(|peer| peer.done.clear());
-        cx.emit(AgentsEvent::Table(table));
+        crate::trace::emit(cx, AgentsEvent::Table(table));
         deleted
     }
 

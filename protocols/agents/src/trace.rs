@@ -1,0 +1,297 @@
+//! The events of a running server for operators, who follow requests from agent to agent with them.
+//!
+//! A client that has sent `@grid trace` gets a line `trace MICROSECONDS EVENT` for each event, with the
+//! time of the server's clock and the event in hexadecimal digits. One that reads too slowly is
+//! disconnected, like any [subscriber](Context::subscribe).
+
+use crate::agent::{Address, Origin, Output, Place};
+use crate::codec::{Read, Write};
+use crate::directory::hash;
+use crate::event::AgentsEvent;
+use crate::settings::Settings;
+use crate::state::{Observed, Scope, place};
+use crate::table::Table;
+use alloc::format;
+use alloc::vec;
+use alloc::vec::Vec;
+use chatroom_core::Context;
+use chatroom_machine::{Conn, Duration, Instant};
+
+const DIGITS: &[u8; 16] = b"0123456789abcdef";
+
+/// A line of a server's trace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Traced {
+    /// The time of the server's clock.
+    pub at: Instant,
+    /// What happened then. `None` in the answer to [`Order::Clock`](crate::Order::Clock).
+    pub event: Option<AgentsEvent>,
+}
+
+impl Traced {
+    /// Parses a line without its newline, or returns `None` if it is something else.
+    #[must_use]
+    pub fn parse(line: &str) -> Option<Self> {
+        let (at, digits) = line.strip_prefix("trace ")?.split_once(' ')?;
+        let digit = |digit: u8| char::from(digit).to_digit(16).map(|it| it as u8);
+        let byte = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?);
+        let bytes: Option<Vec<_>> = digits.as_bytes().chunks(2).map(byte).collect();
+        let event = match &*bytes? {
+            [] => None,
+            bytes => Some(AgentsEvent::from_bytes(bytes)?),
+        };
+        let at = Instant::from_micros(at.parse().ok()?);
+        Some(Self { at, event })
+    }
+}
+
+/// Returns the line for the bytes of an event.
+pub(crate) fn line(at: Instant, event: &[u8]) -> Vec<u8> {
+    let mut line = format!("trace {} ", at.as_micros()).into_bytes();
+    let digits = |byte: &u8| [byte >> 4, byte & 15].map(|it| DIGITS[usize::from(it)]);
+    line.extend(event.iter().flat_map(digits));
+    line.push(b'\n');
+    line
+}
+
+/// Returns whether anybody needs events for single messages.
+pub(crate) const fn observes(cx: &Context<'_, AgentsEvent>) -> bool {
+    cx.observes() || cx.has_subscribers()
+}
+
+/// Emits an event, and sends it to those who trace.
+pub(crate) fn emit(cx: &mut Context<'_, AgentsEvent>, event: AgentsEvent) {
+    if cx.has_subscribers()
+        && let Some(bytes) = event.to_bytes()
+    {
+        cx.publish(&[&line(cx.now(), &bytes)]);
+    }
+    cx.emit(event);
+}
+
+/// Returns the mark of a message between two places.
+fn mark(from: Place, to: Place, message: &[u8]) -> u64 {
+    let mix = |sum: u64, part: u64| (sum ^ part).wrapping_mul(0x100_0000_01b3);
+    let places = [from.agent, from.bucket.into(), to.agent, to.bucket.into()];
+    places.into_iter().fold(hash(message), mix)
+}
+
+/// Returns the [marks](Observed::marks) of a bucket's turn.
+pub(crate) fn marks(
+    (scope, settings, bucket): (Scope<'_>, &Settings, u16),
+    (sender, message): (&Address, &[u8]),
+    outputs: &[Output],
+) -> Vec<u64> {
+    let own = place(scope, bucket);
+    let mut marks = vec![match &sender.0 {
+        Origin::Client { .. } => sender.mark(),
+        Origin::Agent(from, _) => mark(*from, own, message),
+        Origin::Timer => mark(own, own, message),
+    }];
+    for output in outputs {
+        match output {
+            Output::Answer(Address(Origin::Agent(to, _)), text) => marks.push(mark(own, *to, text)),
+            Output::Answer(..) => {}
+            Output::Send(route, body) => {
+                let targets = settings.routes.get(&**route).into_iter().flatten();
+                let places = targets.filter_map(|it| scope.directory.target(it, body));
+                marks.extend(places.map(|to| mark(own, to, body)));
+            }
+            Output::Wake(_, body) => marks.push(mark(own, own, body)),
+        }
+    }
+    marks
+}
+
+impl Address {
+    /// Returns the [mark](Observed::marks) of the client's request that has this sender.
+    #[must_use]
+    pub fn mark(&self) -> u64 {
+        hash(&self.to_bytes())
+    }
+}
+
+fn write_client(out: &mut Vec<u8>, client: Conn, sender: &Address) {
+    out.number(client.slot() as u64);
+    out.number(client.generation().into());
+    sender.write(out);
+}
+
+impl AgentsEvent {
+    /// Returns the event as bytes, if it is part of a trace: all are that a
+    /// [`Reference`](crate::Reference) needs.
+    #[must_use]
+    pub fn to_bytes(&self) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        match self {
+            Self::Table(table) => {
+                out.push(0);
+                out.bytes(&table.to_bytes());
+            }
+            Self::Asked {
+                client,
+                sender,
+                agent,
+                message,
+            } => {
+                out.push(1);
+                write_client(&mut out, *client, sender);
+                out.bytes(agent.as_bytes());
+                out.bytes(message);
+            }
+            Self::Answered {
+                client,
+                sender,
+                is_error,
+                text,
+            } => {
+                out.push(2);
+                write_client(&mut out, *client, sender);
+                out.push((*is_error).into());
+                out.bytes(text);
+            }
+            Self::Handled {
+                agent,
+                shard,
+                observed,
+            } => {
+                out.push(3);
+                out.bytes(agent.as_bytes());
+                out.number((*shard).into());
+                observed.write(&mut out);
+            }
+            Self::Disagreement { agent, slot } => {
+                out.push(4);
+                out.bytes(agent.as_bytes());
+                out.number(*slot);
+            }
+            Self::Unreadable { agent } => {
+                out.push(5);
+                out.bytes(agent.as_bytes());
+            }
+            Self::Leading { .. }
+            | Self::Lost { .. }
+            | Self::Outdated
+            | Self::Differs { .. }
+            | Self::Restored { .. } => return None,
+        }
+        Some(out)
+    }
+
+    /// Restores the output of [`to_bytes`](Self::to_bytes), or returns `None` if it is invalid.
+    #[must_use]
+    pub fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
+        let from = &mut bytes;
+        let event = match from.byte()? {
+            0 => Self::Table(Table::read(from.bytes()?)?.into()),
+            1 => Self::Asked {
+                client: Conn::new(from.small()?, from.small()?),
+                sender: Address::read(from)?,
+                agent: from.text()?.into(),
+                message: from.bytes()?.into(),
+            },
+            2 => Self::Answered {
+                client: Conn::new(from.small()?, from.small()?),
+                sender: Address::read(from)?,
+                is_error: from.flag()?,
+                text: from.bytes()?.into(),
+            },
+            3 => Self::Handled {
+                agent: from.text()?.into(),
+                shard: from.small()?,
+                observed: Observed::read(from)?,
+            },
+            4 => Self::Disagreement {
+                agent: from.text()?.into(),
+                slot: from.number()?,
+            },
+            5 => Self::Unreadable {
+                agent: from.text()?.into(),
+            },
+            _ => return None,
+        };
+        from.is_empty().then_some(event)
+    }
+}
+
+impl Observed {
+    fn write(&self, out: &mut Vec<u8>) {
+        let (bucket, now) = (self.bucket.into(), self.now.as_micros());
+        for number in [self.epoch, self.version, bucket, self.index, now] {
+            out.number(number);
+        }
+        out.bytes(self.port.as_bytes());
+        self.sender.write(out);
+        out.bytes(&self.message);
+        out.numbers(&self.marks);
+    }
+
+    fn read(from: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            epoch: from.number()?,
+            version: from.number()?,
+            bucket: from.small()?,
+            index: from.number()?,
+            now: Duration::from_micros(from.number()?),
+            port: from.text()?.into(),
+            sender: Address::read(from)?,
+            message: from.bytes()?.into(),
+            marks: from.numbers()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Agents, Order};
+    use alloc::string::String;
+    use chatroom_core::{Limits, Protocol};
+    use chatroom_machine::Role;
+
+    #[test]
+    fn what_was_traced_is_read() {
+        let (client, sender) = (Conn::new(3, 9), Address(Origin::Timer));
+        let observed = Observed {
+            epoch: 1,
+            version: 2,
+            bucket: 3,
+            index: 4,
+            now: Duration::from_micros(5),
+            port: "stock".into(),
+            sender: sender.clone(),
+            message: b"a\n\xff".into(),
+            marks: vec![u64::MAX, 0],
+        };
+        let (agent, shard, is_error, text) = ("till".into(), 6, true, b"late".into());
+        for event in [
+            AgentsEvent::Table(Table::default().into()),
+            AgentsEvent::Handled {
+                agent,
+                shard,
+                observed,
+            },
+            AgentsEvent::Answered {
+                client,
+                sender,
+                is_error,
+                text,
+            },
+        ] {
+            let at = Instant::from_micros(77);
+            let line = String::from_utf8(line(at, &event.to_bytes().unwrap())).unwrap();
+            let event = Some(event);
+            assert_eq!(Traced::parse(line.trim_end()), Some(Traced { at, event }));
+            assert_eq!(Traced::parse(&line[..line.len() - 2]), None);
+            assert_eq!(Traced::parse(&line[..line.len() - 3]), None);
+        }
+    }
+
+    #[test]
+    fn only_administrators_see_the_messages_of_others() {
+        let command = Agents::parse(&Limits::default(), "@grid trace").unwrap();
+        assert_eq!(command, crate::Command::Order(Order::Trace));
+        assert_eq!(Agents::needed_role(&command), Role::Admin);
+    }
+}
