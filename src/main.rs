@@ -85,6 +85,11 @@ fn main() -> ExitCode {
     let outcome = match env::args_os().nth(1) {
         #[cfg(unix)]
         Some(word) if word == "serve" => chatroom_serve::run(Arguments::<Server>::command),
+        #[cfg(all(unix, feature = "tools"))]
+        Some(word) if word == chatroom_up::SERVE_SHOP => {
+            let arguments = env::args_os().skip(2);
+            chatroom_up::serve_shop(arguments.map(|it| it.to_string_lossy().into_owned()))
+        }
         #[cfg(not(unix))]
         Some(word) if word == "serve" => Err(Failure::denied(
             format!(

@@ -4,6 +4,7 @@
 use super::{programs, replay};
 use crate::commands::cert::role;
 use crate::commands::connection;
+use chatroom_agents::flaws::Flaw;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::input;
 use chatroom_cli::order::Order;
@@ -40,6 +41,11 @@ EXAMPLE
 
         chatroom up 7 --protocol paxos
 
+    A shop of agents to move, replicate and split, and one with a bug for its judge to find:
+
+        chatroom up --protocol agents
+        chatroom up --protocol agents --broken all-send
+
     A run of the simulator:
 
         chatroom sim trace 77.plan --format json > 77.json
@@ -70,13 +76,18 @@ pub(crate) struct Up {
         conflicts_with_all = ["order", "runtime", "grid", "recording"]
     )]
     foreign: Option<PathBuf>,
+    /// Plant a bug in the servers of --protocol agents: `chatroom sim broken --protocol agents` lists
+    /// them.
+    #[arg(long, value_name = "NAME", value_parser = flaw, conflicts_with_all = ["foreign", "grid", "recording"])]
+    broken: Option<Flaw>,
     /// The port of the page, or 0 for any free one.
     #[arg(long, default_value_t = 0)]
     port: u16,
     /// Watch the grid in this file, which runs elsewhere, and start nothing.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["servers", "protocol", "order", "runtime"])]
     grid: Option<PathBuf>,
-    /// What the page may do there: read, speak (say texts) or admin (also crash servers).
+    /// What the page may do there: read, speak (say texts) or admin (also crash servers, and change
+    /// agents).
     ///
     /// With TLS, the page's certificate may allow less.
     #[arg(long, value_parser = role(), default_value = "speak", requires = "grid")]
@@ -141,21 +152,23 @@ impl Up {
             // If the address cannot be printed, the grid can still be ended.
             let _ = output::print_line(format_args!("{text}{end}"));
         };
-        chatroom_up::run(settings, stop.source(), ready).map_err(|error| {
-            let hint = match self.port != 0 && error.kind() == ErrorKind::AddrInUse {
-                true => "the port is in use; without --port, the page uses a free one",
-                false => LIMITS,
-            };
-            Failure::denied(format!("cannot show the grid: {error}"), hint)
-        })?;
+        chatroom_up::run_with_flaw(settings, self.broken, stop.source(), ready).map_err(
+            |error| {
+                let hint = match self.port != 0 && error.kind() == ErrorKind::AddrInUse {
+                    true => "the port is in use; without --port, the page uses a free one",
+                    false => LIMITS,
+                };
+                Failure::denied(format!("cannot show the grid: {error}"), hint)
+            },
+        )?;
         Ok(ExitCode::SUCCESS)
     }
 
     fn start(&self) -> Result<Settings, Failure> {
-        if self.protocol == Choice::Agents {
+        if self.broken.is_some() && self.protocol != Choice::Agents {
             return Err(Failure::usage(
-                "agents are described in a grid's file",
-                "start its servers, then `chatroom up --grid FILE`",
+                "--broken is an option of --protocol agents only",
+                "add that, or leave it out",
             ));
         }
         let binary = env::current_exe().map_err(|error| {
@@ -276,6 +289,11 @@ impl Up {
             source: Source::Recorded(events),
         })
     }
+}
+
+fn flaw(name: &str) -> Result<Flaw, &'static str> {
+    let flaw = Flaw::ALL.iter().copied().find(|it| it.name() == name);
+    flaw.ok_or("expected a name that `chatroom sim broken --protocol agents` lists")
 }
 
 /// Checks that the page can show this number of servers.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests pages in headless Chromium: the simulator's diagrams (page.py), a page of another origin
 # that tries to command live servers (web.py), and the page of `chatroom up` with live grids
-# (up.py).
+# (up.py) and with agents (agents.py).
 # Needs Debian's packages chromium and chromium-driver. Without them it says so and succeeds, unless
 # CHATROOM_BROWSER=must. With a folder as argument, it leaves screenshots there.
 set -euo pipefail
@@ -18,7 +18,7 @@ done
 pages=$(mktemp -d)
 trap 'rm -rf "$pages"' EXIT
 # For the whole workspace, as `cargo test` built them: other features would compile everything again.
-cargo build --profile test --quiet --locked --workspace --example diagram --bin chatroom
+cargo build --profile test --quiet --locked --workspace --example diagram --example shop --bin chatroom
 diagram=${CARGO_TARGET_DIR:-target}/debug/examples/diagram
 for file in small.html small.svg wide.html large.html large.svg; do
     "$diagram" "${file%.*}" "$pages/$file"
@@ -36,3 +36,4 @@ else
     echo "tests/browser: axe-core is skipped: npm is not installed"
 fi
 python3 tests/browser/up.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"
+python3 tests/browser/agents.py "${CARGO_TARGET_DIR:-target}/debug/chatroom" "$@"

@@ -63,6 +63,8 @@ mod site;
 #[cfg(unix)]
 mod state;
 #[cfg(unix)]
+mod tapped;
+#[cfg(unix)]
 mod threads;
 #[cfg(unix)]
 mod tls;

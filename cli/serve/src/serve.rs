@@ -20,6 +20,7 @@ use crate::settings::{self, Settings};
 use crate::site::{Route, Site};
 use crate::state;
 use crate::switch::Switch;
+use crate::tapped::Tapped;
 use crate::threads;
 use crate::tls::{Tls, TlsMetrics};
 use chatroom_agents::{AgentType, Agents};
@@ -489,11 +490,39 @@ impl Serve {
         Node<P>: Send,
         E: Display,
     {
+        self.run_wrapped(state, make, NodeWrapper::boxed)
+    }
+
+    /// Does the same as [`run_node`](Self::run_node), and shows `tap` each event of the protocol before the
+    /// server sends or stores anything that follows from it.
+    ///
+    /// # Errors
+    /// As `run_node`.
+    pub fn run_tapped<P, E>(
+        &self,
+        state: Option<PathBuf>,
+        make: impl FnOnce(u32, u32, u64) -> Result<Node<P>, E>,
+        tap: impl FnMut(&P::Event) + Send + 'static,
+    ) -> Result<ExitCode, Failure>
+    where
+        P: Protocol,
+        Node<P>: Send,
+        E: Display,
+    {
+        self.run_wrapped(state, make, |node| Tapped::new(node, Box::new(tap)).boxed())
+    }
+
+    fn run_wrapped<'a, P: Protocol, E: Display>(
+        &self,
+        state: Option<PathBuf>,
+        make: impl FnOnce(u32, u32, u64) -> Result<Node<P>, E>,
+        wrap: impl FnOnce(Node<P>) -> AnyServer<'a>,
+    ) -> Result<ExitCode, Failure> {
         let site = self.site()?;
         let server = make(site.id, site.servers(), process::incarnation())
             .map_err(|error| Failure::usage(error, "`serve --help` describes ID and N"))?;
         process::abort_on_panic();
-        let server = server.with_memory(chatroom_driver::huge_pages).boxed();
+        let server = wrap(server.with_memory(chatroom_driver::huge_pages));
         self.launch(server, site, state, None, Times::default(), Vec::new())
     }
 

@@ -1,5 +1,6 @@
 //! The actions of a person on the grid, each written as one line.
 
+use crate::agents::Wish;
 use std::time::Duration;
 
 /// The longest delay of a link, in milliseconds. Servers suspect each other long before.
@@ -25,6 +26,14 @@ pub(crate) enum Action {
     Say(usize, String),
     /// Unblocks all links and ends their delays, continues stopped servers, and starts dead ones.
     Heal,
+    /// Sends a message to an agent, through a server.
+    Ask(usize, String, String),
+    /// Asks for the steps of a change of an agent.
+    Propose(Wish),
+    /// Carries out the change with a number, or does without it.
+    Decide(u64, bool),
+    /// Switches the requests on or off that the page sends by itself.
+    Traffic(bool),
 }
 
 impl Action {
@@ -36,7 +45,9 @@ impl Action {
             Self::Continue(_) => "continue",
             Self::Restart(_) => "restart",
             Self::Cut(..) | Self::Mend(..) | Self::Lag(..) => "cut",
-            Self::Say(..) => "say",
+            Self::Say(..) | Self::Ask(..) => "say",
+            Self::Propose(_) | Self::Decide(..) => "change",
+            Self::Traffic(_) => "traffic",
             Self::Heal => "heal",
         }
     }
@@ -47,18 +58,33 @@ impl Action {
     /// Describes the mistake in one sentence.
     pub(crate) fn parse(line: &str, servers: usize) -> Result<Self, String> {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
-        if word == "say" {
+        if word == "say" || word == "ask" {
             let (id, text) = rest.split_once(' ').unwrap_or((rest, ""));
             let id = server(Some(id), servers)?;
             return match text.trim() {
                 "" => Err("the text is empty".into()),
                 _ if text.contains(['\n', '\r']) => Err("the text has more than one line".into()),
-                _ => Ok(Self::Say(id, text.into())),
+                _ if word == "say" => Ok(Self::Say(id, text.into())),
+                text => match text.split_once(' ') {
+                    Some((agent, message)) => Ok(Self::Ask(id, agent.into(), message.into())),
+                    None => Err(format!("{text:?}: expected an agent and a message")),
+                },
             };
         }
         let mut words = rest.split_ascii_whitespace();
+        let has_name = ["move", "replicate", "split", "apply", "cancel", "traffic"].contains(&word);
+        let name = has_name.then(|| words.next()).flatten().unwrap_or_default();
         let mut id = || server(words.next(), servers);
         let action = match word {
+            "move" => Self::Propose(Wish::Move(name.into(), id()? as u32, id()? as u32)),
+            "replicate" => Self::Propose(Wish::Replicate(name.into())),
+            "split" => Self::Propose(Wish::Split(name.into())),
+            "apply" | "cancel" => match name.parse() {
+                Ok(number) => Self::Decide(number, word == "apply"),
+                Err(_) => return Err(format!("{word} {name:?}: expected the number of a change")),
+            },
+            "traffic" if name == "on" || name == "off" => Self::Traffic(name == "on"),
+            "traffic" => return Err(format!("traffic {name:?}: expected on or off")),
             "heal" => Self::Heal,
             "kill" => Self::Kill(id()?),
             "stop" => Self::Stop(id()?),
@@ -77,7 +103,8 @@ impl Action {
             }
             _ => {
                 return Err(format!(
-                    "{word:?}: expected kill, stop, continue, restart, cut, mend, lag, say or heal"
+                    "{word:?}: expected kill, stop, continue, restart, cut, mend, lag, say, heal, ask, \
+                     move, replicate, split, apply, cancel or traffic"
                 ));
             }
         };
@@ -137,6 +164,9 @@ mod tests {
                 "lag 0 1 10001",
                 "a delay of \"10001\": expected 0 to 10000 ms",
             ),
+            ("move stock/1 0", "server \"\": expected 0 to 4"),
+            ("ask 0 till", "\"till\": expected an agent and a message"),
+            ("apply", "apply \"\": expected the number of a change"),
             ("say 0  ", "the text is empty"),
             ("say 0 a\nkill 1", "the text has more than one line"),
         ] {

@@ -1,6 +1,7 @@
 //! The grid: its servers and links, the actions on them, and their events.
 
 use crate::action::Action;
+use crate::agents::{Composed, Workshop};
 use crate::foreign::{self, ForeignLinks};
 use crate::history::History;
 use crate::lines::{Lines, excerpt};
@@ -39,6 +40,11 @@ const DRAWN_EVENTS: [&str; 7] = [
 /// What the page may do to servers that are started here.
 const ALL: &[&str] = &[
     "say", "kill", "stop", "continue", "restart", "cut", "heal", "plan",
+];
+
+/// What it may do to those with agents.
+const SHOP: &[&str] = &[
+    "say", "kill", "stop", "continue", "restart", "cut", "heal", "plan", "change", "traffic",
 ];
 
 /// What it may do to servers whose links it does not relay.
@@ -83,12 +89,16 @@ pub(crate) struct Grid {
     next_message: Cell<u64>,
     pub(crate) is_ending: Cell<bool>,
     pub(crate) links: ForeignLinks,
+    pub(crate) composed: RefCell<Composed>,
+    /// What servers with agents share, if they are started here.
+    pub(crate) workshop: Option<Workshop>,
 }
 
 impl Grid {
     /// Creates a grid whose relays listen and whose servers are not running yet.
     pub(crate) fn new(
         settings: Settings,
+        workshop: Option<Workshop>,
         executor: Rc<LocalExecutor<'static>>,
     ) -> io::Result<Rc<Self>> {
         let n = usize::from(settings.servers);
@@ -125,6 +135,8 @@ impl Grid {
             next_message: Cell::new(1),
             is_ending: Cell::new(false),
             links: ForeignLinks::default(),
+            composed: RefCell::default(),
+            workshop,
             settings,
         });
         for (dialler, found) in found.into_iter().enumerate() {
@@ -159,6 +171,9 @@ impl Grid {
                 self.replay(events);
                 return Ok(());
             }
+        }
+        if self.settings.protocol == Protocol::Agents {
+            self.follow_agents();
         }
         self.spawn(crate::frames(Rc::clone(self)));
         Ok(())
@@ -196,13 +211,14 @@ impl Grid {
     /// plan.
     pub(crate) fn may(&self) -> &'static [&'static str] {
         match &self.settings.source {
+            Source::Started(_) if self.workshop.is_some() => SHOP,
             Source::Started(_) => ALL,
             Source::Foreign(foreign) if foreign.networks.is_none() => WITHOUT_LINKS,
             Source::Foreign(_) => ALL,
             Source::Watched(watched) => match watched.role {
                 Role::Read => &[],
                 Role::Speak => &["say"],
-                Role::Admin => &["say", "kill"],
+                Role::Admin => &["say", "kill", "change"],
             },
             Source::Recorded(_) => &[],
         }
@@ -239,25 +255,28 @@ impl Grid {
             .push(serde_json::json!([at, server, level, text]));
     }
 
-    pub(crate) fn record_action(&self, change: Change) {
-        if !self.actions.borrow_mut().push(self.elapsed(), change) {
+    /// Adds an action to the plan, and returns whether there was room for it.
+    pub(crate) fn record_action(&self, change: Change) -> bool {
+        let has_room = self.actions.borrow_mut().push(self.elapsed(), change);
+        if !has_room {
             self.report(
                 None,
                 "warn",
                 "the plan is full: further actions are not recorded",
             );
         }
+        has_room
     }
 
     /// Returns the plan of all actions so far, as text.
-    pub(crate) fn plan(&self) -> String {
+    pub(crate) async fn plan(&self) -> String {
         let mut plan = self.actions.borrow().plan(self.settings.servers);
         let protocol = self.settings.protocol;
         if protocol != Protocol::Chat {
             let name = protocol.word().to_owned();
             plan.notes.insert("protocol".into(), name);
         }
-        plan.to_string()
+        self.for_shop(plan).await.to_string()
     }
 
     /// Handles the connection of a server's master.
@@ -394,6 +413,13 @@ impl Grid {
                 Ok(())
             }
             Action::Say(id, ref text) => self.say(id, text),
+            Action::Ask(id, ref agent, ref message) => self.ask_agent(id, agent, message),
+            Action::Propose(ref wish) => self.propose(wish),
+            Action::Decide(number, applies) => self.decide(number, applies),
+            Action::Traffic(is_on) => {
+                self.set_traffic(is_on);
+                Ok(())
+            }
             Action::Heal => {
                 self.heal();
                 Ok(())
@@ -430,7 +456,7 @@ impl Grid {
         );
     }
 
-    fn say(&self, id: usize, text: &str) -> Result<(), String> {
+    pub(crate) fn say(&self, id: usize, text: &str) -> Result<(), String> {
         let protocol = self.settings.protocol;
         let is_command = text.starts_with("crash") || text.starts_with("msg ");
         let line = if protocol.is_chat() {

@@ -247,7 +247,7 @@ async fn handle_request(grid: &Rc<Grid>, site: &Site, socket: &Async<TcpStream>)
         ("GET", "frames") => or(frames(grid, &request.stream, socket), page_closed(socket)).await,
         ("GET", "plan") => {
             let more = format!("{PLAIN}Content-Disposition: attachment; filename=\"up.plan\"\r\n");
-            text(socket, "200 OK", &more, &grid.plan()).await
+            text(socket, "200 OK", &more, &grid.plan().await).await
         }
         ("POST", "do") => {
             let line = String::from_utf8(request.body)

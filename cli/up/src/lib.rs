@@ -10,6 +10,7 @@
 #![deny(missing_docs)]
 
 mod action;
+mod agents;
 mod connection;
 mod decisions;
 mod foreign;
@@ -30,13 +31,16 @@ mod stream;
 mod texts;
 mod watched;
 
+pub use agents::{SERVE_SHOP, serve_shop};
 pub use chatroom_serve::Choice as Protocol;
 pub use foreign::Foreign;
 pub use networks::Networks;
 pub use recorded::RecordedEvent;
 pub use watched::Watched;
 
+use crate::agents::Workshop;
 use crate::grid::Grid;
+use chatroom_agents::flaws::Flaw;
 use smol::{Async, LocalExecutor, Timer};
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, TcpListener};
@@ -80,7 +84,8 @@ pub enum Source {
 /// Servers that are started on this machine.
 #[derive(Clone, Debug)]
 pub struct Started {
-    /// The program whose `serve` command runs a server.
+    /// The program whose `serve` command runs a server. For agents, it must call [`serve_shop`] if its
+    /// first argument is [`SERVE_SHOP`].
     pub binary: PathBuf,
     /// The runtime of the servers, a value of `serve --runtime`.
     pub runtime: &'static str,
@@ -101,13 +106,29 @@ pub fn run(
     stop: &UnixStream,
     ready: impl FnOnce(&str, &[u16]),
 ) -> io::Result<()> {
+    run_with_flaw(settings, None, stop, ready)
+}
+
+/// Does the same as [`run`], and plants a bug in the servers if it starts some with agents.
+///
+/// # Errors
+/// As `run`.
+pub fn run_with_flaw(
+    settings: Settings,
+    flaw: Option<Flaw>,
+    stop: &UnixStream,
+    ready: impl FnOnce(&str, &[u16]),
+) -> io::Result<()> {
     raise_descriptors();
+    let is_started = matches!(settings.source, Source::Started(_));
+    let is_shop = is_started && settings.protocol == Protocol::Agents;
+    let workshop = is_shop.then(|| Workshop::new(flaw)).transpose()?;
     let page = TcpListener::bind((Ipv4Addr::LOCALHOST, settings.port))?;
     let port = page.local_addr()?.port();
     let token = token()?;
     let stop = Async::new(stop.try_clone()?)?;
     let executor = Rc::new(LocalExecutor::new());
-    let grid = Grid::new(settings, Rc::clone(&executor))?;
+    let grid = Grid::new(settings, workshop, Rc::clone(&executor))?;
     smol::block_on(executor.run(async {
         let begun = grid.begin();
         if begun.is_ok() {

@@ -68,6 +68,8 @@ impl LinkDirection {
         };
         let (kind, text) = match word {
             "msg" => (&b"msg"[..], body),
+            // These are not text.
+            "agents" => (&b"batch"[..], &b""[..]),
             _ => match body.iter().position(|byte| *byte == b' ') {
                 Some(blank) => (&body[..blank], &body[blank + 1..]),
                 None => (body, &b""[..]),

@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 
 const BODY: &str = include_str!("page/page.html");
 const STYLE: &str = include_str!("page/page.css");
-const SCRIPTS: [&str; 6] = [
+const SCRIPTS: [&str; 7] = [
     include_str!("page/model.js"),
     include_str!("page/stage.js"),
     include_str!("page/panels.js"),
+    include_str!("page/agents.js"),
     include_str!("page/rooms.js"),
     include_str!("page/chat.js"),
     include_str!("page/page.js"),
@@ -40,7 +41,6 @@ pub(crate) struct LastFrame {
     at: u64,
     servers: Value,
     links: Value,
-    agents: Value,
     delays: Vec<u32>,
     key: Option<Instant>,
     measured: Option<Instant>,
@@ -83,6 +83,12 @@ pub(crate) fn html(nonce: &str) -> String {
 }
 
 impl Grid {
+    /// Returns whether the page shows agents. It does not for a recording.
+    fn has_agents(&self) -> bool {
+        let is_recorded = matches!(self.settings.source, Source::Recorded(_));
+        self.settings.protocol == Protocol::Agents && !is_recorded
+    }
+
     /// Returns the information that a page needs before the first frame.
     pub(crate) fn about(&self) -> String {
         // The page draws only the frames that follow the past ones, of which this is the last.
@@ -104,7 +110,8 @@ impl Grid {
         let unrecorded = unrecorded.filter(|(_, server)| server.is_unrecorded);
         let unrecorded: Vec<usize> = unrecorded.map(|(id, _)| id).collect();
         json!({
-            "unrecorded": unrecorded,
+            "unrecorded": unrecorded, "agents": self.has_agents(),
+            "planted": self.workshop.as_ref().and_then(|it| it.flaw).map(|it| [it.name(), it.about()]),
             "servers": self.n(), "protocol": protocol.name(), "kind": kind, "origin": origin,
             // Only our servers tell clients about each text as it arrives.
             "rooms": protocol.is_chat() && self.foreign().is_none(),
@@ -118,12 +125,11 @@ impl Grid {
     /// Its members are `t`, the milliseconds since the start; `k`, only in a key frame; `s`,
     /// `[STATUS, INCARNATION, LEADS]` for each server, with a fourth member if it is not ready, which
     /// says why; `w`, a digit for each direction between two servers, the sum of 1 if the receiver
-    /// hears the sender, 2 if it is blocked and 4 if it is delayed; `g`, the delays; `a`, the groups of
-    /// agents as `[NAME, LEADER, SERVERS]`; `m`, the
+    /// hears the sender, 2 if it is blocked and 4 if it is delayed; `g`, the delays; `m`, the
     /// messages as `LinkDirection::take_traffic` returns them; `x`, texts as `[ID, SENDER, TEXT]`;
     /// `l`, the ends of logs as `[SERVER, LENGTH, IDS]`; `e`, the events; `r`, the numbers of texts,
     /// deliveries, messages and bytes; `q`, the median, the 99th percentile and the maximum of the
-    /// microseconds that texts took from log to log.
+    /// microseconds that texts took from log to log. [`put_agents`](Self::put_agents) adds more.
     pub(crate) fn frame(&self) {
         let now = self.now();
         let mut last = self.last_frame.borrow_mut();
@@ -140,6 +146,9 @@ impl Grid {
         self.put_state(&mut frame, &mut last, is_key);
         self.put_messages(&mut frame, &mut last, now);
         self.put_logs(&mut frame, is_key);
+        if self.has_agents() {
+            self.put_agents(&mut frame, is_key);
+        }
         let recent = self.recent.take();
         put_recent(&mut frame, &mut last, recent, now);
         let json = Value::Object(frame).to_string();
@@ -188,24 +197,6 @@ impl Grid {
             frame.insert("w".into(), links[0].clone());
             frame.insert("g".into(), links[1].clone());
             last.links = links;
-        }
-        let mut groups = BTreeMap::<&str, (Option<usize>, Vec<usize>)>::new();
-        for (id, server) in all.iter().enumerate() {
-            for (name, leads) in &server.agents {
-                let (leader, servers) = groups.entry(name).or_default();
-                servers.push(id);
-                if *leads {
-                    *leader = Some(id);
-                }
-            }
-        }
-        let agents = groups
-            .into_iter()
-            .map(|(name, (leader, servers))| json!([name, leader, servers]));
-        let agents = Value::Array(agents.collect());
-        if self.settings.protocol == Protocol::Agents && (is_key || agents != last.agents) {
-            frame.insert("a".into(), agents.clone());
-            last.agents = agents;
         }
     }
 

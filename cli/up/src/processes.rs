@@ -31,7 +31,10 @@ impl Grid {
         let mut command = match &self.settings.source {
             Source::Started(started) => {
                 let mut command = Command::new(&started.binary);
-                command.arg("serve");
+                match &self.workshop {
+                    Some(workshop) => workshop.prepare(&mut command, &started.state, id)?,
+                    None => drop(command.arg("serve").stdout(Stdio::null())),
+                }
                 command
             }
             Source::Foreign(foreign) => foreign.command(),
@@ -54,7 +57,7 @@ impl Grid {
         command.process_group(0);
         let (log, output) = io::pipe()?;
         let log = Async::new(log)?;
-        command.stdin(Stdio::null()).stdout(Stdio::null());
+        command.stdin(Stdio::null());
         if self.foreign().is_some() {
             command.stdout(output.try_clone()?);
         }

@@ -157,7 +157,7 @@ pub(crate) async fn read_log(grid: Rc<Grid>, id: usize, incarnation: u32, log: A
 }
 
 /// Reads a line without its newline. Returns false at the end of the stream.
-async fn next_line(
+pub(crate) async fn next_line(
     from: &mut (impl AsyncBufReadExt + Unpin),
     line: &mut Vec<u8>,
 ) -> io::Result<bool> {

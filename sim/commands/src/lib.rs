@@ -299,6 +299,13 @@ impl ServerOptions {
                 }
             }
         }
+        if let Some(name) = plan.notes.get("broken") {
+            let expected = "a name that `chatroom sim broken` lists";
+            it.broken = Some(
+                name.parse()
+                    .map_err(|_| unknown("broken", name, expected))?,
+            );
+        }
         if let Some(how) = plan.notes.get("commit") {
             let by = CommitBy::from_str(how, false);
             it.commit = Some(by.map_err(|_| unknown("commit", how, "3pc, 2pc or paxos"))?);

@@ -35,7 +35,7 @@ const colour = (id) => {
   return colours.get(id);
 };
 
-const newState = () => ({ t: 0, servers: [], directions: "", lags: new Map(), logs: [], texts: new Map(), events: [], agents: [] });
+const newState = () => ({ t: 0, servers: [], directions: "", lags: new Map(), logs: [], texts: new Map(), events: [], composed: newComposed() });
 
 const apply = (state, frame) => {
   state.t = frame.t;
@@ -45,7 +45,7 @@ const apply = (state, frame) => {
       state.servers[id] = { status: STATUS[status], incarnation, leads, unready, lacksQuorum };
     });
   }
-  if (frame.a) state.agents = frame.a;
+  applyAgents(state.composed, frame);
   if (frame.w) {
     state.directions = frame.w;
     // All links are drawn again if this is another map.

@@ -6,6 +6,7 @@ const KEYS = [
   ["r", "restart it", "restart"], ["i", "isolate it, or restore its links", "cut"], ["/", "enter a text for it", "say"], ["Space", "pause or resume"],
   [", .", "the previous or next message"], ["l", "back to live"], ["h", "heal all faults", "heal"],
 ];
+const VIEWS = ["composed", "grid", "chat"];
 // The last text that was said, until its server answers.
 let lastSaid = null;
 let about = null, now = newState(), shown = now, selected = 0;
@@ -30,7 +31,7 @@ const handleAbout = (json) => {
   for (const element of document.querySelectorAll("[data-may]")) element.hidden = !may(element.dataset.may);
   $("keys").replaceChildren(...KEYS.filter(([, , what]) => !what || may(what)).flatMap(([key, words]) => [make("dt", {}, make("kbd", {}, key)), make("dd", {}, words)]));
   $("live").hidden = about.kind === "recorded";
-  $("rates").hidden = about.kind === "recorded" || !$("chat").hidden;
+  $("rates").hidden = about.kind === "recorded" || about.agents || !$("chat").hidden;
   $("moment").step = about.step;
   nodes = Array.from({ length: about.servers }, (_, id) => make("button", { type: "button", onclick: () => choose(id) },
     `${id}`, make("small")));
@@ -38,9 +39,12 @@ const handleAbout = (json) => {
   $("speaker").replaceChildren(...nodes.map((_, id) => make("option", { value: id, textContent: id })));
   $("words").placeholder = { chat: "hello", paxos: "one word", commit: "add SONG URL, delete SONG, get SONG", chain: "add SONG URL at the head, get SONG at the tail", kv: "put KEY VALUE, get KEY, scan PREFIX", agents: "a message to the first agent; agent NAME chooses another" }[about.protocol.split(" ")[0]];
   $("logs").hidden = !about.logs;
-  $("agents").hidden = about.protocol !== "agents";
+  $("ask-server").replaceChildren(...nodes.map((_, id) => make("option", { value: id, textContent: id })));
   $("meanings").hidden = about.protocol === "chat";
-  $("views").hidden = !about.rooms || !may("say");
+  $("views").hidden = !about.agents && (!about.rooms || !may("say"));
+  $("tab-composed").hidden = !about.agents;
+  $("tab-chat").hidden = about.agents;
+  if (about.agents && !ready) showView("composed");
   rowsOf = -1;
   playing = null;
   layOut(about.servers);
@@ -68,6 +72,7 @@ const handleFrame = (json) => {
 // Shows a server's error about the last text, which can then be corrected.
 const handleAnswer = (server, text) => {
   if (server !== lastSaid?.server) return;
+  $("answer").textContent = clean(text);
   if (text.startsWith("error ")) {
     showNotice(`Server ${server}: ${text.slice(6)}`);
     if (!$("words").value) $("words").value = lastSaid.words;
@@ -154,16 +159,16 @@ const showClock = () => {
 const draw = (at) => {
   requestAnimationFrame(draw);
   if (!shown.servers.length) return;
-  if ($("grid").hidden) return showChat();
+  if (!$("chat").hidden) return showChat();
   playOn(at);
-  drawStage(shown, at);
+  if ($("composed").hidden) drawStage(shown, at);
   if (changed) {
     changed = false;
     logsChanged = true;
     showServers(shown, selected);
     showPanel(shown, selected);
     showEvents(shown);
-    showAgents(shown);
+    if (!$("composed").hidden) showAgents(shown);
     showClock();
   }
   if (!logsChanged || (at < logsDue && playing === null)) return;
@@ -202,20 +207,23 @@ const openFrames = () => {
 };
 
 const showView = (name) => {
-  for (const view of ["grid", "chat"]) {
+  for (const view of VIEWS) {
     const tab = $(`tab-${view}`), on = view === name;
     $(view).hidden = !on;
     tab.setAttribute("aria-selected", String(on));
     tab.tabIndex = on ? 0 : -1;
   }
-  $("tools").hidden = $("rates").hidden = document.querySelector("footer").hidden = name === "chat";
+  $("tools").hidden = document.querySelector("footer").hidden = name === "chat";
+  $("rates").hidden = name === "chat" || about.agents;
   changed = true;
   if (name === "chat") openChat();
   else layOut(about.servers);
 };
 
 const press = (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, dialog") || (event.target.closest("[role=tablist]") && /^(Arrow.*|Enter| )$/.test(event.key)) || $("grid").hidden) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, dialog") || (event.target.closest("[role=tablist]") && /^(Arrow.*|Enter| )$/.test(event.key)) || !$("chat").hidden) return;
+  // The other keys concern the selected server.
+  if ($("grid").hidden && !["?", " ", "h", "l"].includes(event.key)) return;
   const turn = (by) => {
     choose((selected + by + about.servers) % about.servers);
     nodes[selected].focus();
@@ -251,14 +259,15 @@ const listen = () => {
   $("back").addEventListener("click", () => step(-1));
   $("on").addEventListener("click", () => step(1));
   $("help-open").addEventListener("click", () => $("help").showModal());
-  for (const view of ["grid", "chat"]) $(`tab-${view}`).addEventListener("click", () => showView(view));
+  for (const view of VIEWS) $(`tab-${view}`).addEventListener("click", () => showView(view));
   $("views").addEventListener("keydown", (event) => {
     if (!["ArrowLeft", "ArrowRight"].includes(event.key)) return;
-    const view = $("grid").hidden ? "grid" : "chat";
+    const view = $("grid").hidden ? "grid" : about.agents ? "composed" : "chat";
     showView(view);
     $(`tab-${view}`).focus();
   });
   listenChat();
+  listenAgents();
   document.addEventListener("keydown", press);
   $("columns").addEventListener("scroll", () => { changed = true; });
   new ResizeObserver(() => { if (about && !$("grid").hidden) layOut(about.servers); }).observe($("stage"));

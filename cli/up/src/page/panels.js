@@ -79,21 +79,6 @@ const showPanel = (state, selected) => {
   $("isolate").disabled = count === 1;
 };
 
-// Shows the tree from the agents to the servers with their replicas.
-let agentsShown = null;
-const showAgents = (state) => {
-  if (agentsShown === state.agents) return;
-  agentsShown = state.agents;
-  const tree = new Map();
-  for (const [name, leader, servers] of state.agents) {
-    const [agent, shard] = name.split("/");
-    const replicas = servers.map((id) => make("button", { type: "button", title: `Server ${id}${id === leader ? " leads" : ""}`, textContent: id === leader ? `★ ${id}` : id, onclick: () => choose(id) }));
-    const group = make("span", { className: leader === null ? "headless" : "" }, ...(shard ? [make("small", {}, `/${shard}`)] : []), ...replicas);
-    tree.set(agent, [...(tree.get(agent) ?? []), group]);
-  }
-  $("tree").replaceChildren(...[...tree].map(([agent, groups]) => make("li", {}, make("b", {}, agent), ...groups)));
-};
-
 let lastEvent = null;
 const showEvents = (state) => {
   const last = state.events[state.events.length - 1];

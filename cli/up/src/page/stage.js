@@ -13,7 +13,7 @@ const MEANINGS = {
   "vote-req": "how do you vote?", vote: "votes", "pre-commit": "all voted yes", "pre-commit-voted": "all voted yes", ack: "noted", stored: "stored",
   commit: "committed", decide: "decided", decided: "decided", chosen: "a decided command", done: "logged", applied: "applied", outcome: "the result for the client",
   learn: "send me what was decided", tip: "how far my log goes", "state-req": "what do you know?", report: "what I know", pull: "send me the playlist",
-  sums: "do our logs agree?", compared: "the answer to that",
+  sums: "do our logs agree?", compared: "the answer to that", batch: "messages of agents and of their replicas",
 };
 const EXPLAINED = 10_000;
 const seen = new Map();

@@ -305,6 +305,28 @@ pub fn changed_chain(variant: u64, hosts: u16, number: u64) -> Composition {
     chain
 }
 
+/// Returns the chain as `chatroom up` runs it: with agents that can still be moved, replicated and split.
+#[must_use]
+pub fn shop(hosts: u16) -> Composition {
+    let mut shop = changed_chain(0, hosts, 0);
+    for agent in &mut shop.agents {
+        let (voters, shards) = match &*agent.name {
+            "till" => (3, None),
+            "stock" => (3, Some(2)),
+            "locks" => (1, Some(1)),
+            _ => (1, None),
+        };
+        (agent.voters, agent.shards) = (voters.min(hosts.into()), shards);
+        (agent.kind, agent.durable) = (agent.name.clone(), true);
+        agent.servers.clear();
+        agent
+            .attributes
+            .values_mut()
+            .for_each(|it| *it = "5".into());
+    }
+    shop
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,7 @@ mod chain;
 mod generate;
 mod judge;
 
-pub use chain::{chain, changed_chain};
+pub use chain::{chain, changed_chain, shop};
 pub use chatroom_agents::flaws::Flaw;
 pub use judge::{Judge, PROGRESS};
 
@@ -23,6 +23,8 @@ use chatroom_sim::subject::Subject;
 
 /// The note with the number of the [`chain`]'s composition.
 const VARIANT: &str = "composition";
+/// That note, with its value for the [`shop`].
+pub const SHOP: (&str, &str) = (VARIANT, "shop");
 /// The note of plans whose grid has a table, with how often operators change it.
 const CHANGES: &str = "changes";
 
@@ -120,6 +122,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
     fn prepare(&self, plan: &Plan) -> Result<(Grid<P>, Self::Judge), PlanError> {
         let composition = match &self.given {
             Some((composition, ..)) => composition.clone(),
+            None if plan.notes.get(SHOP.0).is_some_and(|it| it == SHOP.1) => shop(plan.hosts),
             None => {
                 let variant = plan.notes.get(VARIANT).and_then(|it| it.parse().ok());
                 match plan.notes.contains_key(CHANGES) {

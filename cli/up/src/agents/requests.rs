@@ -1,0 +1,376 @@
+//! The ways of requests from agent to agent, put together from the traces of all servers.
+//!
+//! All times are microseconds on the clock of the page.
+
+use crate::lines::excerpt;
+use chatroom_agents::{AgentsEvent, Observed, Turn};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+/// How long events are held back, so that those of all servers can be sorted; and how long one waits
+/// for its cause, which is missing if the trace began after it.
+const HOLD: i64 = 50_000;
+const CAUSE: i64 = 500_000;
+/// From when a request counts as waiting, and until when: an agent need not answer.
+const WAITING: std::ops::Range<i64> = 20_000..60_000_000;
+/// How many events and messages on their way are kept. Beyond that new events are dropped, and ways end
+/// early.
+const MAX_KEPT: usize = 50_000;
+/// How many requests are kept. Beyond that the oldest are forgotten.
+const MAX_REQUESTS: usize = 10_000;
+/// How many hops of a request are kept, and how many bytes of a message.
+const MAX_HOPS: usize = 32;
+const MAX_TEXT: usize = 120;
+/// How many requests the page lists, and how many of those that wait.
+const LISTED: usize = 30;
+const LISTED_WAITING: usize = 5;
+/// Once that list is full, it gets a request after so much time, so that one can read it.
+const PACE: i64 = 300_000;
+
+#[derive(Debug)]
+pub(super) struct Request {
+    id: u64,
+    at: i64,
+    server: usize,
+    agent: Arc<str>,
+    message: String,
+    /// Whether it was sent from the page.
+    is_own: bool,
+    /// `[FROM, AGENT, SHARD, SERVER, MESSAGE, SENT, HANDLED]`, with times since the request.
+    hops: Vec<Value>,
+    /// After how long the client was sent what, and whether that is an error.
+    answer: Option<(i64, String, bool)>,
+}
+
+/// A message that was sent and has not been handled.
+#[derive(Debug)]
+struct Sent {
+    /// The request from which it follows.
+    request: Option<u64>,
+    at: i64,
+    /// The agent that sent it, unless a client did.
+    from: Option<Arc<str>>,
+}
+
+/// When a server traced an event, or `None` for the end of its trace.
+type Entry = (i64, usize, Option<AgentsEvent>);
+
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    /// The time up to which events are sorted, and up to which they were in the frame before.
+    now: i64,
+    before: i64,
+    arrived: Vec<Entry>,
+    /// Sorted events that wait for their causes.
+    early: Vec<Entry>,
+    /// The index of each bucket's next message. A message counts where it was handled first.
+    next: HashMap<(Arc<str>, u16, u64), u64>,
+    /// By mark, in order.
+    sent: HashMap<u64, VecDeque<Sent>>,
+    requests: BTreeMap<u64, Request>,
+    /// The requests without an answer, by their marks.
+    open: HashMap<u64, u64>,
+    /// The last message that was sent from the page, after its server.
+    own: Option<(usize, String)>,
+    listed: VecDeque<u64>,
+    changed: BTreeSet<u64>,
+    /// The time up to which the pace of the list is used up.
+    paced: i64,
+}
+
+fn text(bytes: &[u8]) -> String {
+    let start = &bytes[..bytes.len().min(2 * MAX_TEXT)];
+    excerpt(&String::from_utf8_lossy(start), MAX_TEXT)
+}
+
+impl Request {
+    /// Returns how long its client waited, if it has an answer.
+    pub(super) fn took(&self) -> Option<i64> {
+        self.answer.as_ref().map(|(took, ..)| *took)
+    }
+
+    pub(super) fn describe(&self) -> Value {
+        json!({
+            "id": self.id, "at": self.at, "server": self.server, "agent": &*self.agent,
+            "message": self.message, "own": self.is_own, "hops": self.hops, "answer": self.answer,
+        })
+    }
+}
+
+impl Requests {
+    pub(super) fn push(&mut self, at: i64, server: usize, event: Option<AgentsEvent>) {
+        if self.arrived.len() + self.early.len() < MAX_KEPT || event.is_none() {
+            self.arrived.push((at, server, event));
+        }
+    }
+
+    /// Notes a message that was sent from the page, so that it is listed.
+    pub(super) fn expect(&mut self, server: usize, message: &str) {
+        self.own = Some((server, text(message.trim().as_bytes())));
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<&Request> {
+        self.requests.get(&id)
+    }
+
+    /// Handles the events that are old enough, whose times may be wrong by `error`. Returns the requests
+    /// that were answered.
+    pub(super) fn advance(&mut self, now: i64, error: i64) -> Vec<u64> {
+        (self.before, self.now) = (self.now, now - HOLD - error);
+        self.arrived.sort_by_key(|(at, ..)| *at);
+        let due = self.arrived.partition_point(|(at, ..)| *at <= self.now);
+        for entry in self.arrived.drain(..due) {
+            if let Some(AgentsEvent::Handled {
+                agent, observed, ..
+            }) = &entry.2
+            {
+                let bucket = (Arc::clone(agent), observed.bucket, observed.epoch);
+                let next = self.next.entry(bucket).or_default();
+                if observed.index < *next {
+                    continue;
+                }
+                *next = observed.index + 1;
+            }
+            self.early.push(entry);
+        }
+        let mut answered = Vec::new();
+        loop {
+            let mut early = std::mem::take(&mut self.early);
+            let before = early.len();
+            // A message must not take the cause of an equal one that waits.
+            let mut waiting = BTreeSet::new();
+            early.retain(|entry| {
+                let mark = match &entry.2 {
+                    Some(AgentsEvent::Handled { observed, .. }) => observed.marks.first().copied(),
+                    Some(_) | None => None,
+                };
+                let waits = waiting.contains(&mark) || !self.handle(entry, error, &mut answered);
+                waiting.extend(waits.then_some(mark));
+                waits
+            });
+            self.early = early;
+            if self.early.len() == before {
+                break;
+            }
+        }
+        while self.requests.len() > MAX_REQUESTS {
+            self.requests.pop_first();
+        }
+        let is_open = |it: &Request| it.answer.is_none() && now - it.at < WAITING.end;
+        let requests = &self.requests;
+        self.open
+            .retain(|_, id| requests.get(id).is_some_and(is_open));
+        if self.sent.values().map(VecDeque::len).sum::<usize>() > MAX_KEPT {
+            self.sent.clear();
+        }
+        answered
+    }
+
+    /// Handles an event, unless it must wait for its cause.
+    fn handle(
+        &mut self,
+        &(at, server, ref event): &Entry,
+        error: i64,
+        done: &mut Vec<u64>,
+    ) -> bool {
+        match event {
+            Some(AgentsEvent::Asked {
+                sender,
+                agent,
+                message,
+                ..
+            }) => self.begin((at, server), sender.mark(), agent, text(message)),
+            Some(AgentsEvent::Handled {
+                agent,
+                shard,
+                observed,
+            }) => return self.hop((at, server), error, (agent, *shard), observed),
+            Some(AgentsEvent::Answered {
+                sender,
+                is_error,
+                text: answer,
+                ..
+            }) => {
+                let id = self.open.remove(&sender.mark());
+                if let Some(it) = id.and_then(|id| self.requests.get_mut(&id)) {
+                    it.answer = Some((at - it.at, text(answer), *is_error));
+                    done.push(it.id);
+                }
+            }
+            Some(_) => {}
+            None => {
+                let open = self.requests.values_mut().filter(|it| it.answer.is_none());
+                for it in open.filter(|it| it.server == server) {
+                    let why = "unknown, since the page has lost the server".into();
+                    it.answer = Some((at - it.at, why, true));
+                    done.push(it.id);
+                }
+            }
+        }
+        true
+    }
+
+    fn begin(&mut self, (at, server): (i64, usize), mark: u64, agent: &Arc<str>, message: String) {
+        let id = self.requests.last_key_value().map_or(0, |(id, _)| id + 1);
+        let own = self.own.take_if(|it| it.0 == server && it.1 == message);
+        let request = Request {
+            id,
+            at,
+            server,
+            agent: Arc::clone(agent),
+            message,
+            is_own: own.is_some(),
+            hops: Vec::new(),
+            answer: None,
+        };
+        self.requests.insert(id, request);
+        self.open.insert(mark, id);
+        self.send(mark, Some(id), at, None);
+        if own.is_some() {
+            self.list(id);
+        }
+    }
+
+    fn send(&mut self, mark: u64, request: Option<u64>, at: i64, from: Option<Arc<str>>) {
+        let sent = self.sent.entry(mark).or_default();
+        sent.push_back(Sent { request, at, from });
+    }
+
+    /// Adds a turn of an agent to the request from which it follows, unless it must wait for its cause.
+    fn hop(
+        &mut self,
+        (at, server): (i64, usize),
+        error: i64,
+        (agent, shard): (&Arc<str>, u32),
+        observed: &Observed,
+    ) -> bool {
+        let Some((mark, marks)) = observed.marks.split_first() else {
+            return true;
+        };
+        let mut equal = self.sent.remove(mark).unwrap_or_default();
+        let is_cause = equal.front().is_some_and(|it| it.at <= at + error);
+        let cause = is_cause.then(|| equal.pop_front()).flatten();
+        if !equal.is_empty() {
+            self.sent.insert(*mark, equal);
+        }
+        if cause.is_none() && self.before < at + CAUSE {
+            return false;
+        }
+        let at = cause.as_ref().map_or(at, |it| at.max(it.at));
+        let id = cause.as_ref().and_then(|it| it.request);
+        let request = id.and_then(|id| self.requests.get_mut(&id));
+        if let Some((it, cause)) = request.filter(|it| it.hops.len() < MAX_HOPS).zip(cause) {
+            let from = match &*observed.port {
+                Turn::TIMER => "timer",
+                _ => cause.from.as_deref().unwrap_or("client"),
+            };
+            let (message, sent, handled) = (text(&observed.message), cause.at - it.at, at - it.at);
+            let hop = json!([from, &**agent, shard, server, message, sent, handled]);
+            it.hops.push(hop);
+            self.changed.insert(it.id);
+        }
+        for mark in marks {
+            self.send(*mark, id, at, Some(Arc::clone(agent)));
+        }
+        true
+    }
+
+    fn list(&mut self, id: u64) {
+        self.changed.insert(id);
+        if !self.listed.contains(&id) {
+            self.listed.push_back(id);
+        }
+        if self.listed.len() > LISTED {
+            self.listed.pop_front();
+        }
+    }
+
+    /// Lists the slowest of the requests that were answered. Returns the listed ones that have changed, or
+    /// all of them.
+    pub(super) fn take_news(&mut self, mut answered: Vec<u64>, all: bool) -> Vec<Value> {
+        self.changed.extend(&answered);
+        answered.sort_by_key(|id| self.get(*id).and_then(Request::took));
+        self.paced = self.paced.max(self.now);
+        while self.paced < self.now + LISTED as i64 * PACE
+            && let Some(id) = answered.pop()
+        {
+            self.paced += PACE;
+            self.list(id);
+        }
+        let changed = std::mem::take(&mut self.changed);
+        let news = self.listed.iter().filter(|id| all || changed.contains(id));
+        let news = news.filter_map(|id| self.get(*id));
+        news.map(Request::describe).collect()
+    }
+
+    /// Returns the number of requests that wait, and the oldest of them.
+    pub(super) fn waiting(&self) -> Value {
+        let open: BTreeSet<_> = self.open.values().copied().collect();
+        let open = open.iter().filter_map(|id| self.get(*id));
+        let waiting = open.filter(|it| WAITING.contains(&(self.now - it.at)));
+        let oldest = waiting.clone().take(LISTED_WAITING).map(Request::describe);
+        json!([waiting.count(), Value::from_iter(oldest)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chatroom_agents::Address;
+    use chatroom_machine::{Conn, Duration};
+
+    fn handled(agent: &str, index: u64, marks: &[u64]) -> Option<AgentsEvent> {
+        Some(AgentsEvent::Handled {
+            agent: agent.into(),
+            shard: 0,
+            observed: Observed {
+                epoch: 1,
+                version: 1,
+                bucket: 0,
+                index,
+                now: Duration::ZERO,
+                port: "".into(),
+                sender: "00".parse().unwrap(),
+                message: b"take".into(),
+                marks: marks.into(),
+            },
+        })
+    }
+
+    #[test]
+    fn equal_messages_belong_to_their_requests_although_clocks_differ() {
+        let mut requests = Requests::default();
+        for (number, at) in [(0, 1_000), (1, 1_100)] {
+            let sender: Address = format!("0100010{number}").parse().unwrap();
+            let marks = [sender.mark(), 7];
+            let asked = AgentsEvent::Asked {
+                client: Conn::new(0, 0),
+                sender,
+                agent: "till".into(),
+                message: b"buy".into(),
+            };
+            requests.push(at, 0, Some(asked));
+            requests.push(at + 300, 0, handled("till", number, &marks));
+            // A replica that follows, and a server whose clock is behind.
+            requests.push(at + 900, 1, handled("till", number, &marks));
+            requests.push(
+                at + 250 + 400 * number as i64,
+                2,
+                handled("stock", number, &[7]),
+            );
+        }
+        requests.advance(1_000_000, 100);
+        for (id, handled) in [(0, 300), (1, 650)] {
+            let hops = json!([
+                ["client", "till", 0, 0, "take", 0, 300],
+                ["till", "stock", 0, 2, "take", 300, handled]
+            ]);
+            assert_eq!(requests.get(id).unwrap().describe()["hops"], hops);
+        }
+        assert_eq!(requests.waiting()[0], 2);
+        requests.push(1_000_000, 0, None);
+        assert_eq!(requests.advance(2_000_000, 100), [0, 1]);
+        assert_eq!(requests.waiting(), json!([0, []]));
+    }
+}
