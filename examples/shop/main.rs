@@ -112,7 +112,8 @@ fn main() -> ExitCode {
         AgentType::of::<Till>("till"),
         AgentType::of::<Stock>("stock"),
     ];
-    chatroom_serve::agents::main("shop", types)
+    // The same as `chatroom_serve::agents::main`, with a simulator.
+    chatroom_sim_commands::main("shop", types)
 }
 
 #[cfg(test)]

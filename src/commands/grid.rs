@@ -104,7 +104,10 @@ impl Grid {
         match self {
             Self::File(grid) => {
                 #[cfg(feature = "tools")]
-                let grid = grid.with_simulator(chatroom_sim_commands::simulate);
+                let grid = grid.with_simulator(
+                    chatroom_sim_commands::simulate,
+                    chatroom_sim_commands::what_if,
+                );
                 grid.run()
             }
             Self::Running(change) => change.run().map(|()| ExitCode::SUCCESS),

@@ -49,12 +49,25 @@ pub(crate) struct Replay {
     /// The file to write to, instead of standard output.
     #[arg(long, value_name = "FILE", requires = "format")]
     out: Option<PathBuf>,
+    /// The grid's file, if the recorded servers had agents.
+    #[cfg(unix)]
+    #[arg(long, value_name = "GRID", conflicts_with = "format")]
+    grid: Option<PathBuf>,
+    /// The --zone of the recorded server, if it had one.
+    #[cfg(unix)]
+    #[arg(long, value_name = "NAME", requires = "grid")]
+    zone: Option<String>,
 }
 
 impl Replay {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
         if let Some(format) = self.format {
             return self.draw(format);
+        }
+        #[cfg(unix)]
+        if let Some(grid) = &self.grid {
+            let (zone, types) = (self.zone.clone(), chatroom_agents::types());
+            return chatroom_serve::agents::replay_agents(&self.files, grid, zone, &types);
         }
         chatroom_serve::replay::<Chat>(&self.files, |options| options)
     }

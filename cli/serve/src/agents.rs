@@ -13,7 +13,7 @@ use crate::replay::replay;
 use chatroom_agents::{AgentType, Agents};
 use chatroom_core::MAX_NAME;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Runs the whole command line of a program that knows these types of agents, besides those of
@@ -47,6 +47,16 @@ use std::process::ExitCode;
 /// ```
 #[must_use]
 pub fn main(program: &'static str, types: impl IntoIterator<Item = AgentType>) -> ExitCode {
+    main_with(program, types, |grid| grid)
+}
+
+/// Does the same as [`main`], and lets `equip` give the command `grid` a [simulator](Grid::with_simulator).
+#[must_use]
+pub fn main_with(
+    program: &'static str,
+    types: impl IntoIterator<Item = AgentType>,
+    equip: fn(Grid) -> Grid,
+) -> ExitCode {
     let command = || {
         let program = Command::new(program).subcommand_required(true);
         program.arg_required_else_help(true).subcommands(commands())
@@ -54,7 +64,22 @@ pub fn main(program: &'static str, types: impl IntoIterator<Item = AgentType>) -
     let matches = command().try_get_matches();
     let matches = matches.unwrap_or_else(|error| output::exit_with(&error));
     let given = matches.subcommand().expect("clap requires a command");
-    run(command, given, types).unwrap_or_else(|failure| failure.report())
+    run_with(command, given, types, equip).unwrap_or_else(|failure| failure.report())
+}
+
+/// Replays recordings of servers that had the agents of a grid's file, and this `--zone`.
+///
+/// # Errors
+/// The file has a mistake, or nothing can be printed.
+pub fn replay_agents(
+    files: &[PathBuf],
+    grid: &Path,
+    zone: Option<String>,
+    types: &[AgentType],
+) -> Result<ExitCode, Failure> {
+    let mut composition = GridFile::read(grid)?.agents(types)?;
+    composition.own_zone = zone.unwrap_or_default();
+    replay::<Agents>(files, |_| composition.clone())
 }
 
 /// Parses the name of a zone.
@@ -91,21 +116,29 @@ pub fn run(
     given: (&str, &ArgMatches),
     types: impl IntoIterator<Item = AgentType>,
 ) -> Result<ExitCode, Failure> {
+    run_with(program, given, types, |grid| grid)
+}
+
+fn run_with(
+    program: impl Fn() -> Command,
+    given: (&str, &ArgMatches),
+    types: impl IntoIterator<Item = AgentType>,
+    equip: fn(Grid) -> Grid,
+) -> Result<ExitCode, Failure> {
     let types = types.into_iter().chain(chatroom_agents::types());
     let types: Vec<_> = types.collect();
     if let ("grid", given) = given {
         let grid = Grid::from_arg_matches(given);
         let mut grid = grid.unwrap_or_else(|error| output::exit_with(&error));
         grid.types = types;
-        return grid.run();
+        return equip(grid).run();
     }
     if let ("replay", given) = given {
         let path: &PathBuf = given.get_one("grid").expect("clap requires it");
-        let mut composition = GridFile::read(path)?.agents(&types)?;
-        composition.own_zone = given.get_one("zone").cloned().unwrap_or_default();
+        let zone = given.get_one("zone").cloned();
         let files = given.get_many("FILE").into_iter().flatten();
         let files: Vec<PathBuf> = files.cloned().collect();
-        return replay::<Agents>(&files, |_| composition.clone());
+        return replay_agents(&files, path, zone, &types);
     }
     process::abort_on_panic();
     check_environment(&own::serve::<Agents>())?;

@@ -7,6 +7,7 @@ use crate::input::duration;
 use crate::output;
 use crate::protocols;
 use crate::serve::Serve;
+use crate::what_if::{Replayer, WhatIf};
 use chatroom_agents::{AgentType, Composition};
 use chatroom_core::MAX_SERVERS;
 use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
@@ -35,9 +36,9 @@ pub struct Grid {
     /// The types of agents that the program knows.
     #[arg(skip = chatroom_agents::types())]
     pub(crate) types: Vec<AgentType>,
-    /// What `check --simulate` calls, if the program has a simulator.
+    /// What `check --simulate` and `what-if` call, if the program has a simulator.
     #[arg(skip)]
-    simulator: Option<Simulator>,
+    simulator: Option<(Simulator, Replayer)>,
 }
 
 /// Simulates the agents in a grid's file for some time: its path, the agents, and the number of servers.
@@ -62,6 +63,7 @@ enum What {
     },
     /// List the types of agents, with their messages.
     Types,
+    WhatIf(WhatIf),
 }
 
 /// Options that all servers of a grid need with the same value, besides the protocol.
@@ -93,11 +95,20 @@ fn compare(file: &GridFile, id: u32, own: &ArgMatches, first: &ArgMatches) -> Re
 }
 
 impl Grid {
-    /// Lets `check --simulate` use this simulator.
+    /// Lets `check --simulate` and `what-if` use this simulator.
     #[must_use]
-    pub fn with_simulator(mut self, simulator: Simulator) -> Self {
-        self.simulator = Some(simulator);
+    pub fn with_simulator(mut self, simulator: Simulator, replayer: Replayer) -> Self {
+        self.simulator = Some((simulator, replayer));
         self
+    }
+
+    fn simulator(&self) -> Result<(Simulator, Replayer), Failure> {
+        self.simulator.ok_or_else(|| {
+            Failure::usage(
+                "this program has no simulator",
+                "one with own agents gets it by calling chatroom_sim_commands::main",
+            )
+        })
     }
 
     /// Runs the command.
@@ -141,14 +152,13 @@ impl Grid {
                     ))?,
                 }
                 if let Some(time) = simulate {
-                    let simulator = self.simulator.ok_or_else(|| {
-                        Failure::usage(
-                            "this program has no simulator",
-                            "the tests of a program can call chatroom_sim_commands::simulate",
-                        )
-                    })?;
+                    let (simulator, _) = self.simulator()?;
                     return simulator(path, (agents, servers), *time);
                 }
+            }
+            What::WhatIf(given) => {
+                let ((_, replayer), file) = (self.simulator()?, GridFile::read(&given.file)?);
+                return replayer(given, (file.agents(&self.types)?, file.servers()));
             }
             What::Example { servers } => output::print(grid_file::example(*servers).as_bytes())?,
             What::Types => {

@@ -69,6 +69,8 @@ mod threads;
 #[cfg(unix)]
 mod tls;
 #[cfg(unix)]
+mod what_if;
+#[cfg(unix)]
 mod window_counter;
 
 pub use choice::Choice;
@@ -94,3 +96,5 @@ pub use serve::Serve;
 pub use state::default_state_directory;
 #[cfg(unix)]
 pub use tls::{overdue_list, watch_credentials};
+#[cfg(unix)]
+pub use what_if::{FaultKind, Replayer, WhatIf};

@@ -46,6 +46,9 @@ fn replay_one<P: Protocol>(
     let mut recorded_by = String::new();
     let mut unknown = Vec::new();
     let replayed = chatroom_record::replay(file, |header| {
+        if settings::has_agents(header) && P::WORD != "agents" {
+            return Err("its server had agents, whose file --grid must name".into());
+        }
         let (config, version) = settings::parse_with(header, &options)?;
         recorded_by = version;
         unknown = settings::unknown(header);

@@ -467,7 +467,8 @@ impl Serve {
         let server = match &self.record {
             None => server.boxed(),
             Some(path) => {
-                let header = settings::header_of(&config, &self.settings.chat());
+                let mut header = settings::header_of(&config, &self.settings.chat());
+                header.extend((P::WORD == Agents::WORD).then_some(settings::AGENTS));
                 record(server, &header, path)?.boxed()
             }
         };

@@ -192,7 +192,7 @@ macro_rules! settings {
         pub fn unknown(header: &[u8]) -> Vec<String> {
             let known = [
                 "chatroom", "id", "servers", "grid", "clients", "seed", "incarnation", "observe",
-                "max-nameless", $($long,)* $($option_long,)* $($time_long,)*
+                "protocol", "max-nameless", $($long,)* $($option_long,)* $($time_long,)*
             ];
             let text = String::from_utf8_lossy(header);
             let names = text.lines().map(|line| line.split(' ').next().unwrap_or(line));
@@ -215,6 +215,16 @@ impl Settings {
             "a text of the maximum length must fit into an empty log",
         ))
     }
+}
+
+/// The last line in the header of a recording whose server has agents.
+pub(crate) const AGENTS: &str = "protocol agents\n";
+
+/// Returns whether the header of a recording is that of a server with agents.
+#[must_use]
+pub fn has_agents(header: &[u8]) -> bool {
+    let mut lines = header.split_inclusive(|byte| *byte == b'\n');
+    lines.any(|line| line == AGENTS.as_bytes())
 }
 
 /// Parses the value on the line that begins with `name`, if there is one.

@@ -29,7 +29,17 @@ pub(crate) fn read(path: &Path, types: &[AgentType]) -> Result<AgentServers, Fai
     servers(path, file.agents(types)?, file.servers())
 }
 
-fn servers(path: &Path, mut agents: Composition, servers: u32) -> Result<AgentServers, Failure> {
+/// Runs the whole command line of a program that knows these types of agents, as
+/// [`chatroom_serve::agents::main`] does, with a simulator for `grid check --simulate` and `grid what-if`.
+#[must_use]
+pub fn main(program: &'static str, types: impl IntoIterator<Item = AgentType>) -> ExitCode {
+    chatroom_serve::agents::main_with(program, types, |grid| {
+        grid.with_simulator(simulate, crate::what_if)
+    })
+}
+
+/// Returns the number of hosts for the servers of a grid's file, if it can be simulated.
+pub(crate) fn hosts(path: &Path, agents: &Composition, servers: u32) -> Result<u16, Failure> {
     let path = path.display();
     let hosts = u16::try_from(servers).ok().filter(|it| *it <= MAX_HOSTS);
     let hosts = hosts.ok_or_else(|| {
@@ -44,6 +54,11 @@ fn servers(path: &Path, mut agents: Composition, servers: u32) -> Result<AgentSe
             "docs/COMPOSING.md describes them",
         ));
     }
+    Ok(hosts)
+}
+
+fn servers(path: &Path, mut agents: Composition, servers: u32) -> Result<AgentServers, Failure> {
+    let (hosts, path) = (hosts(path, &agents, servers)?, path.display());
     // Only the log tells the judge which state an answer should show.
     for agent in &mut agents.agents {
         agent.local_reads = false;

@@ -10,10 +10,14 @@ mod composition;
 mod explore;
 mod script;
 mod simulations;
+#[cfg(unix)]
+mod what_if;
 
 #[cfg(unix)]
-pub use crate::composition::simulate;
+pub use crate::composition::{main, simulate};
 use crate::simulations::Simulation;
+#[cfg(unix)]
+pub use crate::what_if::what_if;
 use chatroom_cli::commit_by::CommitBy;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::input::{read, utf8};

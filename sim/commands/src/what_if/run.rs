@@ -1,0 +1,319 @@
+//! Sends recorded requests to a simulated grid.
+//!
+//! A request is sent as long after the one before it as in the recording, but only once all have been
+//! answered that had been answered before it there. So a slower grid changes no order that clients saw.
+
+use super::input::{Dialogue, Request, extend};
+use chatroom_agents::AgentsEvent;
+use chatroom_cli::failure::Failure;
+use chatroom_core::{MASTERS, NodeEvent};
+use chatroom_machine::{Duration, Instant, Machine};
+use chatroom_sim::engine::Engine;
+use chatroom_sim::lines::{ByLine, LineObserver};
+use chatroom_sim::names::{Client, Host};
+use chatroom_sim::observer::{Context, Event, Violation};
+use chatroom_sim::plan::{Change, CrashMode, Direction, DiskFault, MAX_MOMENT, Plan};
+use chatroom_sim::subject::Subject;
+use chatroom_worlds::agents::AgentServers;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+/// The time for the servers to start.
+const START: Duration = Duration::from_millis(2_000);
+/// How long a fault lasts: longer than a server lets clients wait for an agent without a majority.
+const OUTAGE: Duration = Duration::from_millis(3_000);
+/// How long a reply is waited for. A server gives up earlier, unless the agent has no answer.
+const PATIENCE: Duration = Duration::from_millis(40_000);
+/// The latency of links, and how often a client that waits looks for its reply.
+const LATENCY: Duration = Duration::from_micros(100);
+/// How many clients are connected to a server at a time: fewer than it admits. Idle ones make room.
+const CLIENTS: u8 = 24;
+
+/// What goes wrong before the request in the middle.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    Crash(u16),
+    Cut(u16),
+    Power,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Crash(id) => write!(f, "server {id} crashes"),
+            Self::Cut(id) => write!(f, "server {id} is cut off"),
+            Self::Power => f.write_str("all servers lose power"),
+        }
+    }
+}
+
+impl Fault {
+    /// Returns the changes that begin it, each with the one that ends it.
+    fn changes(self, hosts: u16) -> Vec<(Change, Change)> {
+        let all = (0..hosts).map(Host);
+        let cut = |from, to| {
+            let both = true;
+            let link = Direction { from, to, both };
+            (Change::Cut(link), Change::Mend(link))
+        };
+        let power = |host| (Change::Disk(host, DiskFault::PowerCut), Change::Start(host));
+        match self {
+            Self::Crash(id) => vec![(
+                Change::Kill(Host(id), CrashMode::Fin),
+                Change::Start(Host(id)),
+            )],
+            Self::Cut(id) => { all.filter(|it| it.0 != id).map(|it| cut(Host(id), it)) }.collect(),
+            Self::Power => all.map(power).collect(),
+        }
+    }
+}
+
+/// What happened in a simulated grid.
+#[derive(Debug, Default)]
+pub(super) struct Replies {
+    /// The reply to each request, after the length that `handled` had then.
+    replies: Vec<Option<(usize, String)>>,
+    /// Every message that took effect, after its agent, in order.
+    handled: Vec<(Arc<str>, String)>,
+    /// The agents that lost their state, each with the length that `handled` had then.
+    lost: Vec<(usize, Arc<str>)>,
+    /// The epochs of each bucket, and the number of messages in each.
+    epochs: BTreeMap<(Arc<str>, u16), BTreeMap<u64, u64>>,
+    dialogues: BTreeMap<Client, Dialogue>,
+    /// The requests that may still be answered.
+    open: BTreeSet<usize>,
+    up: BTreeSet<Host>,
+}
+
+impl Replies {
+    pub(super) fn text(&self, request: usize) -> Option<&str> {
+        self.replies[request].as_ref().map(|(_, text)| &**text)
+    }
+
+    /// Returns the messages that had taken effect when a request was answered, each after its agent.
+    pub(super) fn before(&self, request: usize) -> &[(Arc<str>, String)] {
+        &self.handled[..self.replies[request].as_ref().map_or(0, |it| it.0)]
+    }
+
+    /// Returns the agents that had lost their state by then.
+    pub(super) fn lost_before(&self, request: usize) -> impl Iterator<Item = &str> {
+        let end = self.before(request).len();
+        let lost = self.lost.iter().take_while(move |(at, _)| *at < end);
+        lost.map(|(_, agent)| &**agent)
+    }
+
+    /// Gives up the requests of some clients, and forgets these.
+    fn disconnect(&mut self, is_meant: impl Fn(&Client) -> bool) {
+        let meant = self.dialogues.iter().filter(|(it, _)| is_meant(it));
+        for request in meant.flat_map(|(_, it)| it.waiting.iter().flatten()) {
+            self.open.remove(request);
+        }
+        self.dialogues.retain(|it, _| !is_meant(it));
+    }
+}
+
+impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Replies {
+    fn client_received(
+        &mut self,
+        _: &Context<'_, M>,
+        client: Client,
+        line: &[u8],
+    ) -> Result<(), Violation> {
+        let line = String::from_utf8_lossy(line);
+        if let Some(request) = self
+            .dialogues
+            .get_mut(&client)
+            .and_then(|it| it.pair(&line))
+        {
+            extend(&mut self.replies[request], self.handled.len(), &line);
+            self.open.remove(&request);
+        }
+        Ok(())
+    }
+
+    fn observe(
+        &mut self,
+        _: &Context<'_, M>,
+        event: &Event<'_, M::Event>,
+    ) -> Result<(), Violation> {
+        if let Event::Started { who } = event {
+            self.up.insert(who.host);
+        } else if let Event::Ended { who, .. } = event {
+            self.up.remove(&who.host);
+            self.disconnect(|client| client.host == who.host);
+        } else if let Event::ClientLost { client, .. } = event {
+            self.disconnect(|it| it == client);
+        } else if let Event::Emitted { event, .. } = event
+            && let NodeEvent::Protocol(AgentsEvent::Handled {
+                agent, observed, ..
+            }) = event
+        {
+            let bucket = (Arc::clone(agent), observed.bucket);
+            let epochs = self.epochs.entry(bucket).or_default();
+            if !epochs.is_empty() && !epochs.contains_key(&observed.epoch) {
+                self.lost.push((self.handled.len(), Arc::clone(agent)));
+            }
+            let next = epochs.entry(observed.epoch).or_default();
+            if observed.index >= *next {
+                *next = observed.index + 1;
+                let message = String::from_utf8_lossy(&observed.message).into_owned();
+                self.handled.push((Arc::clone(agent), message));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The clients of a simulated grid.
+struct Clients<'a> {
+    engine: Engine<'a, ByLine<Replies>>,
+    hosts: u16,
+    /// The recorded connection for which each stands.
+    connections: BTreeMap<Client, usize>,
+    /// When the fault ends, and how.
+    recovery: Option<(Instant, Vec<Change>)>,
+}
+
+impl Clients<'_> {
+    fn with<T>(&mut self, look: impl FnOnce(&mut Replies) -> T) -> T {
+        look(self.engine.observer().observer())
+    }
+
+    /// Lets time pass. Returns false if the run is over.
+    fn run_until(&mut self, at: Instant) -> bool {
+        if let Some((due, changes)) = self.recovery.take_if(|(due, _)| *due <= at) {
+            self.engine.run_until(due);
+            changes.iter().for_each(|change| self.engine.apply(change));
+        }
+        self.engine.run_until(at)
+    }
+
+    /// Lets time pass while something holds. Returns whether that has ended in time.
+    fn wait_while(&mut self, holds: impl Fn(&Replies) -> bool) -> bool {
+        let mut now = self.engine.now();
+        let end = now + PATIENCE;
+        while self.with(|it| holds(it)) {
+            now = now + LATENCY;
+            if now > end || !self.run_until(now) {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn wait_for(&mut self, request: usize) {
+        self.wait_while(|it| it.open.contains(&request));
+        self.with(|it| it.open.remove(&request));
+    }
+
+    /// Returns the client for a request. Like our own clients, one whose server is down uses the next.
+    fn connect(&mut self, request: &Request) -> Client {
+        let connected = self.with(|it| BTreeSet::from_iter(it.dialogues.keys().copied()));
+        self.connections.retain(|it, _| connected.contains(it));
+        let mut connections = self.connections.iter();
+        if let Some((client, _)) = connections.find(|(_, it)| **it == request.connection) {
+            return *client;
+        }
+        self.wait_while(|it| it.up.is_empty());
+        let home = Host((request.server % u32::from(self.hosts)) as u16);
+        let host = self.with(|it| it.up.range(home..).chain(&it.up).next().copied());
+        let host = host.unwrap_or(home);
+        let all = || (0..CLIENTS).map(|number| Client { host, number });
+        let free = |it: &Replies| {
+            let mut idle = all().filter(|client| {
+                let dialogue = it.dialogues.get(client);
+                dialogue.is_none_or(|it| it.waiting.is_empty())
+            });
+            let unused = all().find(|client| !it.dialogues.contains_key(client));
+            unused.or_else(|| idle.next())
+        };
+        self.wait_while(|it| free(it).is_none());
+        let client = self
+            .with(|it| free(it))
+            .unwrap_or(Client { host, number: 0 });
+        self.with(|it| it.disconnect(|other| *other == client));
+        self.engine.apply(&Change::Open(client, MASTERS));
+        self.connections.insert(client, request.connection);
+        if request.has_codes {
+            self.say(client, None, "codes\n".into());
+        }
+        client
+    }
+
+    /// Sends lines that have one reply: that to a request, if they are one.
+    fn say(&mut self, client: Client, request: Option<usize>, lines: String) {
+        self.with(|it| {
+            let dialogue = it.dialogues.entry(client).or_default();
+            dialogue.waiting.push_back(request);
+            it.open.extend(request);
+        });
+        self.engine.apply(&Change::Say(client, lines.into()));
+    }
+
+    fn begin(&mut self, fault: Fault) {
+        let (begin, end): (Vec<_>, _) = fault.changes(self.hosts).into_iter().unzip();
+        begin.iter().for_each(|change| self.engine.apply(change));
+        self.recovery = Some((self.engine.now() + OUTAGE, end));
+    }
+}
+
+/// Sends all requests to new servers, and returns what they reply.
+pub(super) fn replay(
+    servers: &AgentServers,
+    hosts: u16,
+    requests: &[Request],
+    fault: Option<Fault>,
+) -> Result<Replies, Failure> {
+    let failure = |why: String| {
+        let hint = "`grid check FILE --simulate 60s` looks for a small plan that shows it";
+        Failure::denied(format!("the simulated grid failed: {why}"), hint)
+    };
+    let mut plan = Plan::new(0, hosts, Instant::from_micros(MAX_MOMENT));
+    (plan.net.latency, plan.net.jitter) = (LATENCY, Duration::ZERO);
+    // Requests that were sent one after the other arrive in that order.
+    plan.net.client_jitter = Duration::ZERO;
+    (0..hosts).for_each(|id| plan.push(Instant::ZERO, Change::Start(Host(id))));
+    let (world, _) = servers
+        .prepare(&plan)
+        .map_err(|it| failure(it.to_string()))?;
+    let replies = Replies {
+        replies: vec![None; requests.len()],
+        ..Replies::default()
+    };
+    let mut clients = Clients {
+        engine: Engine::new(&world, &plan, ByLine::new(replies)),
+        hosts,
+        connections: BTreeMap::new(),
+        recovery: None,
+    };
+    // The requests that were sent, by the time of their recorded replies.
+    let mut awaited = BTreeSet::<(u64, usize)>::new();
+    let mut last = (
+        requests.first().map_or(0, |it| it.at),
+        Instant::ZERO + START,
+    );
+    for (index, request) in requests.iter().enumerate() {
+        while let Some((_, earlier)) = awaited.first().copied().filter(|it| it.0 < request.at) {
+            awaited.pop_first();
+            clients.wait_for(earlier);
+        }
+        let due = last.1 + Duration::from_micros(request.at - last.0);
+        clients.run_until(due.max(clients.engine.now()));
+        if let Some(fault) = fault.filter(|_| index == requests.len() / 2) {
+            clients.begin(fault);
+        }
+        let client = clients.connect(request);
+        let choice = request.agent.as_ref().map(|it| format!("agent {it}\n"));
+        let lines = format!("{}{}\n", choice.unwrap_or_default(), request.message);
+        clients.say(client, Some(index), lines);
+        awaited.extend(request.reply.as_ref().map(|(at, _)| (*at, index)));
+        last = (request.at, clients.engine.now());
+    }
+    awaited.into_iter().for_each(|(_, it)| clients.wait_for(it));
+    let mut outcome = clients.engine.finish();
+    match outcome.violation {
+        Some(violation) => Err(failure(violation.text)),
+        None => Ok(std::mem::take(outcome.observer.observer())),
+    }
+}
