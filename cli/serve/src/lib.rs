@@ -63,9 +63,13 @@ mod site;
 #[cfg(unix)]
 mod state;
 #[cfg(unix)]
+mod tapped;
+#[cfg(unix)]
 mod threads;
 #[cfg(unix)]
 mod tls;
+#[cfg(unix)]
+mod what_if;
 #[cfg(unix)]
 mod window_counter;
 
@@ -92,3 +96,5 @@ pub use serve::Serve;
 pub use state::default_state_directory;
 #[cfg(unix)]
 pub use tls::{overdue_list, watch_credentials};
+#[cfg(unix)]
+pub use what_if::{FaultKind, Replayer, WhatIf};

@@ -50,6 +50,7 @@ mod settings;
 mod spec_text;
 mod state;
 mod table;
+mod trace;
 mod types;
 mod window;
 
@@ -61,5 +62,6 @@ pub use reference::{Answer, Fault, Reference, Unfinished};
 pub use server::flaws;
 pub use server::{Agents, Command, Order};
 pub use state::Observed;
-pub use table::Table;
+pub use table::{Placement, Table};
+pub use trace::Traced;
 pub use types::{Locks, Machine, Store, types};

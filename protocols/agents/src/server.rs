@@ -24,6 +24,7 @@ use crate::parcel::{Content, Parcel};
 use crate::replica::{Here, Replica, ToReplica, Wishes};
 use crate::state::Scope;
 use crate::table::{GroupId, Table, mix};
+use crate::trace;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -152,7 +153,7 @@ impl Agents {
             servers: self.peers.len() as u32,
             incarnation: self.incarnation,
             now: cx.now(),
-            observes: cx.observes(),
+            observes: trace::observes(cx),
             generation: self.replicas[group].as_ref().map_or(0, |it| it.generation),
             kept: self.kept,
             piece: match cx.storing_time() < SLOW_DISK {
@@ -246,12 +247,17 @@ impl Agents {
             }
         };
         for (client, request, reply) in replies {
-            if cx.observes() && reply != Reply::Text(None) {
-                cx.emit(AgentsEvent::Answered {
+            if trace::observes(cx) && reply != Reply::Text(None) {
+                let answered = AgentsEvent::Answered {
                     client,
                     sender: self.gateway.sender(request),
                     is_error: matches!(reply, Reply::Error(..)),
-                });
+                    text: match &reply {
+                        Reply::Text(text) => text.clone().unwrap_or_default(),
+                        Reply::Error(_, why) => why.clone().into(),
+                    },
+                };
+                trace::emit(cx, answered);
             }
             match reply {
                 Reply::Text(Some(text)) => {
@@ -279,7 +285,7 @@ impl Agents {
         }
         let wishes = core::mem::take(&mut self.wishes);
         for event in wishes.events {
-            cx.emit(event);
+            trace::emit(cx, event);
         }
         for (group, what) in wishes.records {
             self.store(cx, group, what);
@@ -713,7 +719,8 @@ impl Protocol for Agents {
 
     fn needed_role(command: &Command<'_>) -> Role {
         match command {
-            Command::Choose(_) | Command::Order(Order::Show) => Role::Read,
+            Command::Choose(_) | Command::Order(Order::Show | Order::Clock) => Role::Read,
+            Command::Order(Order::Trace) => Role::Admin,
             Command::Order(Order::Want(_) | Order::Plan | Order::Apply(_)) => Role::Admin,
             Command::Message(_) => Role::Speak,
         }
@@ -835,13 +842,14 @@ impl Protocol for Agents {
                 return self.reply(cx, replies);
             }
             let request = self.submit(cx, (Some(client), message.as_bytes()), place);
-            if cx.observes() {
-                cx.emit(AgentsEvent::Asked {
+            if trace::observes(cx) {
+                let asked = AgentsEvent::Asked {
                     client,
                     sender: self.gateway.sender(request),
                     agent: Arc::clone(&self.directory.agents[agent].name),
                     message: message.into(),
-                });
+                };
+                trace::emit(cx, asked);
             }
             return;
         } else {

@@ -12,10 +12,12 @@
 mod chain;
 mod change;
 mod codec;
+mod outline;
 mod register;
 mod steps;
 
 pub(crate) use chain::{Chain, Servers};
+pub use outline::Placement;
 pub(crate) use register::{Register, put};
 pub(crate) use steps::servers;
 
