@@ -14,7 +14,8 @@ mod grid;
 
 use grid::permit::{Permit, Weight};
 use grid::pump::Pump;
-use grid::{Grid, Kind, all, long_timeouts, until};
+use grid::server::{TIMEOUT, connect};
+use grid::{Kind, RecordedGrid, all, link_port, long_timeouts, master_port, until};
 use rustix::net::sockopt::set_socket_linger;
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -92,7 +93,7 @@ fn attacks() -> usize {
 
 fn check_under_attack(kind: Kind) {
     let _permit = Permit::acquire(Weight::Heavy);
-    let mut grid = Grid::new(&all(kind, 4), long_timeouts());
+    let mut grid = RecordedGrid::new(&all(kind, 4), long_timeouts());
     (0..3).for_each(|id| grid.start(id));
     grid.wait_alive(&[0, 1, 2]);
     let pump = Pump::start(&grid, &[0, 1, 2]);
@@ -122,13 +123,13 @@ fn check_under_attack(kind: Kind) {
 }
 
 /// Makes `count` attacks on the link ports, and as many on the master ports.
-fn attack(grid: &Grid, count: usize) {
+fn attack(grid: &RecordedGrid, count: usize) {
     let made = [AtomicUsize::new(0), AtomicUsize::new(0)];
     thread::scope(|scope| {
         for _ in 0..ATTACKERS {
             for (made, port, lines) in [
-                (&made[0], Grid::link_port as fn(usize) -> u16, &AT_LINKS[..]),
-                (&made[1], Grid::master_port, &AT_MASTERS[..]),
+                (&made[0], link_port as fn(usize) -> u16, &AT_LINKS[..]),
+                (&made[1], master_port, &AT_MASTERS[..]),
             ] {
                 scope.spawn(move || {
                     let mut open = VecDeque::new();
@@ -150,13 +151,13 @@ fn attack(grid: &Grid, count: usize) {
 
 /// Makes one attack, whose input and ending follow from `number`. Returns the connection if it is
 /// to stay open.
-fn attack_once(grid: &Grid, port: u16, lines: &[&[u8]], number: usize) -> Option<TcpStream> {
-    let mut connected = None;
-    until("a port accepts connections", || {
-        connected = TcpStream::connect((grid.host, port)).ok();
-        connected.is_some()
-    });
-    let mut socket = connected?;
+fn attack_once(
+    grid: &RecordedGrid,
+    port: u16,
+    lines: &[&[u8]],
+    number: usize,
+) -> Option<TcpStream> {
+    let mut socket = connect((grid.host, port), TIMEOUT).unwrap();
     socket
         .set_write_timeout(Some(Duration::from_millis(200)))
         .unwrap();

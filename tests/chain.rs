@@ -4,11 +4,10 @@
 mod server;
 
 use server::{Master, RUNTIMES, Server, host};
-use std::io::{BufRead, Read};
+use std::io::Read;
 
 fn lines(master: &mut Master, count: usize) -> Vec<String> {
-    let lines = (&mut master.reader).lines().take(count);
-    lines.map(Result::unwrap).collect()
+    (0..count).map(|_| master.read_line().unwrap()).collect()
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 mod server;
 
-use server::{RUNTIMES, Server, chatroom, host, run, text};
+use server::{Group, RUNTIMES, Server, Signal, chatroom, host, run, text};
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::TcpStream;
 use std::process::Stdio;
 
@@ -193,22 +193,10 @@ fn a_crash_command_exits_with_status_3() {
 
 #[test]
 fn a_grid_of_both_runtimes_delivers_to_all() {
-    let host = host();
-    let servers = ["std", "smol", "std"].map({
-        let mut id = 0;
-        move |runtime| {
-            id += 1;
-            Server::new(host, id - 1, 3, &format!("--runtime {runtime}"))
-        }
-    });
-    let mut masters = servers.each_ref().map(Server::master);
-    for master in &mut masters {
-        master.wait_for("alive", "alive 0,1,2");
-    }
-    masters[1].send("broadcast from the middle");
-    for master in &mut masters {
-        master.wait_for("get", "messages from the middle");
-    }
+    let group = Group::each(["std", "smol", "std"].map(|it| format!("--runtime {it}")));
+    group.wait_connected();
+    group[1].master().send("broadcast from the middle");
+    (0..3).for_each(|id| group.wait_for(id, "get", "messages from the middle"));
 }
 
 #[test]
@@ -227,8 +215,7 @@ fn an_unread_standard_error_does_not_block_the_server() {
             stranger.write_all(b"what?\n").unwrap();
         }
         assert_eq!(master.ask("alive"), "alive 0");
-        server.signal("TERM");
-        assert_eq!(server.status(), Some(0));
+        assert_eq!(server.end(Signal::TERM), Some(0));
     }
 }
 
@@ -243,16 +230,8 @@ fn the_log_has_sessions_and_close_reasons() {
     other.master().send("crash");
     other.status();
     server.master().wait_for("alive", "alive 0");
-    server.signal("TERM");
-    assert_eq!(server.status(), Some(0));
-    let mut log = String::new();
-    server
-        .child
-        .stderr
-        .take()
-        .unwrap()
-        .read_to_string(&mut log)
-        .unwrap();
+    assert_eq!(server.end(Signal::TERM), Some(0));
+    let log = server.errors();
     for said in [
         "INFO peer up server=0 peer=1",
         "INFO peer down server=0 peer=1",

@@ -4,68 +4,40 @@
 mod server;
 
 use chatroom_client::{Agent, Chat, Config, Error, ErrorCode, Event, Store, Tls, Txn};
-use server::{Server, TIMEOUT, chatroom, host, run, text};
+use server::{GridFile, Server, Signal, TIMEOUT, chatroom, host, on, run, run_with, text, until};
 use std::fs;
 use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Output;
+use std::time::Duration;
 
 /// Three servers of a grid's file, with certificates that they use if `has_tls`.
-struct Grid {
-    folder: PathBuf,
+struct Service {
     addresses: Vec<String>,
     servers: Vec<Server>,
+    file: GridFile,
 }
 
-impl Grid {
+impl Service {
     fn start(head: &str, tail: &str, has_tls: bool) -> Self {
-        let host = host();
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("clients-{host}"));
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).unwrap();
-        let mut grid = Self {
-            folder,
-            addresses: (0..3).map(|id| format!("{host}:1000{id}")).collect(),
-            servers: Vec::new(),
+        let hosts = [host(), host(), host()];
+        let text = format!("{head}\n{}{tail}", on(&hosts));
+        let file = match has_tls {
+            true => GridFile::with_tls(&text),
+            false => GridFile::new(&text),
         };
-        let at = grid.folder.display().to_string();
-        let mut file = format!("name = \"test\"\n{head}\n");
-        if has_tls {
-            grid.cert("ca test");
-            file += &format!("tls-ca = \"{at}/test-ca.pem\"\n");
+        let mut options = "--log error".to_owned();
+        if !head.is_empty() || !tail.is_empty() {
+            options += &format!(" --state {}", file.folder().display());
         }
-        for (id, masters) in grid.addresses.iter().enumerate() {
-            file += &format!("[[server]]\nid = {id}\nlisten = \"{host}:300{id}\"\n");
-            file += &format!("masters = \"{masters}\"\n");
-            if has_tls {
-                grid.cert(&format!("node test {id}"));
-                let own = format!("{at}/test-node-{id}");
-                file += &format!("tls-cert = \"{own}.pem\"\ntls-key = \"{own}.key\"\n");
-            }
+        Self {
+            addresses: hosts.map(|host| format!("{host}:10000")).into(),
+            servers: Vec::from([0, 1, 2].map(|id| file.server(hosts[id], id, &options))),
+            file,
         }
-        fs::write(grid.folder.join("grid.toml"), file + tail).unwrap();
-        let state = if head.is_empty() && tail.is_empty() {
-            String::new()
-        } else {
-            format!("--state {at}")
-        };
-        for id in 0..3 {
-            let serve = chatroom(&format!(
-                "serve {id} --grid {at}/grid.toml --log error {state}"
-            ));
-            grid.servers.push(Server::spawn(serve, host, 10_000 + id));
-        }
-        grid
     }
 
     fn store() -> Self {
         Self::start("protocol = \"kv\"", "", false)
-    }
-
-    fn cert(&self, words: &str) {
-        let made = run(&format!("cert {words} --dir {}", self.folder.display()));
-        assert!(made.status.success(), "{}", text(&made.stderr));
     }
 
     fn config(&self) -> Config {
@@ -78,25 +50,13 @@ impl Grid {
     }
 
     fn kill(&mut self, address: &str) {
-        let server = self.server(address);
-        server.child.kill().unwrap();
-        server.child.wait().unwrap();
+        self.server(address).end(Signal::KILL);
     }
 
     fn run(&self, words: &str, input: &[u8]) -> Output {
         let mut command = chatroom(words);
         command.env("CHATROOM_SERVERS", self.addresses.join(","));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(input).unwrap();
-        child.wait_with_output().unwrap()
-    }
-}
-
-impl Drop for Grid {
-    fn drop(&mut self) {
-        self.servers.clear();
-        let _ = fs::remove_dir_all(&self.folder);
+        run_with(&mut command, input).unwrap()
     }
 }
 
@@ -104,17 +64,9 @@ fn code<T: std::fmt::Debug>(outcome: Result<T, Error>) -> ErrorCode {
     outcome.unwrap_err().code
 }
 
-fn eventually(mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < TIMEOUT);
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 #[test]
 fn store_takes_any_bytes_and_splits_scans() -> Result<(), Error> {
-    let grid = Grid::store();
+    let grid = Service::store();
     let mut store = Store::new(grid.config());
     let all: Vec<u8> = (0..=255).collect();
     for word in [&b"-"[..], b"%-", b"3-a", b" a b ", b"\n", &all] {
@@ -145,7 +97,7 @@ fn store_takes_any_bytes_and_splits_scans() -> Result<(), Error> {
 
 #[test]
 fn watch_sees_transactions_and_leases_across_servers() -> Result<(), Error> {
-    let mut grid = Grid::store();
+    let mut grid = Service::store();
     let mut store = Store::new(grid.config());
     let mut watch = store.revision().map(|now| store.watch("", now))?;
     let lease = store.lease(10 * TIMEOUT)?;
@@ -172,13 +124,13 @@ fn watch_sees_transactions_and_leases_across_servers() -> Result<(), Error> {
 
 #[test]
 fn client_follows_the_leader_and_leaves_a_stopped_one() -> Result<(), Error> {
-    let mut grid = Grid::store();
+    let mut grid = Service::store();
     Store::new(grid.config()).put("a", "1")?;
     let mut leader = String::new();
     for _ in 0..3 {
         grid.addresses.rotate_left(1);
         grid.servers.rotate_left(1);
-        eventually(|| {
+        until("the client is at the leader", || {
             leader = Store::new(grid.config()).server().unwrap().into();
             grid.server(&leader)
                 .master()
@@ -189,7 +141,7 @@ fn client_follows_the_leader_and_leaves_a_stopped_one() -> Result<(), Error> {
     let mut store = Store::new(grid.config());
     assert!(store.cas("a", "1", "2")?);
     let first = store.server()?.to_owned();
-    grid.server(&first).signal("STOP");
+    grid.server(&first).stop();
     assert!(store.cas("a", "2", "3")?);
     assert_ne!(store.server()?, first);
     grid.kill(store.server()?);
@@ -200,7 +152,7 @@ fn client_follows_the_leader_and_leaves_a_stopped_one() -> Result<(), Error> {
 
 #[test]
 fn documented_example_runs() -> Result<(), Error> {
-    let grid = Grid::store();
+    let grid = Service::store();
     let servers = &grid.addresses;
     let mut store = Store::new(Config::new(servers)?.timeout(Duration::from_secs(30)));
     let changes = store.revision().map(|now| store.watch("jobs/", now))?;
@@ -220,11 +172,11 @@ fn documented_example_runs() -> Result<(), Error> {
 #[test]
 fn chats_go_on_at_another_server() -> Result<(), Error> {
     for head in ["", "order = \"total\""] {
-        let mut grid = Grid::start(head, "", false);
+        let mut grid = Service::start(head, "", false);
         let mut chat = Chat::new(grid.config().follow_leader(false));
         for address in &grid.addresses {
             let mut one = Chat::new(Config::new([address])?);
-            eventually(|| one.alive() == Ok(vec![0, 1, 2]));
+            until("all are up", || one.alive() == Ok(vec![0, 1, 2]));
         }
         chat.say("one, two")?;
         assert_eq!(code(chat.say("a\ncrash")), ErrorCode::Invalid);
@@ -247,24 +199,28 @@ fn chats_go_on_at_another_server() -> Result<(), Error> {
 
 #[test]
 fn watcher_of_a_chat_leaves_a_stopped_server() -> Result<(), Error> {
-    let grid = Grid::start("", "", false);
+    let grid = Service::start("", "", false);
     for server in &grid.servers {
         server.master().wait_for("alive", "alive 0,1,2");
     }
     let config = grid.config().timeout(Duration::from_secs(4));
     let mut events = Chat::new(config).watch(0)?;
-    grid.servers[0].signal("STOP");
-    eventually(|| events.poll() == Ok(Some(Event::Reconnected)));
+    grid.servers[0].stop();
+    until("it reconnects", || {
+        events.poll() == Ok(Some(Event::Reconnected))
+    });
     Ok(())
 }
 
 #[test]
 fn agents_answer_with_codes() -> Result<(), Error> {
     let agents = "[agent.a]\ntype = \"kv\"\n[agent.b]\ntype = \"kv\"\nvoters = 3\n";
-    let mut grid = Grid::start("", agents, false);
+    let mut grid = Service::start("", agents, false);
     assert_eq!(grid.servers[0].master().ask("codes"), "codes");
     for server in &grid.servers {
-        eventually(|| !server.master().ask("status").contains("unready"));
+        until("it is ready", || {
+            !server.master().ask("status").contains("unready")
+        });
     }
     let mut agent = Agent::new(grid.config(), "b")?;
     assert_eq!(agent.ask("put tea 3")?, "ok");
@@ -292,8 +248,8 @@ fn agents_answer_with_codes() -> Result<(), Error> {
 
 #[test]
 fn tls_needs_a_role_and_the_same_grid() -> Result<(), Error> {
-    let grid = Grid::start("protocol = \"kv\"", "", true);
-    let at = |name: &str| grid.folder.join(name);
+    let grid = Service::start("protocol = \"kv\"", "", true);
+    let at = |name: &str| grid.file.path(name);
     for end in ["pem", "key"] {
         fs::copy(
             at(&format!("test-ca.{end}")),
@@ -302,7 +258,7 @@ fn tls_needs_a_role_and_the_same_grid() -> Result<(), Error> {
         .unwrap();
     }
     let store = |name, role| {
-        grid.cert(&format!("client {name} {role}"));
+        grid.file.cert(&format!("client {name} {role}"));
         let own = |end| at(&format!("{name}-client-{role}.{end}"));
         let tls = Tls::read(own("pem"), own("key"), at("test-ca.pem"));
         Store::new(grid.config().tls(tls.unwrap()))
@@ -320,14 +276,14 @@ fn tls_needs_a_role_and_the_same_grid() -> Result<(), Error> {
         code(Store::new(grid.config()).get("a")),
         ErrorCode::Forbidden
     );
-    let scanned = run(&format!("kv scan b --grid {}", at("grid.toml").display()));
+    let scanned = run(&format!("kv scan b --grid {}", grid.file));
     assert!(scanned.status.success(), "{}", text(&scanned.stderr));
     Ok(())
 }
 
 #[test]
 fn shell_tells_outcomes_by_exit_status() -> Result<(), Error> {
-    let mut grid = Grid::store();
+    let mut grid = Service::store();
     let after = Store::new(grid.config()).revision()?;
     assert!(grid.run("kv put a", b"x %\n\xff").status.success());
     assert_eq!(grid.run("kv get a --raw", b"").stdout, b"x %\n\xff");

@@ -6,66 +6,39 @@ mod server;
 use chatroom_chat::{ChatServer, Config, MASTERS};
 use chatroom_machine::{Incoming, Instant, Machine};
 use chatroom_record::Recorder;
-use server::{Server, chatroom, host, text};
+use server::{Server, Signal, chatroom, folder, host, text};
 use std::cell::RefCell;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio, id};
+use std::process::{Output, Stdio};
 use std::rc::Rc;
 
-/// The private folder of one test, removed on drop.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new(name: &str) -> Self {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("draw-{name}-{}", id()));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
+/// Records the first `ids` servers of a grid of `n`. They exchange messages, one is killed, and the
+/// others shut down.
+fn record(folder: &Path, ids: usize, n: usize, name: &str) -> Vec<PathBuf> {
+    let host = host();
+    let file = |id| folder.join(format!("{name}{id}"));
+    let start = |id| {
+        let (runtime, file) = (["std", "smol"][id % 2], file(id));
+        let options = format!("--runtime {runtime} --record {}", file.display());
+        Server::new(host, id, n, &options)
+    };
+    let mut servers: Vec<_> = (0..ids).map(start).collect();
+    let mut masters: Vec<_> = servers.iter().map(Server::master).collect();
+    let all: Vec<String> = (0..ids).map(|id| id.to_string()).collect();
+    for master in &mut masters {
+        master.wait_for("alive", &format!("alive {}", all.join(",")));
     }
-
-    fn file(&self, name: &str) -> PathBuf {
-        self.0.join(name)
+    masters[0].send("broadcast hello, größer");
+    for master in &mut masters {
+        master.wait_for("get", "messages hello, größer");
     }
-
-    /// Records the first `ids` servers of a grid of `n`. They exchange messages, one is killed, and
-    /// the others shut down.
-    fn record(&self, ids: u16, n: u16, name: &str) -> Vec<PathBuf> {
-        let host = host();
-        let files: Vec<PathBuf> = (0..ids)
-            .map(|id| self.file(&format!("{name}{id}")))
-            .collect();
-        let mut servers: Vec<Server> = (0..ids)
-            .map(|id| {
-                let runtime = ["std", "smol"][usize::from(id) % 2];
-                let file = files[usize::from(id)].display();
-                Server::new(host, id, n, &format!("--runtime {runtime} --record {file}"))
-            })
-            .collect();
-        let mut masters: Vec<_> = servers.iter().map(Server::master).collect();
-        let all: Vec<String> = (0..ids).map(|id| id.to_string()).collect();
-        for master in &mut masters {
-            master.wait_for("alive", &format!("alive {}", all.join(",")));
-        }
-        masters[0].send("broadcast hello, größer");
-        for master in &mut masters {
-            master.wait_for("get", "messages hello, größer");
-        }
-        let last = servers.last_mut().unwrap();
-        last.signal("KILL");
-        last.status();
-        for server in &mut servers[..usize::from(ids) - 1] {
-            server.signal("TERM");
-            server.status();
-        }
-        files
+    servers.pop();
+    for server in &mut servers {
+        server.end(Signal::TERM);
     }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
+    (0..ids).map(file).collect()
 }
 
 fn replay<'a>(files: impl IntoIterator<Item = &'a PathBuf>, options: &str) -> Output {
@@ -97,8 +70,8 @@ fn number(line: &str, name: &str) -> u64 {
 
 #[test]
 fn recordings_are_aligned_to_one_clock() {
-    let folder = Folder::new("three");
-    let files = folder.record(3, 3, "server");
+    let folder = folder();
+    let files = record(&folder, 3, 3, "server");
     let json = drawn(&files, "--format json");
     let lines: Vec<&str> = json.lines().collect();
     let (mut crossed, mut came) = (0, Vec::new());
@@ -145,7 +118,7 @@ fn recordings_are_aligned_to_one_clock() {
     assert!(page.contains("server2 (server2) started its clock at "));
     // The order of the files has no effect, and the same files give the same bytes.
     assert_eq!(drawn(files.iter().rev(), "--format html"), page);
-    let out = folder.file("page.html");
+    let out = folder.join("page.html");
     assert_eq!(
         drawn(&files, &format!("--format html --out {}", out.display())),
         ""
@@ -163,8 +136,8 @@ fn recordings_are_aligned_to_one_clock() {
 
 #[test]
 fn one_recording_shows_its_peers_too() {
-    let folder = Folder::new("one");
-    let files = folder.record(3, 3, "server");
+    let folder = folder();
+    let files = record(&folder, 3, 3, "server");
     let text = drawn(&files[..1], "--format text");
     let has = |what: &str| text.lines().any(|line| line.contains(what));
     assert!(has("server0 started: recorded"), "{text}");
@@ -184,10 +157,10 @@ fn one_recording_shows_its_peers_too() {
 
 #[test]
 fn unlinked_recordings_start_at_zero_with_a_warning() {
-    let folder = Folder::new("apart");
-    let mut files = folder.record(1, 2, "first");
+    let folder = folder();
+    let mut files = record(&folder, 1, 2, "first");
     // Another grid of two, whose server 1 never met server 0 of the first grid.
-    files.push(folder.record(2, 2, "other").remove(1));
+    files.push(record(&folder, 2, 2, "other").remove(1));
     let output = replay(&files, "--format html");
     assert_eq!(
         text(&output.stderr),
@@ -200,11 +173,11 @@ fn unlinked_recordings_start_at_zero_with_a_warning() {
 
 #[test]
 fn a_truncated_recording_is_drawn_to_its_end() {
-    let folder = Folder::new("torn");
-    let mut files = folder.record(2, 2, "server");
+    let folder = folder();
+    let mut files = record(&folder, 2, 2, "server");
     let whole = drawn(&files, "--format text").lines().count();
     let bytes = fs::read(&files[0]).unwrap();
-    files[0] = folder.file("torn");
+    files[0] = folder.join("torn");
     // The cut is in the last record, the halt, which has a length, a tag, a kind and a checksum of
     // two bytes.
     fs::write(&files[0], &bytes[..bytes.len() - 1]).unwrap();
@@ -240,14 +213,14 @@ fn a_truncated_recording_is_drawn_to_its_end() {
 
 #[test]
 fn invalid_recordings_get_an_error_and_a_hint() {
-    let folder = Folder::new("denied");
-    let mut files = folder.record(2, 2, "server");
-    files.push(folder.record(1, 3, "larger").remove(0));
-    files.push(folder.file("nonsense"));
+    let folder = folder();
+    let mut files = record(&folder, 2, 2, "server");
+    files.push(record(&folder, 1, 3, "larger").remove(0));
+    files.push(folder.join("nonsense"));
     fs::write(&files[3], "nonsense").unwrap();
-    files.push(folder.file("again"));
+    files.push(folder.join("again"));
     fs::copy(&files[0], &files[4]).unwrap();
-    files.push(folder.file("absent"));
+    files.push(folder.join("absent"));
     let shown: Vec<String> = files
         .iter()
         .map(|each| each.display().to_string())
@@ -326,7 +299,7 @@ fn invalid_recordings_get_an_error_and_a_hint() {
         "nothing is drawn without a format"
     );
     // Files beyond the limit on memory, with a length that is known and one that is not.
-    let huge = folder.file("huge");
+    let huge = folder.join("huge");
     fs::File::create(&huge).unwrap().set_len(33 << 20).unwrap();
     let said = "with this file, the recordings exceed the limit of 33554432 bytes\n\
                 hint: draw fewer recordings, or record for a shorter time\n";

@@ -16,19 +16,18 @@
 mod grid;
 
 use grid::raw_client::begin_to_connect;
-use grid::{Kind, TIMEOUT, binary, strict, until, within};
+use grid::server::{Server, Signal, TIMEOUT, host, program, serve};
+use grid::{Kind, binary, strict, within};
 use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_reuseaddr, set_socket_timeout};
 use rustix::net::{
     AddressFamily, SocketAddrV4, SocketFlags, SocketType, bind, connect, socket_with,
 };
-use rustix::process::{Pid, Signal, kill_process};
 use std::collections::VecDeque;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
-use std::process::{Child, Command, Stdio, id};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
@@ -132,57 +131,21 @@ fn flood(host: Ipv4Addr, port: u16, a_second: u32, stop: &AtomicBool) -> f64 {
     f64::from(made) / begin.elapsed().as_secs_f64()
 }
 
-/// A server process, killed on drop.
-struct Server(Child);
-
-impl Server {
-    /// Starts server 0 of 2 with default options.
-    fn start(kind: Kind, host: Ipv4Addr) -> Self {
-        let runtime = if kind == Kind::Std { "std" } else { "smol" };
-        let mut command = Command::new(binary());
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("CHATROOM_") {
-                command.env_remove(name);
-            }
-        }
-        command.args(["serve", "0", "2", &MASTERS.to_string()]);
-        command.args([
-            "--base-port",
-            &LINKS.to_string(),
-            "--host",
-            &host.to_string(),
-        ]);
-        command.args(["--runtime", runtime, "--log", "error"]);
-        let server = Self(command.stdin(Stdio::null()).spawn().unwrap());
-        until("the server listens", || {
-            dial(host, MASTERS, None, TIMEOUT).is_some()
-        });
-        server
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Returns the server's address and the source address of honest newcomers for one measurement. The
-/// flood does not bind its sockets, so its source address is 127.0.0.1.
-fn addresses() -> (Ipv4Addr, Ipv4Addr) {
-    static USED: AtomicU8 = AtomicU8::new(0);
-    let [.., a, b] = id().to_be_bytes();
-    let used = USED.fetch_add(2, Relaxed);
-    let address = |last| Ipv4Addr::new(127, 128 | (a & 63), b, last);
-    (address(used + 1), address(used + 2))
+/// Starts server 0 of 2 with default options.
+fn start(kind: Kind) -> Server {
+    let (host, options) = (host(), format!("--runtime {} --log error", kind.runtime()));
+    let command = program(binary(), &serve(host, 0, 2, &options));
+    let server = Server::spawn(command, host, MASTERS);
+    server.connect(MASTERS);
+    server
 }
 
 /// Serves `number` newcomers one after another during a flood, and prints how long they took.
 fn measure(kind: Kind, newcomer: Newcomer, same_source: bool, a_second: u32, number: usize) {
-    let (host, source) = addresses();
-    let source = (!same_source).then_some(source);
-    let mut server = Server::start(kind, host);
+    // The flood does not bind its sockets, so its source address is 127.0.0.1.
+    let source = (!same_source).then(host);
+    let mut server = start(kind);
+    let host = server.host;
     let stop = AtomicBool::new(false);
     let (mut took, reached) = thread::scope(|scope| {
         let stop = &stop;
@@ -199,10 +162,10 @@ fn measure(kind: Kind, newcomer: Newcomer, same_source: bool, a_second: u32, num
         stop.store(true, Relaxed);
         (took, flood.join().unwrap())
     });
-    assert_eq!(server.0.try_wait().unwrap(), None, "the server has ended");
+    assert_eq!(server.try_wait().unwrap(), None, "the server has ended");
     took.sort();
     let at = |hundredth: usize| took[(took.len() * hundredth).div_ceil(100).max(1) - 1];
-    let runtime = if kind == Kind::Std { "std" } else { "smol" };
+    let runtime = kind.runtime();
     let who = if newcomer == Newcomer::Master {
         "master"
     } else {
@@ -231,15 +194,14 @@ fn the_accept_queue_holds_3000_waiting_clients() {
         return;
     }
     for kind in [Kind::Std, Kind::Smol] {
-        let (host, source) = addresses();
-        let server = Server::start(kind, host);
-        let pid = Pid::from_raw(server.0.id() as i32).unwrap();
-        kill_process(pid, Signal::STOP).unwrap();
+        let (server, source) = (start(kind), host());
+        let host = server.host;
+        server.stop();
         let waiting: Vec<_> = (0..WAITING)
             .map(|_| begin_to_connect(host, MASTERS))
             .collect();
         let next = dial(host, MASTERS, Some(source), Duration::from_millis(900));
-        kill_process(pid, Signal::CONT).unwrap();
+        server.signal(Signal::CONT);
         assert!(next.is_some(), "{kind:?}: the accept queue was full");
         let took = Newcomer::Master.wait_until_served(host, Some(source));
         within("a client behind 3,000 others is served", took, BOUND);

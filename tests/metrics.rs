@@ -1,117 +1,62 @@
 //! Metrics, tested from outside: what a scraper reads from real processes on both runtimes, and
 //! that a hostile scraper disturbs nothing else.
 
+mod server;
+
+use server::{
+    Group, RUNTIMES, Server, chatroom, command, host, http, resident, run_with, text, until,
+    wait_for,
+};
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
-use std::process::{Child, Command, Stdio, id};
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::thread::sleep;
+use std::io::Write;
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// The time limit for a condition.
-const TIMEOUT: Duration = Duration::from_secs(60);
-const RUNTIMES: [&str; 2] = ["std", "smol"];
 const METRICS: u16 = 9100;
 /// The header that asks for OpenMetrics.
 const OPEN: &str = "accept: application/openmetrics-text;version=1.0.0,text/plain;q=0.5\r\n";
 
-/// A grid on a private loopback address whose servers serve metrics, killed on drop.
-struct Grid {
-    host: Ipv4Addr,
-    children: Vec<Child>,
-}
-
-impl Grid {
-    fn new(runtime: &str, n: u16, options: &[&str]) -> Self {
-        static USED: AtomicU8 = AtomicU8::new(1);
-        let [.., a, b] = id().to_be_bytes();
-        let host = Ipv4Addr::new(127, 32 | (a & 31), b, USED.fetch_add(1, Ordering::Relaxed));
-        let start = |id: u16| {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_chatroom"));
-            command.env_clear().stdin(Stdio::null());
-            command.args(["serve", &id.to_string(), &n.to_string()]);
-            command.args([(10_000 + id).to_string()]);
-            command.args(["--runtime", runtime, "--host", &host.to_string()]);
-            command.args(["--metrics", &format!("{host}:{}", METRICS + id)]);
-            command.args(options).spawn().unwrap()
-        };
-        let children = (0..n).map(start).collect();
-        Self { host, children }
-    }
-
-    fn master(&self, id: u16) -> BufReader<TcpStream> {
-        let mut connected = None;
-        until("a master port is open", || {
-            connected = TcpStream::connect((self.host, 10_000 + id)).ok();
-            connected.is_some()
-        });
-        let socket = connected.unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        BufReader::new(socket)
+impl Group {
+    /// Starts servers with metrics.
+    fn metered(runtime: &str, n: usize, options: &str) -> Self {
+        let metrics = "--metrics {host}:910{id}";
+        Self::new(n, &format!("--runtime {runtime} {metrics} {options}"))
     }
 
     /// Returns the response of the metrics port to a request.
-    fn http(&self, id: u16, request: &str) -> Option<String> {
-        let mut socket = TcpStream::connect((self.host, METRICS + id)).ok()?;
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        socket.write_all(request.as_bytes()).ok()?;
-        let mut response = String::new();
-        socket.read_to_string(&mut response).ok()?;
-        Some(response)
+    fn http(&self, id: usize, request: &str) -> Option<String> {
+        http(self.host, METRICS + id as u16, request)
     }
 
     /// Returns the head and the body of a response with metrics, requested with `headers`.
-    fn answer(&self, id: u16, headers: &str) -> (String, String) {
-        let mut found = None;
-        until("a scrape is answered", || {
-            let request = format!("GET /metrics HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
-            found = self.http(id, &request).and_then(|response| {
-                let (head, body) = response.split_once("\r\n\r\n")?;
-                assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
-                assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())));
-                Some((head.to_owned(), body.to_owned()))
-            });
-            found.is_some()
-        });
-        found.unwrap()
+    fn answer(&self, id: usize, headers: &str) -> (String, String) {
+        let request = format!("GET /metrics HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
+        let attempt = || {
+            let response = self.http(id, &request)?;
+            let (head, body) = response.split_once("\r\n\r\n")?;
+            assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
+            assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())));
+            Some((head.to_owned(), body.to_owned()))
+        };
+        wait_for(attempt, Option::is_some).unwrap()
     }
 
-    fn scrape(&self, id: u16) -> BTreeMap<String, f64> {
+    fn scrape(&self, id: usize) -> BTreeMap<String, f64> {
         parse(&self.answer(id, OPEN).1)
     }
 
     /// Waits until `holds` is true of a server's metrics.
-    fn wait_for_metrics(&self, id: u16, what: &str, holds: impl Fn(&dyn Fn(&str) -> f64) -> bool) {
+    fn wait_for_metrics(
+        &self,
+        id: usize,
+        what: &str,
+        holds: impl Fn(&dyn Fn(&str) -> f64) -> bool,
+    ) {
         until(what, || {
             let values = self.scrape(id);
             holds(&|name: &str| values[&format!("chatroom_{name}")])
         });
     }
-}
-
-impl Drop for Grid {
-    fn drop(&mut self) {
-        for child in &mut self.children {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !holds() {
-        assert!(begin.elapsed() < TIMEOUT, "not in time: {what}");
-        sleep(Duration::from_millis(10));
-    }
-}
-
-fn ask(master: &mut BufReader<TcpStream>, line: &str) -> String {
-    writeln!(master.get_mut(), "{line}").unwrap();
-    let mut reply = String::new();
-    master.read_line(&mut reply).unwrap();
-    reply
 }
 
 /// Parses OpenMetrics strictly: every sample belongs to the family declared last, no sample comes
@@ -154,13 +99,13 @@ fn parse(text: &str) -> BTreeMap<String, f64> {
 #[test]
 fn metrics_reflect_the_servers_state() {
     for runtime in RUNTIMES {
-        let mut grid = Grid::new(runtime, 3, &[]);
+        let mut grid = Group::metered(runtime, 3, "");
         grid.wait_for_metrics(0, "two peers are up", |value| value("peers") == 2.0);
-        let mut master = grid.master(0);
+        let mut master = grid[0].master();
         for i in 0..10 {
-            writeln!(master.get_mut(), "broadcast text {i}").unwrap();
+            master.send(&format!("broadcast text {i}"));
         }
-        assert!(ask(&mut master, "nonsense").starts_with("error "));
+        assert!(master.ask("nonsense").starts_with("error "));
         grid.wait_for_metrics(0, "the sender counts broadcasts", |value| {
             value("broadcasts_total") == 10.0
                 && value("errors_total") == 1.0
@@ -177,16 +122,14 @@ fn metrics_reflect_the_servers_state() {
             value("dials_total") >= 2.0 && value("sessions_total") >= 2.0
         });
 
-        grid.children[1].kill().unwrap();
+        grid.kill(1);
         grid.wait_for_metrics(0, "a closed link has a reason", |value| {
             value("peers") == 1.0
                 && value("closed_connections_total{why=\"finished\"}")
                     + value("closed_connections_total{why=\"broken\"}")
                     >= 1.0
         });
-        let pid = grid.children[2].id().to_string();
-        let stop = Command::new("kill").args(["-s", "STOP", &pid]).status();
-        assert!(stop.unwrap().success());
+        grid[2].stop();
         grid.wait_for_metrics(0, "the silence of a peer is measured", |value| {
             value("peers") == 0.0
                 && value("closed_connections_total{why=\"silent\"}") >= 1.0
@@ -221,13 +164,11 @@ const OF_LOG: [(&str, &str); 11] = [
 #[test]
 fn metrics_of_a_replicated_log_match_its_status() {
     for runtime in RUNTIMES {
-        let grid = Grid::new(runtime, 3, &["--protocol", "kv", "--durability", "memory"]);
-        until("a write is decided", || {
-            ask(&mut grid.master(0), "put a 1") == "ok\n"
-        });
+        let grid = Group::metered(runtime, 3, "--protocol kv --durability memory");
+        until("a write is decided", || grid.ask(0, "put a 1") == "ok");
         for id in 0..3 {
             until("the metrics are current", || {
-                let status = ask(&mut grid.master(id), "status").replace("\n", "");
+                let status = grid.ask(id, "status");
                 let metrics = grid.scrape(id);
                 OF_LOG.iter().all(|(metric, field)| {
                     let fields = status.split(' ').filter_map(|field| field.split_once('='));
@@ -249,12 +190,12 @@ fn metrics_of_a_replicated_log_match_its_status() {
 #[test]
 fn each_peer_has_separate_metrics() {
     for runtime in RUNTIMES {
-        let mut grid = Grid::new(runtime, 3, &[]);
+        let mut grid = Group::metered(runtime, 3, "");
         grid.wait_for_metrics(1, "both peers are up", |value| {
             value("peer_up{peer=\"0\"}") == 1.0 && value("peer_up{peer=\"2\"}") == 1.0
         });
         assert!(!grid.scrape(1).contains_key("chatroom_peer_up{peer=\"1\"}"));
-        grid.children[2].kill().unwrap();
+        grid.kill(2);
         grid.wait_for_metrics(1, "one peer is down", |value| {
             value("peer_up{peer=\"0\"}") == 1.0 && value("peer_up{peer=\"2\"}") == 0.0
         });
@@ -272,13 +213,10 @@ fn each_peer_has_separate_metrics() {
 #[test]
 fn process_metrics_match_the_kernel() {
     for runtime in RUNTIMES {
-        let grid = Grid::new(runtime, 1, &[]);
+        let grid = Group::metered(runtime, 1, "");
         let before = grid.scrape(0);
-        let pid = grid.children[0].id();
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let kib = resident.unwrap().trim().trim_end_matches(" kB");
-        let kib: f64 = kib.parse().unwrap();
+        let pid = grid[0].id();
+        let kib = resident(pid).unwrap() as f64 / 1024.0;
         let resident = before["process_resident_memory_bytes"] / 1024.0;
         assert!((resident - kib).abs() < 1024.0, "{resident} and {kib} KiB");
         assert!(before["process_cpu_seconds_total"] > 0.0);
@@ -292,9 +230,9 @@ fn process_metrics_match_the_kernel() {
         let most = most.unwrap().split_whitespace().nth(3).unwrap();
         assert_eq!(before["process_max_fds"], most.parse::<f64>().unwrap());
         // Every master uses a descriptor.
-        let mut masters: Vec<_> = (0..5).map(|_| grid.master(0)).collect();
+        let mut masters: Vec<_> = (0..5).map(|_| grid[0].master()).collect();
         for master in &mut masters {
-            ask(master, "alive");
+            master.ask("alive");
         }
         let after = grid.scrape(0)["process_open_fds"];
         assert!(after >= before["process_open_fds"] + 5.0, "{after}");
@@ -303,7 +241,7 @@ fn process_metrics_match_the_kernel() {
 
 #[test]
 fn the_format_follows_the_accept_header() {
-    let grid = Grid::new("std", 2, &[]);
+    let grid = Group::metered("std", 2, "");
     grid.wait_for_metrics(0, "the peer is up", |value| value("peers") == 1.0);
     let (head, open) = grid.answer(0, OPEN);
     let kind = "\r\nContent-Type: application/openmetrics-text; version=1.0.0; charset=utf-8\r\n";
@@ -347,22 +285,11 @@ fn the_format_follows_the_accept_header() {
 
 /// Checks the plain format with `promtool` of Prometheus, if it is installed.
 fn check_by_promtool(plain: &str) {
-    let tool = Command::new("promtool")
-        .args(["check", "metrics"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn();
-    let mut tool = match tool {
-        Ok(tool) => tool,
+    let mut tool = command("promtool");
+    let output = match run_with(tool.args(["check", "metrics"]), plain.as_bytes()) {
+        Ok(output) => output,
         Err(e) => return eprintln!("promtool can't be run here, so it checks nothing: {e}"),
     };
-    tool.stdin
-        .take()
-        .unwrap()
-        .write_all(plain.as_bytes())
-        .unwrap();
-    let output = tool.wait_with_output().unwrap();
     let said = [output.stdout, output.stderr].concat();
     let said = String::from_utf8_lossy(&said);
     assert!(
@@ -373,20 +300,16 @@ fn check_by_promtool(plain: &str) {
 
 #[test]
 fn a_recorded_server_has_metrics_too() {
-    let name = format!("metrics-{}.chatrec", id());
-    let file = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    let grid = Grid::new("std", 1, &["--record", file.to_str().unwrap()]);
-    assert_eq!(ask(&mut grid.master(0), "alive"), "alive 0\n");
+    let grid = Group::metered("std", 1, "--record {folder}");
+    assert_eq!(grid.ask(0, "alive"), "alive 0");
     grid.wait_for_metrics(0, "the server counts connections", |value| {
         value("accepted_connections_total") >= 1.0
     });
-    drop(grid);
-    std::fs::remove_file(file).unwrap();
 }
 
 #[test]
 fn other_requests_get_an_error() {
-    let grid = Grid::new("std", 1, &[]);
+    let grid = Group::metered("std", 1, "");
     grid.scrape(0);
     let long = format!("GET /{} HTTP/1.1\r\n", "x".repeat(8 << 10));
     for (request, status) in [
@@ -409,7 +332,7 @@ fn other_requests_get_an_error() {
 
 #[test]
 fn probes_and_proxies_may_ask_in_their_own_ways() {
-    let grid = Grid::new("std", 1, &[]);
+    let grid = Group::metered("std", 1, "");
     grid.scrape(0);
     for (request, body) in [
         ("GET /healthz HTTP/1.0\r\n\r\n", "ok\n"),
@@ -441,7 +364,7 @@ fn probes_and_proxies_may_ask_in_their_own_ways() {
 
 #[test]
 fn silent_connections_do_not_delay_health_checks() {
-    let grid = Grid::new("std", 1, &[]);
+    let grid = Group::metered("std", 1, "");
     grid.scrape(0);
     let silent: Vec<_> = (0..100)
         .map(|_| TcpStream::connect((grid.host, METRICS)).unwrap())
@@ -461,7 +384,7 @@ fn silent_connections_do_not_delay_health_checks() {
 #[test]
 fn stalled_scrapers_do_not_block_the_server() {
     for runtime in RUNTIMES {
-        let grid = Grid::new(runtime, 2, &[]);
+        let grid = Group::metered(runtime, 2, "");
         grid.wait_for_metrics(0, "the peer is up", |value| value("peers") == 1.0);
         let strangers: Vec<_> = (0..24)
             .map(|i| {
@@ -477,14 +400,14 @@ fn stalled_scrapers_do_not_block_the_server() {
                 socket
             })
             .collect();
-        let (mut sender, mut receiver) = (grid.master(0), grid.master(1));
+        let (mut sender, mut receiver) = (grid[0].master(), grid[1].master());
         for i in 0..200 {
-            writeln!(sender.get_mut(), "broadcast {i}").unwrap();
+            sender.send(&format!("broadcast {i}"));
         }
         until("every broadcast arrives", || {
-            ask(&mut receiver, "get").ends_with(",199\n")
+            receiver.ask("get").ends_with(",199")
         });
-        assert_eq!(ask(&mut sender, "alive"), "alive 0,1\n");
+        assert_eq!(sender.ask("alive"), "alive 0,1");
         // The strangers are still connected, but each was given up after its time limit.
         grid.wait_for_metrics(0, "a later scraper is served", |value| {
             value("broadcasts_total") == 200.0
@@ -495,35 +418,25 @@ fn stalled_scrapers_do_not_block_the_server() {
 
 #[test]
 fn a_server_is_ready_with_a_majority_and_live_without_one() {
-    let grid = Grid::new("std", 2, &[]);
+    let grid = Group::metered("std", 2, "");
     grid.wait_for_metrics(0, "the server is ready", |value| value("ready") == 1.0);
-    let health = |options: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_chatroom"));
-        command.env_clear().arg("health").args(options);
+    let health = |options: &str| {
+        let mut command = chatroom(&format!("health {options}"));
         command.env("CHATROOM_METRICS", format!("{}:9100", grid.host));
         let output = command.output().unwrap();
-        (
-            output.status.code(),
-            String::from_utf8(output.stdout).unwrap(),
-        )
+        (output.status.code(), text(&output.stdout).to_owned())
     };
-    let becomes = |code: i32, said: &str| {
-        let begin = Instant::now();
-        while health(&[]) != (Some(code), said.to_owned()) {
-            assert!(begin.elapsed() < TIMEOUT, "{:?}", health(&[]));
-        }
-    };
+    let becomes = |code, said: &str| wait_for(|| health(""), |it| *it == (Some(code), said.into()));
     becomes(0, "2 of 2 servers are up\n");
-    writeln!(grid.master(1).get_mut(), "crash").unwrap();
+    grid[1].master().send("crash");
     becomes(1, "1 of 2 servers are up\n");
     assert_eq!(grid.scrape(0)["chatroom_ready"], 0.0);
-    assert_eq!(health(&["--live"]), (Some(0), "ok\n".to_owned()));
+    assert_eq!(health("--live"), (Some(0), "ok\n".to_owned()));
 }
 
 #[test]
 fn metrics_are_off_by_default_and_private() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chatroom"));
-    command.env_clear().args(["serve", "0", "1", "10000"]);
+    let mut command = chatroom("serve 0 1 10000");
     command.env("CHATROOM_METRICS", "0.0.0.0:9100");
     let output = command.output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
@@ -531,7 +444,7 @@ fn metrics_are_off_by_default_and_private() {
     assert!(said.starts_with("error: 0.0.0.0 can be reached from other machines\nhint: "));
 
     // Without the option, a server listens only on its two ports.
-    let grid = Grid::new("std", 1, &[]);
+    let grid = Group::metered("std", 1, "");
     let listens = |pid: u32| {
         let tables = ["tcp", "tcp6"].map(|name| {
             std::fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default()
@@ -549,18 +462,10 @@ fn metrics_are_off_by_default_and_private() {
             .count()
     };
     grid.scrape(0);
-    ask(&mut grid.master(0), "alive");
-    assert_eq!(listens(grid.children[0].id()), 3);
+    grid.ask(0, "alive");
+    assert_eq!(listens(grid[0].id()), 3);
 
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chatroom"));
-    command.env_clear().stdin(Stdio::null());
-    command.args(["serve", "0", "1", "10100", "--base-port", "3100"]);
-    let host = grid.host;
-    let child = command.args(["--host", &host.to_string()]).spawn().unwrap();
-    let quiet = Grid {
-        host,
-        children: vec![child],
-    };
-    ask(&mut quiet.master(100), "alive");
-    assert_eq!(listens(quiet.children[0].id()), 2);
+    let quiet = Server::new(host(), 0, 1, "");
+    quiet.master().ask("alive");
+    assert_eq!(listens(quiet.id()), 2);
 }

@@ -13,12 +13,13 @@ mod grid;
 
 use grid::permit::{Permit, Weight};
 use grid::pump::{Pump, complete, is_ascending, numbers};
-use grid::{Grid, Kind, all, long_timeouts, strict, until, within};
+use grid::server::{BINARY, INSIDE, in_namespaces, link_port, skipped};
+use grid::{Kind, RecordedGrid, all, long_timeouts, strict, until, within};
 use rustix::net::sockopt::set_socket_linger;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, sleep};
@@ -101,7 +102,7 @@ impl Pair {
 
 /// Three servers whose links all go through a proxy.
 struct ProxiedGrid {
-    grid: Grid,
+    grid: RecordedGrid,
     /// By dialler and dialled server.
     pairs: BTreeMap<(usize, usize), Arc<Pair>>,
 }
@@ -113,7 +114,7 @@ fn base(id: usize) -> u16 {
 
 impl ProxiedGrid {
     fn new(kind: Kind, options: &str) -> Self {
-        let mut grid = Grid::new(&all(kind, 3), options);
+        let mut grid = RecordedGrid::new(&all(kind, 3), options);
         let mut pairs = BTreeMap::new();
         for id in grid.ids() {
             grid.set_options(id, &format!("--base-port {}", base(id)));
@@ -194,7 +195,7 @@ fn forward(
 }
 
 /// Waits until 1 and 2 have noticed the cut, as far as they can, while 0 is connected to both.
-fn wait_detected(grid: &Grid, first_detects: bool) -> Duration {
+fn wait_detected(grid: &RecordedGrid, first_detects: bool) -> Duration {
     let mut masters = [0, 1, 2].map(|id| grid.master(id));
     until("both sides detect the cut", || {
         let [middle, first, second] = masters.each_mut().map(|master| master.alive());
@@ -203,7 +204,7 @@ fn wait_detected(grid: &Grid, first_detects: bool) -> Duration {
 }
 
 /// Cuts each direction between 1 and 2 with `cut`, and restores it with `restore`.
-fn cut_and_restore(grid: &Grid, cut: impl Fn(bool), restore: impl Fn(bool)) {
+fn cut_and_restore(grid: &RecordedGrid, cut: impl Fn(bool), restore: impl Fn(bool)) {
     // With the dialler's direction cut, neither receives anything, since a server answers only what
     // it receives. With the other one cut, server 1 receives every dial, and takes server 2 for
     // alive.
@@ -276,62 +277,24 @@ fn delay_preserves_order_and_messages(kind: Kind) {
     net.grid.wait_connected();
 }
 
-/// Set for the process that runs in a separate namespace.
-const INSIDE: &str = "CHATROOM_TEST_INSIDE";
-
-fn sh(script: &str) -> Output {
-    Command::new("sh").args(["-c", script]).output().unwrap()
-}
-
 fn a_one_way_cut_by_the_kernel_is_detected_and_heals(kind: Kind) {
-    if std::env::var_os(INSIDE).is_some() {
-        let grid = Grid::connected(&all(kind, 3), "");
-        // Only 2 dials 1, so this port occurs only in the packets between the two.
-        let rule = |verb: &str, there: bool| {
-            let port = if there { "dport" } else { "sport" };
-            let number = Grid::link_port(1);
-            let rule = format!("ip rule {verb} pref 0 ipproto tcp {port} {number} blackhole");
-            assert!(sh(&rule).status.success(), "{rule}");
-        };
-        cut_and_restore(
-            &grid,
-            |there| rule("add", there),
-            |there| rule("del", there),
-        );
-        return;
-    }
+    let name = "a_one_way_cut_by_the_kernel_is_detected_and_heals";
+    let name = format!("on_{}::{name}", kind.runtime());
     // The rule for local addresses has the highest priority by default, so it moves down.
-    let ready = "ip link set lo up && ip rule add pref 1 lookup local \
-                 && ip rule del pref 0 lookup local";
+    let setup =
+        "ip link set lo up; ip rule add pref 1 lookup local; ip rule del pref 0 lookup local";
     let probe = "ip rule add pref 0 ipproto tcp dport 1 blackhole";
-    let allowed = sh(&format!("unshare -rn sh -c '{ready} && {probe}'"));
-    let runtime = if kind == Kind::Std {
-        "on_std"
-    } else {
-        "on_smol"
+    // Only 2 dials 1, so this port occurs only in the packets between the two.
+    let rule = |verb: &str, there: bool| {
+        let (port, number) = (if there { "dport" } else { "sport" }, link_port(1));
+        let rule = format!("rule {verb} pref 0 ipproto tcp {port} {number} blackhole");
+        let done = Command::new("ip").args(rule.split(' ')).status();
+        assert!(done.unwrap().success(), "{rule}");
     };
-    let name = format!("{runtime}::a_one_way_cut_by_the_kernel_is_detected_and_heals");
-    if !allowed.status.success() {
-        // Written past the test harness, which would capture it.
-        let reason = String::from_utf8_lossy(&allowed.stderr);
-        let reason = reason.lines().next().unwrap_or("no reason given");
-        let line = format!("SKIPPED {name}: no network namespace: {reason}\n");
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
-        return;
-    }
-    let inside = Command::new("unshare")
-        .args(["-rn", "sh", "-c", &format!("{ready} && exec \"$0\" \"$@\"")])
-        .arg(std::env::current_exe().unwrap())
-        .args([&name, "--exact", "--nocapture"])
-        .env(INSIDE, "1")
-        .stdin(Stdio::null())
-        .output()
-        .unwrap();
-    let stdout = String::from_utf8_lossy(&inside.stdout);
-    let stderr = String::from_utf8_lossy(&inside.stderr);
-    eprintln!("{stderr}");
-    assert!(inside.status.success(), "{stdout}");
-    assert!(stdout.contains("1 passed"), "it did not run: {stdout}");
+    in_namespaces(&name, "-rn", setup, probe, || {
+        let grid = RecordedGrid::connected(&all(kind, 3), "");
+        cut_and_restore(&grid, |way| rule("add", way), |way| rule("del", way));
+    });
 }
 
 /// The exit status of a script whose emulated network the machine does not allow.
@@ -339,27 +302,26 @@ const NO_NETWORK: i32 = 77;
 
 /// Runs a script of `tests/network` on `kind`. Returns whether the machine allows its network.
 fn on_emulated_network(script: &str, options: &[&str], kind: Kind) -> bool {
-    let runtime = if kind == Kind::Std { "std" } else { "smol" };
+    let runtime = kind.runtime();
     let ran = Command::new("python3")
         .arg(format!(
             "{}/tests/network/{script}",
             env!("CARGO_MANIFEST_DIR")
         ))
-        .args(["--binary", env!("CARGO_BIN_EXE_chatroom")])
+        .args(["--binary", BINARY])
         .args(["--runtime", runtime])
         .args(options)
         .stdin(Stdio::null())
         .output()
         .unwrap();
     let stdout = String::from_utf8_lossy(&ran.stdout);
+    let stderr = String::from_utf8_lossy(&ran.stderr);
     let options = options.join(" ");
-    if ran.status.code() == Some(NO_NETWORK) || stdout.is_empty() && !ran.status.success() {
-        let line = format!("SKIPPED {script} {options} ({runtime}): {stdout}\n");
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
+    if ran.status.code() == Some(NO_NETWORK) || stderr.starts_with("unshare: ") {
+        skipped(&format!("{script} {options} ({runtime}): {stdout}{stderr}"));
         return false;
     }
     eprintln!("{options}: {stdout}");
-    let stderr = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success(), "{options}: {stdout}{stderr}");
     true
 }
@@ -399,14 +361,13 @@ fn a_replicated_store_is_linearizable_on_a_bad_network(kind: Kind) {
         );
         return;
     }
-    let runtime = if kind == Kind::Std {
-        "on_std"
-    } else {
-        "on_smol"
-    };
+    let runtime = kind.runtime();
     let test = std::env::current_exe().unwrap();
     let name = "a_replicated_store_is_linearizable_on_a_bad_network";
-    let clients = format!("{} {runtime}::{name} --exact --nocapture", test.display());
+    let clients = format!(
+        "{} on_{runtime}::{name} --exact --nocapture",
+        test.display()
+    );
     on_emulated_network("hosts.py", &["store", "--clients", &clients], kind);
 }
 

@@ -2,7 +2,7 @@
 
 mod server;
 
-use server::{RUNTIMES, Server, chatroom, host};
+use server::{RUNTIMES, Server, Signal, chatroom, host};
 use std::io::{BufRead, BufReader, Write};
 use std::net::Ipv4Addr;
 use std::process::Stdio;
@@ -22,7 +22,7 @@ impl Terminal {
         command.args(["--host", &host.to_string()]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut server = Server::spawn(command, host, port);
-        let output = BufReader::new(server.child.stdout.take().unwrap());
+        let output = BufReader::new(server.stdout.take().unwrap());
         Self { server, output }
     }
 
@@ -33,7 +33,7 @@ impl Terminal {
     }
 
     fn write(&mut self, line: &str) {
-        writeln!(self.server.child.stdin.as_ref().unwrap(), "{line}").unwrap();
+        writeln!(self.server.stdin.as_ref().unwrap(), "{line}").unwrap();
     }
 }
 
@@ -51,8 +51,7 @@ fn terminal_asks_the_store() {
             terminal.write(line);
             assert_eq!(terminal.line(), answer);
         }
-        terminal.server.signal("INT");
-        assert_eq!(terminal.server.status(), Some(0));
+        assert_eq!(terminal.server.end(Signal::INT), Some(0));
     }
 }
 

@@ -3,88 +3,57 @@
 
 mod server;
 
-use server::{Server, TIMEOUT, chatroom, host, run, text};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
-use std::process::{Child, ChildStdin, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::thread::{sleep, spawn};
-use std::time::{Duration, Instant};
+use server::{Group, Lines, Process, TIMEOUT, chatroom, connect, run, run_with, text};
+use std::io::Write;
+use std::process::Stdio;
 
-/// A person whose client is a process, killed on drop.
+/// A person whose client is a process.
 struct Client {
-    child: Child,
-    input: Option<ChildStdin>,
-    output: Receiver<String>,
-}
-
-fn lines(from: impl Read + Send + 'static) -> Receiver<String> {
-    let (sender, receiver) = channel();
-    spawn(move || {
-        for line in BufReader::new(from).lines().map_while(Result::ok) {
-            let _ = sender.send(line);
-        }
-    });
-    receiver
+    process: Process,
+    output: Lines,
 }
 
 impl Client {
     fn new(arguments: &str) -> Self {
         let mut command = chatroom(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        let input = child.stdin.take();
-        let output = lines(child.stdout.take().unwrap());
-        Self {
-            child,
-            input,
-            output,
-        }
+        let mut process = Process::start(&mut command).unwrap();
+        let output = Lines::new(process.stdout.take().unwrap());
+        Self { process, output }
     }
 
-    fn send(&mut self, line: &str) {
-        writeln!(self.input.as_mut().unwrap(), "{line}").unwrap();
+    fn send(&self, line: &str) {
+        writeln!(self.process.stdin.as_ref().unwrap(), "{line}").unwrap();
     }
-}
 
-impl Drop for Client {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+    /// Ends the input, and with it the chat.
+    fn finish(mut self) {
+        drop(self.process.stdin.take());
+        assert!(self.process.wait().unwrap().success());
     }
 }
 
 /// Returns the lines received up to one that ends in `end`.
-fn until(output: &Receiver<String>, end: &str) -> Vec<String> {
-    let mut all = Vec::new();
-    while !all.last().is_some_and(|line: &String| line.ends_with(end)) {
-        let line = output.recv_timeout(TIMEOUT);
-        all.push(line.unwrap_or_else(|_| panic!("no {end:?} after {all:?}")));
-    }
-    all
+#[track_caller]
+fn until(output: &Lines, end: &str) -> Vec<String> {
+    output.take_until(|line| line.ends_with(end))
 }
 
-fn grid(host: Ipv4Addr, servers: u16) -> Vec<Server> {
-    let grid: Vec<_> = (0..servers)
-        .map(|id| Server::new(host, id, servers, ""))
-        .collect();
-    let ids: Vec<_> = (0..servers).map(|id| id.to_string()).collect();
-    for server in &grid {
-        server
-            .master()
-            .wait_for("alive", &format!("alive {}", ids.join(",")));
-    }
+fn grid(servers: usize) -> Group {
+    let grid = Group::new(servers, "");
+    grid.wait_connected();
     grid
 }
 
 #[test]
 fn say_watch_and_get_work_from_a_shell() {
-    let host = host();
+    let host = server::host();
     let none = run(&format!("say --server {host}:10000 hello"));
     assert_eq!(none.status.code(), Some(1));
     assert!(text(&none.stderr).starts_with(&format!("error: no server answers: {host}:10000: ")));
 
-    let _grid = grid(host, 1);
+    let grid = grid(1);
+    let host = grid.host;
     assert_eq!(
         run(&format!("say --server {host}:10000 hello, grid"))
             .status
@@ -109,13 +78,8 @@ fn say_watch_and_get_work_from_a_shell() {
     let long = "x".repeat(70_000);
     for command in ["say --server", "say --as ann --server", "chat --as ann"] {
         let mut command = chatroom(&format!("{command} {host}:10000"));
-        command.stdin(Stdio::piped()).stdout(Stdio::null());
-        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
-        let mut input = child.stdin.take().unwrap();
         let lines = [b"one\r\ncaf\xe9\n", long.as_bytes(), b"\nthree"].concat();
-        input.write_all(&lines).unwrap();
-        drop(input);
-        let output = child.wait_with_output().unwrap();
+        let output = run_with(&mut command, &lines).unwrap();
         assert_eq!(output.status.code(), Some(1));
         let errors = text(&output.stderr);
         assert!(
@@ -129,15 +93,15 @@ fn say_watch_and_get_work_from_a_shell() {
 
 #[test]
 fn a_chat_fails_over_to_the_next_server() {
-    let host = host();
-    let mut grid = grid(host, 3);
-    let mut bob = Client::new(&format!("chat --as bob {host}:10002"));
+    let mut grid = grid(3);
+    let host = grid.host;
+    let bob = Client::new(&format!("chat --as bob {host}:10002"));
     until(&bob.output, "bob joined");
-    let mut ann = Client::new(&format!("chat --as ann {host}:10000 {host}:10001"));
+    let ann = Client::new(&format!("chat --as ann {host}:10000 {host}:10001"));
     until(&bob.output, "ann joined");
     ann.send("one");
     until(&bob.output, "#lobby ann: one");
-    drop(grid.remove(0));
+    grid.kill(0);
     ann.send("two");
     ann.send("three");
     let received = until(&bob.output, "#lobby ann: three");
@@ -153,22 +117,19 @@ fn a_chat_fails_over_to_the_next_server() {
         .collect();
     let own: Vec<_> = own.into_iter().map(|(_, text)| text).collect();
     assert_eq!(own, ["one", "two", "three"]);
-    // The end of the input ends the chat.
-    drop(ann.input.take());
-    assert!(ann.child.wait().unwrap().success());
+    ann.finish();
     until(&bob.output, "ann quit");
 }
 
 #[test]
 fn a_long_input_is_said_completely() {
-    let host = host();
-    let _grid = grid(host, 1);
-    let mut robot = Client::new(&format!("chat --as robot {host}:10000"));
+    let grid = grid(1);
+    let host = grid.host;
+    let robot = Client::new(&format!("chat --as robot {host}:10000"));
     for line in 0..3000 {
         robot.send(&line.to_string());
     }
-    drop(robot.input.take());
-    assert!(robot.child.wait().unwrap().success());
+    robot.finish();
     let log = run(&format!("get {host}:10000"));
     let log = text(&log.stdout);
     assert_eq!(log.matches(" robot tells ").count(), 3000);
@@ -176,20 +137,13 @@ fn a_long_input_is_said_completely() {
 
 #[test]
 fn irc_clients_survive_the_death_of_a_server() {
-    let host = host();
-    let mut grid = grid(host, 3);
+    let mut grid = grid(3);
+    let host = grid.host;
     let gateway = format!("irc --listen {host}:6667 {host}:10000 {host}:10001");
     let _gateway = Client::new(&gateway);
-    let begin = Instant::now();
-    let mut irc = loop {
-        match TcpStream::connect((host, 6667)) {
-            Ok(stream) => break stream,
-            Err(e) => assert!(begin.elapsed() < TIMEOUT, "{e}"),
-        }
-        sleep(Duration::from_millis(5));
-    };
-    let output = lines(irc.try_clone().unwrap());
-    let mut bob = Client::new(&format!("chat --as bob {host}:10002"));
+    let mut irc = connect((host, 6667), TIMEOUT).unwrap();
+    let output = Lines::new(irc.try_clone().unwrap());
+    let bob = Client::new(&format!("chat --as bob {host}:10002"));
     until(&bob.output, "bob joined");
     irc.write_all(b"NICK ann\r\nUSER ann 0 * :ann\r\nJOIN #lobby\r\n")
         .unwrap();
@@ -197,7 +151,7 @@ fn irc_clients_survive_the_death_of_a_server() {
     until(&bob.output, "ann joined");
     bob.send("one");
     until(&output, " PRIVMSG #lobby :one");
-    drop(grid.remove(0));
+    grid.kill(0);
     irc.write_all(b"PRIVMSG #lobby :two\r\n").unwrap();
     until(&bob.output, "#lobby ann: two");
     bob.send("three");

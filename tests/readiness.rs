@@ -4,53 +4,18 @@
 
 mod server;
 
-use server::{RUNTIMES, Server, TIMEOUT, host, run, text};
+use server::{Group, RUNTIMES, run, text, wait_for};
 use std::fs;
-use std::net::Ipv4Addr;
-use std::path::PathBuf;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-
-/// Three servers with metrics, and their files, which are removed on drop.
-struct Group {
-    host: Ipv4Addr,
-    options: String,
-    state: PathBuf,
-    servers: Vec<Option<Server>>,
-}
 
 impl Group {
-    /// Starts the servers together. `{state}` in `options` is the directory for their files.
-    fn new(options: &str) -> Self {
-        let host = host();
-        let state = std::env::temp_dir().join(format!("chatroom-readiness-{host}"));
-        let mut group = Self {
-            host,
-            options: options.replace("{state}", &format!("--state {}", state.display())),
-            state,
-            servers: vec![None, None, None],
-        };
-        (0..3).for_each(|id| group.start(id));
-        group
-    }
-
-    fn start(&mut self, id: usize) {
-        let metrics = format!("--metrics {}:{} --log warn", self.host, 9100 + id);
-        let options = format!("{} {metrics}", self.options);
-        let server = Server::new(self.host, id as u16, 3, &options);
-        self.servers[id] = Some(server);
-    }
-
-    fn kill(&mut self, id: usize) {
-        self.servers[id] = None;
+    /// Starts three servers with metrics.
+    fn metered(options: &str) -> Self {
+        Self::new(3, &format!("{options} --metrics {{host}}:910{{id}}"))
     }
 
     /// Removes the files of a server that is not running.
     fn lose_files(&self, id: usize) {
-        let all = fs::read_dir(self.state.join(self.host.to_string())).expect("the servers' files");
-        let own = all.map(|entry| entry.expect("an entry").path());
-        let mut own = own.filter(|path| path.to_string_lossy().ends_with(&format!("-{id}")));
-        fs::remove_dir_all(own.next().expect("its files")).expect("its files");
+        fs::remove_dir_all(self.state(id)).expect("its files");
     }
 
     /// Returns whether a server is ready, and what it says.
@@ -66,41 +31,26 @@ impl Group {
     }
 
     fn wait_for_health(&self, id: usize, is_expected: impl Fn(bool, &str) -> bool) {
-        let begin = Instant::now();
-        loop {
-            let (is_ready, said) = self.health(id);
-            if is_expected(is_ready, &said) {
-                return;
-            }
-            assert!(begin.elapsed() < TIMEOUT, "server {id}: {is_ready} {said}");
-            sleep(Duration::from_millis(10));
-        }
-    }
-
-    fn wait_for(&self, id: usize, line: &str, wanted: &str) {
-        let server = self.servers[id].as_ref().expect("it runs");
-        server.master().wait_for(line, wanted);
+        wait_for(
+            || self.health(id),
+            |(is_ready, said)| is_expected(*is_ready, said),
+        );
     }
 
     /// Returns the exit status of `chatroom status` for the whole group, and its output.
     fn status(&self) -> (Option<i32>, String) {
-        let ports = [0, 1, 2].map(|id| format!("{}:{}", self.host, 10_000 + id));
+        let ports = [0, 1, 2].map(|id| self.address(id));
         let output = run(&format!("status {}", ports.join(" ")));
         (output.status.code(), text(&output.stdout).to_owned())
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        self.servers.clear();
-        let _ = fs::remove_dir_all(&self.state);
     }
 }
 
 #[test]
 fn a_server_without_a_vote_is_not_ready() {
     for runtime in RUNTIMES {
-        let mut group = Group::new(&format!("--protocol kv --runtime {runtime} {{state}}"));
+        let mut group = Group::metered(&format!(
+            "--protocol kv --runtime {runtime} --state {{folder}}"
+        ));
         (0..3).for_each(|id| group.wait_until_ready(id));
         group.wait_for(0, "put a 1", "ok");
         assert_eq!(group.status().0, Some(0), "{}", group.status().1);
@@ -144,40 +94,19 @@ fn a_server_without_a_vote_is_not_ready() {
 #[test]
 fn a_rolling_restart_loses_nothing() {
     for runtime in RUNTIMES {
-        for (options, write, read, reply) in [
-            (
-                "--protocol kv --durability memory",
-                "put a 1",
-                "get a",
-                "value 1",
-            ),
-            ("--protocol kv {state}", "put a 1", "get a", "value 1"),
-            (
-                "--protocol commit --commit 3pc {state}",
-                "add a u",
-                "get a",
-                "resp u",
-            ),
-            (
-                "--protocol commit --commit paxos {state}",
-                "add a u",
-                "get a",
-                "resp u",
-            ),
-            (
-                "--protocol commit --commit 2pc {state}",
-                "add a u",
-                "get a",
-                "resp u",
-            ),
+        for options in [
+            "kv --durability memory",
+            "kv --state {folder}",
+            "commit --commit 3pc --state {folder}",
+            "commit --commit paxos --state {folder}",
+            "commit --commit 2pc --state {folder}",
         ] {
-            let mut group = Group::new(&format!("{options} --runtime {runtime}"));
-            (0..3).for_each(|id| group.wait_until_ready(id));
-            let done = if write.starts_with("put") {
-                "ok"
-            } else {
-                "ack commit"
+            let (write, done, reply) = match options.starts_with("kv") {
+                true => ("put a 1", "ok", "value 1"),
+                false => ("add a u", "ack commit", "resp u"),
             };
+            let mut group = Group::metered(&format!("--protocol {options} --runtime {runtime}"));
+            (0..3).for_each(|id| group.wait_until_ready(id));
             group.wait_for(1, write, done);
             // An empty disk costs a server its vote, which only an operator gives back, but not its
             // part in a commit.
@@ -191,7 +120,7 @@ fn a_rolling_restart_loses_nothing() {
                 group.wait_until_ready(id);
             }
             for id in 0..3 {
-                group.wait_for(id, read, reply);
+                group.wait_for(id, "get a", reply);
             }
         }
     }
@@ -204,15 +133,15 @@ fn a_blocked_commit_is_not_ready() {
         ("paxos", &[0, 1], "fewer than 2 of the acceptors"),
         ("3pc", &[0, 1], "1 of 3 servers are up"),
     ] {
-        let options = format!("--protocol commit --commit {mode} {{state}}");
-        let mut group = Group::new(&options);
+        let options = format!("--protocol commit --commit {mode} --state {{folder}}");
+        let mut group = Group::metered(&options);
         (0..3).for_each(|id| group.wait_until_ready(id));
         stopped.iter().for_each(|id| group.kill(*id));
         group.wait_for_health(2, |is_ready, said| !is_ready && said.contains(reason));
         assert_eq!(group.status().0, Some(1));
     }
     // After a total failure of three-phase commit, the last to fail is needed.
-    let mut group = Group::new("--protocol commit --commit 3pc {state}");
+    let mut group = Group::metered("--protocol commit --commit 3pc --state {folder}");
     (0..3).for_each(|id| group.wait_until_ready(id));
     group.wait_for(0, "add a u", "ack commit");
     group.kill(0);

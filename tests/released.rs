@@ -7,12 +7,14 @@ mod moved;
 mod server;
 
 use serde_json::Value;
-use server::{Master, Server, TIMEOUT, chatroom, host, last_release, text};
+use server::{
+    BINARY, Folder, Master, Server, Signal, chatroom, files, folder, host, last_release,
+    master_port, program, serve, text, until, wait_for,
+};
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, sleep};
@@ -21,7 +23,7 @@ use std::time::{Duration, Instant};
 /// A copy of a sample, removed on drop, whose servers have a loopback address of their own.
 struct Sample {
     name: String,
-    folder: PathBuf,
+    folder: Folder,
     host: Ipv4Addr,
     expected: Value,
 }
@@ -29,13 +31,12 @@ struct Sample {
 impl Sample {
     fn new(from: &Path) -> Self {
         let name = from.file_name().unwrap().to_string_lossy().into_owned();
-        let host = host();
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("released-{host}-{name}"));
-        let copied = Command::new("cp").arg("-r").args([from, &folder]).status();
+        let (host, folder) = (host(), folder());
+        let copied = Command::new("cp").arg("-rT").args([from, &folder]).status();
         assert!(copied.unwrap().success());
         if folder.join("state.tar.xz").exists() {
             let mut tar = Command::new("tar");
-            let unpacked = tar.args(["-xJf", "state.tar.xz"]).current_dir(&folder);
+            let unpacked = tar.args(["-xJf", "state.tar.xz"]).current_dir(&*folder);
             assert!(unpacked.status().unwrap().success(), "needs tar and xz");
             // Servers without a grid's file name their folders after their address.
             let state = folder.join("state");
@@ -60,7 +61,7 @@ impl Sample {
 
     fn serve(&self, arguments: &[String], port: u16) -> Server {
         let mut command = chatroom("serve");
-        command.args(arguments).current_dir(&self.folder);
+        command.args(arguments).current_dir(&*self.folder);
         Server::spawn(command, self.host, port)
     }
 
@@ -79,19 +80,16 @@ impl Sample {
 
     /// Repeats a request until the reply is as expected.
     fn check_reply(&self, server: &Server, line: &str, wanted: &str) {
-        let begin = Instant::now();
-        loop {
-            let reply = ask(&mut server.master(), line).unwrap_or_default();
-            if reply == wanted || line == "status" && reply.contains(wanted) {
-                return;
-            }
-            let name = &self.name;
-            assert!(
-                begin.elapsed() < TIMEOUT,
-                "{name}, {line}: {reply:?} instead of {wanted:?}"
-            );
-            sleep(Duration::from_millis(20));
-        }
+        let ask = || {
+            (
+                &self.name,
+                line,
+                ask(&mut server.master(), line).unwrap_or_default(),
+            )
+        };
+        wait_for(ask, |(.., it)| {
+            it == wanted || line == "status" && it.contains(wanted)
+        });
     }
 
     fn check_commands(&self) {
@@ -109,7 +107,7 @@ impl Sample {
                     false => argument,
                 });
             }
-            let output = process.current_dir(&self.folder).output().unwrap();
+            let output = process.current_dir(&*self.folder).output().unwrap();
             let said = [text(&output.stdout), text(&output.stderr)].concat();
             let wanted = word(&command[2]).replace("127.0.0.1", &self.host.to_string());
             assert!(
@@ -126,12 +124,6 @@ impl Sample {
     }
 }
 
-impl Drop for Sample {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.folder);
-    }
-}
-
 fn word(value: &Value) -> String {
     value
         .as_str()
@@ -144,19 +136,17 @@ fn number(value: &Value) -> u16 {
 
 /// Sends a line and returns the reply to it. `None` if the connection ends first.
 fn ask(master: &mut Master, line: &str) -> Option<String> {
-    writeln!(master.reader.get_mut(), "{line}").ok()?;
+    master.write(format!("{line}\n").as_bytes()).ok()?;
     reply(master)
 }
 
 /// Returns the next reply. `None` if the connection ends first.
 fn reply(master: &mut Master) -> Option<String> {
     loop {
-        let mut reply = String::new();
-        master.reader.read_line(&mut reply).ok()?;
-        let reply = reply.strip_suffix('\n')?;
+        let reply = String::from_utf8(master.line().ok()?).ok()?;
         // A server tells its masters when it becomes the coordinator.
         if !reply.starts_with("coordinator ") {
-            return Some(reply.to_owned());
+            return Some(reply);
         }
     }
 }
@@ -164,10 +154,8 @@ fn reply(master: &mut Master) -> Option<String> {
 #[test]
 fn stored_files_open_whole() {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
-    let folders = fs::read_dir(all)
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
-    let folders: Vec<_> = folders.filter(|path| path.is_dir()).collect();
+    let mut folders = files(&all);
+    folders.retain(|path| path.is_dir());
     assert!(folders.len() > 20);
     let next = AtomicUsize::new(0);
     let check_next = || {
@@ -322,17 +310,8 @@ impl Writer {
     /// Checks that a server has what was written, each once and in order.
     fn check(&self, server: &Server, count: usize) {
         let expect = |line: &str, wanted: &str| {
-            let begin = Instant::now();
-            let mut reply = None;
-            while reply.as_deref() != Some(wanted) {
-                let late = begin.elapsed() > TIMEOUT;
-                assert!(
-                    !late,
-                    "{:?}, {line}: {reply:?} instead of {wanted}",
-                    self.load
-                );
-                reply = ask(&mut server.master(), line);
-            }
+            let ask = || (self.load, line.to_owned(), ask(&mut server.master(), line));
+            wait_for(ask, |(.., reply)| reply.as_deref() == Some(wanted));
         };
         match self.load {
             Load::KeyValue => expect("get n", &format!("value {count}")),
@@ -377,27 +356,19 @@ fn texts(log: &str) -> Vec<&str> {
 /// Connects to a server, which may be down.
 fn master(host: Ipv4Addr, port: u16) -> Option<Master> {
     let socket = TcpStream::connect((host, port)).ok()?;
-    socket.set_read_timeout(Some(Duration::from_secs(3))).ok()?;
-    let reader = BufReader::new(socket);
-    Some(Master { reader })
+    Master::new(socket, Duration::from_secs(3)).ok()
 }
 
 /// Starts three servers of the last release, replaces each by one of this build, and then each by one
 /// of the last release again.
 fn replace_each(load: Load, options: &str, last: &Path) {
-    let host = host();
-    let state = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("rolling-{host}"));
-    let start = |id: u16, is_new: bool| {
+    let (host, state) = (host(), folder());
+    let start = |id, is_new: bool| {
         let runtime = if id == 1 { "smol" } else { "std" };
-        let port = 10_000 + id;
-        let mut command = match is_new {
-            true => chatroom(""),
-            false => Command::new(last),
-        };
-        let arguments = format!("serve {id} 3 {port} --host {host} --runtime {runtime} {options}");
-        command.env_clear().args(arguments.split_whitespace());
-        command.arg("--state").arg(&state);
-        Server::spawn(command, host, port)
+        let options = format!("--runtime {runtime} {options} --state {}", state.display());
+        let binary = if is_new { Path::new(BINARY) } else { last };
+        let command = program(binary, &serve(host, id, 3, &options));
+        Server::spawn(command, host, master_port(id))
     };
     let mut servers = [0, 1, 2].map(|id| start(id, false));
     let (acknowledged, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
@@ -406,22 +377,19 @@ fn replace_each(load: Load, options: &str, last: &Path) {
         for is_new in [true, false] {
             for id in 0..3 {
                 wait_for_writes(&acknowledged, load);
-                let server = &mut servers[usize::from(id)];
+                let server = &mut servers[id];
                 // The way there is planned, the way back may be an emergency.
                 let (signal, status) = if is_new {
-                    ("TERM", Some(0))
+                    (Signal::TERM, Some(0))
                 } else {
-                    ("KILL", None)
+                    (Signal::KILL, None)
                 };
-                server.signal(signal);
-                assert_eq!(server.status(), status, "{load:?}, server {id}");
+                assert_eq!(server.end(signal), status, "{load:?}, server {id}");
                 *server = start(id, is_new);
                 for server in &*servers {
-                    let begin = Instant::now();
-                    while ask(&mut server.master(), "alive").as_deref() != Some("alive 0,1,2") {
-                        assert!(begin.elapsed() < TIMEOUT, "{load:?} without server {id}");
-                        sleep(Duration::from_millis(20));
-                    }
+                    until(&format!("{load:?}: server {id} is back"), || {
+                        ask(&mut server.master(), "alive").as_deref() == Some("alive 0,1,2")
+                    });
                 }
             }
         }
@@ -440,18 +408,15 @@ fn replace_each(load: Load, options: &str, last: &Path) {
     let gap = writer.longest_gap;
     eprintln!("{load:?} {options}: {count} writes, the longest gap was {gap:.1?}");
     assert!(gap < FAILOVER, "{load:?} {options}: {gap:?}");
-    drop(servers);
-    fs::remove_dir_all(state).unwrap();
 }
 
 /// Waits until the client has written some more.
 fn wait_for_writes(acknowledged: &AtomicUsize, load: Load) {
-    let (begin, before) = (Instant::now(), acknowledged.load(Ordering::Relaxed));
-    while acknowledged.load(Ordering::Relaxed) < before + 20 {
-        let late = begin.elapsed() > TIMEOUT;
-        assert!(!late, "{load:?}: no writes after the first {before}");
-        sleep(Duration::from_millis(5));
-    }
+    let before = acknowledged.load(Ordering::Relaxed);
+    until(
+        &format!("{load:?}: writes after the first {before}"),
+        || acknowledged.load(Ordering::Relaxed) >= before + 20,
+    );
 }
 
 /// The same test for the chat, which stores nothing, is in tests/conformance.

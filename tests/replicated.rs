@@ -6,106 +6,45 @@
 mod backups;
 mod server;
 
-use server::{RUNTIMES, Server, TIMEOUT, host, run, text};
+use server::{
+    GridFile, Group, RUNTIMES, Server, Signal, folder, host, run, serve, text, until, wait_for,
+};
 use std::fs;
-use std::io::{BufRead, Read, Write};
-use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::io::{BufRead, Read};
+use std::path::Path;
 
-/// Three servers and their files, removed on drop.
-struct Group {
-    host: Ipv4Addr,
-    options: String,
-    state: PathBuf,
-    servers: Vec<Option<Server>>,
+/// Starts three servers that keep their state in files.
+fn durable(options: &str) -> Group {
+    Group::new(3, &format!("{options} --state {{folder}}"))
 }
 
-impl Group {
-    fn new(options: &str) -> Self {
-        Self::kept(options, true)
-    }
-
-    /// Starts the servers, with files for their state or without.
-    fn kept(options: &str, keeps: bool) -> Self {
-        let host = host();
-        let state = std::env::temp_dir().join(format!("chatroom-replicated-{host}"));
-        let mut group = Self {
-            host,
-            options: match keeps {
-                true => format!("{options} --state {}", state.display()),
-                false => options.to_owned(),
-            },
-            state,
-            servers: vec![None, None, None],
-        };
-        (0..3).for_each(|id| group.start(id));
-        group
-    }
-
-    fn start(&mut self, id: u16) {
-        let server = Server::new(self.host, id, 3, &self.options);
-        self.servers[usize::from(id)] = Some(server);
-    }
-
-    /// Kills a server as `kill -9` does.
-    fn kill(&mut self, id: usize) {
-        self.servers[id] = None;
-    }
-
-    fn server(&self, id: usize) -> &Server {
-        self.servers[id].as_ref().expect("it runs")
-    }
-
-    /// Repeats `line` until the reply is `wanted`.
-    fn wait_for(&self, id: usize, line: &str, wanted: &str) {
-        let begin = Instant::now();
-        let mut master = self.server(id).master();
-        loop {
-            let reply = master.ask(line);
-            if reply == wanted {
-                return;
-            }
-            assert!(
-                begin.elapsed() < TIMEOUT,
-                "{line}: {reply:?} instead of {wanted:?}"
-            );
-            sleep(Duration::from_millis(5));
-        }
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        self.servers.clear();
-        let _ = fs::remove_dir_all(&self.state);
-    }
+fn store(runtime: &str) -> Group {
+    durable(&format!("--protocol kv --runtime {runtime}"))
 }
 
 #[test]
 fn acknowledged_writes_are_durable_and_linearizable() {
     for runtime in RUNTIMES {
-        let mut group = Group::new(&format!("--protocol kv --runtime {runtime}"));
+        let mut group = store(runtime);
         group.wait_for(0, "put a 1", "ok");
         for id in 0..3 {
-            let mut master = group.server(id).master();
+            let mut master = group[id].master();
             assert_eq!(master.ask("get a"), "value 1", "{runtime}: no stale read");
         }
-        let mut master = group.server(1).master();
+        let mut master = group[1].master();
         let id = master.ask("session");
         let id = id.strip_prefix("session ").expect("a session").to_owned();
         let once = format!("@{id} 1 cas a 1 2");
         assert_eq!(master.ask(&once), "ok");
         group.kill(1);
         // The same request at another server.
-        let mut master = group.server(2).master();
+        let mut master = group[2].master();
         assert_eq!(master.ask(&once), "ok");
         assert_eq!(master.ask("get a"), "value 2");
         group.kill(0);
-        let reply = group.server(2).master().ask("put b 1");
+        let reply = group.ask(2, "put b 1");
         assert!(reply.starts_with("error no quorum"), "{reply}");
-        let reply = group.server(2).master().ask("get a");
+        let reply = group.ask(2, "get a");
         assert!(reply.starts_with("error no quorum"), "{reply}");
         group.kill(2);
         (0..3).for_each(|id| group.start(id));
@@ -119,16 +58,11 @@ fn frames_carry_arbitrary_bytes() {
     let any: Vec<u8> = (0..=255).collect();
     let (key, value) = (frame(b"a key\n\0"), frame(&any));
     for runtime in RUNTIMES {
-        let group = Group::new(&format!("--protocol kv --runtime {runtime}"));
+        let group = store(runtime);
         group.wait_for(0, "put a 1", "ok");
         let ask = |id: usize, words: &[&[u8]]| {
-            let mut master = group.server(id).master();
-            let command = frame(&words.concat());
-            master
-                .reader
-                .get_mut()
-                .write_all(&command)
-                .expect("it reads");
+            let mut master = group[id].master();
+            master.write(&frame(&words.concat())).expect("it reads");
             let mut length = Vec::new();
             master
                 .reader
@@ -160,23 +94,17 @@ fn escaped(bytes: &[u8]) -> String {
 #[test]
 fn a_server_without_its_files_cannot_vote() {
     for runtime in RUNTIMES {
-        let mut group = Group::new(&format!("--protocol kv --runtime {runtime}"));
+        let mut group = store(runtime);
         group.wait_for(0, "put a 1", "ok");
         group.kill(2);
-        let files = group.state.join(group.host.to_string()).join("3000-kv-2");
+        let files = group.folder.join(format!("{}/3000-kv-2", group.host));
         fs::remove_dir_all(files).expect("its files");
         group.start(2);
         // It catches up as a learner, and answers.
         group.wait_for(2, "get a", "value 1");
-        assert!(
-            group
-                .server(2)
-                .master()
-                .ask("status")
-                .contains("role=learner")
-        );
+        assert!(group.ask(2, "status").contains("role=learner"));
         group.kill(1);
-        let reply = group.server(0).master().ask("put a 2");
+        let reply = group.ask(0, "put a 2");
         assert!(reply.starts_with("error no quorum"), "{reply}");
         group.start(1);
         group.wait_for(0, "replace 2", "ok");
@@ -187,17 +115,14 @@ fn a_server_without_its_files_cannot_vote() {
         group.wait_for(1, "remove 0", "ok");
         group.kill(0);
         group.wait_for(1, "put a 4", "ok");
-        let status = group.server(1).master().ask("status");
+        let status = group.ask(1, "status");
         assert!(status.contains("members=[1,2]"), "{status}");
     }
 }
 
 /// Runs a server that must refuse its files, and returns its error.
-fn refusal(group: &Group, server: &str) -> String {
-    let output = run(&format!(
-        "serve {server} --host {} {}",
-        group.host, group.options
-    ));
+fn refusal(group: &Group, id: usize, n: usize) -> String {
+    let output = run(&serve(group.host, id, n, &group.options(id)));
     let error = text(&output.stderr);
     assert_eq!(output.status.code(), Some(5), "{error}");
     assert_eq!(error.lines().count(), 2, "an error and a hint: {error}");
@@ -207,16 +132,16 @@ fn refusal(group: &Group, server: &str) -> String {
 #[test]
 fn files_of_another_grid_are_refused() {
     for runtime in RUNTIMES {
-        let mut group = Group::new(&format!("--protocol kv --runtime {runtime}"));
+        let mut group = store(runtime);
         group.wait_for(0, "put a 1", "ok");
         (0..3).for_each(|id| group.kill(id));
-        let error = refusal(&group, "0 1 10000");
+        let error = refusal(&group, 0, 1);
         assert!(error.contains("a grid of 3 or more servers"), "{error}");
     }
-    let mut group = Group::new("--protocol commit");
+    let mut group = durable("--protocol commit");
     group.wait_for(0, "add a 1", "ack commit");
     (0..3).for_each(|id| group.kill(id));
-    let error = refusal(&group, "0 4 10000");
+    let error = refusal(&group, 0, 4);
     assert!(
         error.contains("a grid of 3 servers, and this grid has 4"),
         "{error}"
@@ -232,18 +157,12 @@ fn starts(files: &Path, id: usize) -> String {
 
 /// Waits until server 2, which has these files, has stored a start after `last`, and returns it.
 fn wait_for_start(files: &Path, last: &str) -> String {
-    let begin = Instant::now();
-    loop {
+    let stored = || {
         let own = starts(files, 2);
         let epoch = own.split_once("epoch=").map_or("", |(_, rest)| rest);
-        let digits = epoch.chars().take_while(char::is_ascii_digit);
-        let start: String = digits.collect();
-        if !start.is_empty() && start != last {
-            return start;
-        }
-        assert!(begin.elapsed() < TIMEOUT, "not stored");
-        sleep(Duration::from_millis(5));
-    }
+        epoch.chars().take_while(char::is_ascii_digit).collect()
+    };
+    wait_for(stored, |start: &String| !start.is_empty() && start != last)
 }
 
 #[test]
@@ -253,40 +172,32 @@ fn an_older_copy_of_the_files_is_refused() {
         "--protocol commit",
         "--protocol commit --commit 2pc",
     ] {
-        let group = &mut Group::new(options);
+        let group = &mut durable(options);
         let (write, reply) = match options.contains("kv") {
             true => ("put a 1", "ok"),
             false => ("add a 1", "ack commit"),
         };
         group.wait_for(2, write, reply);
-        let files = group.state.join(group.host.to_string());
-        let files = fs::read_dir(files).expect("there are some").flatten();
-        let mut files = files
-            .map(|it| it.path())
-            .filter(|it| it.to_string_lossy().ends_with("-2"));
-        let files = files.next().expect("its files");
+        let files = group.state(2);
         let first = wait_for_start(&files, "");
         group.kill(2);
-        let copy: Vec<_> = { fs::read_dir(&files).expect("they are there") }
-            .flatten()
-            .map(|it| (it.path(), fs::read(it.path()).expect("a file")))
-            .collect();
+        let read = |path| (fs::read(&path).expect("a file"), path);
+        let copy: Vec<_> = server::files(&files).into_iter().map(read).collect();
         group.start(2);
         group.wait_for(2, write, reply);
         // Only what its peers know can tell that the copy is older. It tells them when it stores something.
-        let begin = Instant::now();
         let start = format!(" 2={}.", wait_for_start(&files, &first));
-        while !(0..2).all(|id| starts(&files, id).contains(&start)) {
-            assert!(begin.elapsed() < TIMEOUT, "the peers do not know{start}");
+        until("the peers know of the start", || {
             group.wait_for(2, write, reply);
-        }
+            (0..2).all(|id| starts(&files, id).contains(&start))
+        });
         group.kill(2);
         fs::remove_dir_all(&files).expect("its files");
         fs::create_dir(&files).expect("a directory");
-        for (path, bytes) in copy {
+        for (bytes, path) in copy {
             fs::write(path, bytes).expect("it is as before");
         }
-        let error = refusal(group, "2 3 10002");
+        let error = refusal(group, 2, 3);
         assert!(error.contains("the files are an older copy"), "{error}");
     }
 }
@@ -294,9 +205,9 @@ fn an_older_copy_of_the_files_is_refused() {
 #[test]
 fn total_order_gives_all_servers_the_same_log() {
     for runtime in RUNTIMES {
-        let mut group = Group::new(&format!("--order total --runtime {runtime}"));
+        let mut group = durable(&format!("--order total --runtime {runtime}"));
         group.wait_for(0, "alive", "alive 0,1,2");
-        let mut masters: Vec<_> = (0..3).map(|id| group.server(id).master()).collect();
+        let mut masters: Vec<_> = (0..3).map(|id| group[id].master()).collect();
         for i in 0..20 {
             for (id, master) in masters.iter_mut().enumerate() {
                 master.send(&format!("broadcast {id}.{i}"));
@@ -304,19 +215,14 @@ fn total_order_gives_all_servers_the_same_log() {
         }
         let log = masters[0].ask("get");
         assert!(log.contains("0.19"), "the own messages are in it: {log}");
-        let begin = Instant::now();
-        let mut log = String::new();
-        while log.split(',').count() < 60 {
-            log = masters[0].ask("get");
-            assert!(begin.elapsed() < TIMEOUT, "{log}");
-        }
+        let log = wait_for(|| masters[0].ask("get"), |log| log.split(',').count() >= 60);
         for id in 0..3 {
             group.wait_for(id, "get", &log);
         }
         drop(masters);
         group.kill(2);
         group.wait_for(0, "alive", "alive 0,1");
-        let mut master = group.server(0).master();
+        let mut master = group[0].master();
         master.send("broadcast more");
         assert_eq!(master.ask("get"), format!("{log},more"));
         group.start(2);
@@ -344,10 +250,10 @@ fn total_order_gives_all_servers_the_same_log() {
 #[test]
 fn an_accepted_broadcast_survives_the_death_of_all_servers() {
     for runtime in RUNTIMES {
-        let mut group = Group::new(&format!("--order total --runtime {runtime}"));
+        let mut group = durable(&format!("--order total --runtime {runtime}"));
         group.wait_for(0, "alive", "alive 0,1,2");
         for round in 1..=5 {
-            let mut master = group.server(round % 3).master();
+            let mut master = group[round % 3].master();
             master.send(&format!("broadcast {round}"));
             let log = master.ask("get");
             assert!(log.ends_with(&round.to_string()), "{log}");
@@ -362,9 +268,9 @@ fn an_accepted_broadcast_survives_the_death_of_all_servers() {
 fn a_server_votes_once_it_is_added() {
     for runtime in RUNTIMES {
         let options = format!("--protocol kv --members 0,1 --runtime {runtime}");
-        let mut group = Group::new(&options);
+        let mut group = durable(&options);
         group.wait_for(2, "put a 1", "ok");
-        let status = group.server(2).master().ask("status");
+        let status = group.ask(2, "status");
         assert!(
             status.contains("role=learner") && status.contains("members=[0,1]"),
             "{status}"
@@ -374,7 +280,7 @@ fn a_server_votes_once_it_is_added() {
         group.kill(0);
         group.wait_for(1, "put a 2", "ok");
         group.wait_for(2, "get a", "value 2");
-        let status = group.server(2).master().ask("status");
+        let status = group.ask(2, "status");
         assert!(status.contains("members=[0,1,2]"), "{status}");
     }
 }
@@ -382,20 +288,12 @@ fn a_server_votes_once_it_is_added() {
 /// The servers do not know each other's master ports.
 #[test]
 fn status_shows_roles_and_what_others_see() {
-    let mut group = Group::new("--protocol paxos --framing length");
-    let at = |id: u16| format!("{}:{}", group.host, 10_000 + id);
+    let mut group = durable("--protocol paxos --framing length");
+    let at = |id| group.address(id);
     let [first, all] = [at(0), [0, 1, 2].map(at).join(" ")];
     let until = |arguments: &str, is_expected: &dyn Fn(&str, Option<i32>) -> bool| {
-        let begin = Instant::now();
-        loop {
-            let status = run(&format!("status {arguments}"));
-            let said = text(&status.stdout);
-            if is_expected(said, status.status.code()) {
-                return;
-            }
-            assert!(begin.elapsed() < TIMEOUT, "{said}{}", text(&status.stderr));
-            sleep(Duration::from_millis(20));
-        }
+        let status = || run(&format!("status {arguments}"));
+        wait_for(status, |it| is_expected(text(&it.stdout), it.status.code()));
     };
     until(&all, &|said, code| {
         said.matches("follower of").count() == 2 && code == Some(0)
@@ -422,25 +320,19 @@ fn status_shows_roles_and_what_others_see() {
 fn a_minority_may_lose_its_memory_repeatedly() {
     for runtime in RUNTIMES {
         let options = format!("--protocol kv --durability memory --runtime {runtime}");
-        let mut group = Group::kept(&options, false);
+        let mut group = Group::new(3, &options);
         group.wait_for(0, "put a 0", "ok");
         for round in 1..=6 {
             let (id, other) = (round % 3, (round + 1) % 3);
             group.kill(id);
             group.wait_for(other, &format!("put a {round}"), "ok");
-            group.start(u16::try_from(id).expect("an id"));
+            group.start(id);
             group.wait_for(id, "get a", &format!("value {round}"));
             // Wait until it votes again before the next one is killed.
-            let begin = Instant::now();
-            while group
-                .server(id)
-                .master()
-                .ask("status")
-                .contains("role=learner")
-            {
-                assert!(begin.elapsed() < TIMEOUT);
-                sleep(Duration::from_millis(5));
-            }
+            wait_for(
+                || group.ask(id, "status"),
+                |it| !it.contains("role=learner"),
+            );
         }
     }
 }
@@ -449,17 +341,15 @@ fn a_minority_may_lose_its_memory_repeatedly() {
 /// without its data; but other grids may share the folder.
 #[test]
 fn data_stored_under_another_name_is_not_ignored() {
-    let host = host();
-    let state = std::env::temp_dir().join(format!("chatroom-renamed-{host}"));
-    let grid = state.with_extension("toml");
+    let (host, state, grid) = (host(), folder(), GridFile::new(""));
     let write = |name: &str, links: u16| {
         let text = format!(
             "name = \"{name}\"\nprotocol = \"kv\"\nstate = \"{}\"\n\
              [[server]]\nid = 0\nlisten = \"{host}:{links}\"\nmasters = \"{host}:10000\"\n",
             state.display()
         );
-        fs::write(&grid, text).unwrap();
-        format!("serve --grid {} --id 0", grid.display())
+        grid.write(&text);
+        grid.serve(0, "")
     };
     let plain = |options: &str| {
         let state = state.display();
@@ -467,14 +357,7 @@ fn data_stored_under_another_name_is_not_ignored() {
     };
     let serve = |line: &str, ask: &str| {
         let server = Server::spawn(server::chatroom(line), host, 10_000);
-        let begin = Instant::now();
-        loop {
-            let reply = server.master().ask(ask);
-            if !reply.starts_with("error") {
-                return reply;
-            }
-            assert!(begin.elapsed() < TIMEOUT, "{reply}");
-        }
+        wait_for(|| server.master().ask(ask), |it| !it.starts_with("error"))
     };
     let refused = |line: &str, own: &str, other: &str| {
         let ended = run(line);
@@ -495,8 +378,7 @@ fn data_stored_under_another_name_is_not_ignored() {
     let other = plain("--base-port 3100").replace("10000", "10001");
     let mut ended = Server::spawn(server::chatroom(&other), host, 10_001);
     assert!(ended.master().ask("status").starts_with("status"));
-    ended.signal("TERM");
-    assert_eq!(ended.status(), Some(0));
+    assert_eq!(ended.end(Signal::TERM), Some(0));
 
     fs::rename(state.join(&first), state.join("office-kv-0")).unwrap();
     assert_eq!(serve(&write("office", 3000), "get a"), "value 1");
@@ -507,6 +389,4 @@ fn data_stored_under_another_name_is_not_ignored() {
     );
     fs::create_dir(state.join("headquarters-kv-0")).unwrap();
     assert_eq!(serve(&write("headquarters", 3000), "get a"), "none");
-    fs::remove_dir_all(&state).unwrap();
-    fs::remove_file(&grid).unwrap();
 }

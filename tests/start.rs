@@ -3,14 +3,12 @@
 
 mod server;
 
-use server::{RUNTIMES, Server, TIMEOUT, chatroom, host, run, text};
+use server::{RUNTIMES, Server, Signal, chatroom, folder, host, run, serve, text, until, wrapped};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio, id};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 #[test]
 fn a_taken_port_is_named_and_ends_with_status_1() {
@@ -34,12 +32,11 @@ fn a_taken_port_is_named_and_ends_with_status_1() {
 #[test]
 fn a_signal_ends_a_server_with_status_0() {
     for runtime in RUNTIMES {
-        for signal in ["TERM", "INT"] {
+        for signal in [Signal::TERM, Signal::INT] {
             let mut server = Server::new(host(), 0, 3, &format!("--runtime {runtime}"));
             let mut master = server.master();
             assert_eq!(master.ask("alive"), "alive 0");
-            server.signal(signal);
-            assert_eq!(server.status(), Some(0));
+            assert_eq!(server.end(signal), Some(0));
             let mut rest = Vec::new();
             master.reader.read_to_end(&mut rest).unwrap();
             assert!(rest.is_empty());
@@ -94,9 +91,7 @@ fn an_unknown_variable_is_an_error_that_suggests_the_nearest_name() {
         command.env(name, "1").stderr(Stdio::piped());
         let mut server = Server::spawn(command, host, 10_000);
         assert_eq!(server.status(), Some(2), "{name}");
-        let mut said = String::new();
-        let stderr = server.child.stderr.as_mut().unwrap();
-        stderr.read_to_string(&mut said).unwrap();
+        let said = server.errors();
         let expected = format!(
             "error: unknown environment variable {name}\n\
              hint: {hint}`chatroom serve --help` lists all variables\n"
@@ -185,25 +180,20 @@ fn sighup_shuts_a_server_down_unless_ignored() {
         // The tests themselves may run with or without nohup.
         let started = |hangup: &str| {
             let host = host();
-            let mut command = Command::new("env");
-            command.arg(format!("--{hangup}-signal=HUP"));
-            command.arg(env!("CARGO_BIN_EXE_chatroom")).env_clear();
-            command.args(["serve", "0", "3", "10000", "--runtime", runtime]);
-            command.args(["--host", &host.to_string()]);
+            let arguments = serve(host, 0, 3, &format!("--runtime {runtime}"));
+            let command = wrapped(&["env", &format!("--{hangup}-signal=HUP")], &arguments);
             Server::spawn(command, host, 10_000)
         };
         let mut server = started("default");
         let mut master = server.master();
         assert_eq!(master.ask("alive"), "alive 0");
-        server.signal("HUP");
-        assert_eq!(server.status(), Some(0));
+        assert_eq!(server.end(Signal::HUP), Some(0));
 
         let mut server = started("ignore");
         let mut master = server.master();
-        server.signal("HUP");
+        server.signal(Signal::HUP);
         assert_eq!(master.ask("alive"), "alive 0");
-        server.signal("TERM");
-        assert_eq!(server.status(), Some(0));
+        assert_eq!(server.end(Signal::TERM), Some(0));
     }
 }
 
@@ -211,22 +201,20 @@ fn sighup_shuts_a_server_down_unless_ignored() {
 fn too_few_threads_are_reported_in_one_sentence() {
     // A user without other processes, since root has no limit.
     let nobody = (100_000 + id()).to_string();
+    let limited = |most: u16, arguments: &str| {
+        let wrapper = format!("prlimit --nproc={most} setpriv --reuid {nobody} --clear-groups");
+        wrapped(&wrapper.split(' ').collect::<Vec<_>>(), arguments)
+    };
     let with = |most: u16, runtime: &str, arguments: &str| {
         let host = host();
-        let mut command = Command::new("prlimit");
-        command.args([&format!("--nproc={most}"), "setpriv", "--reuid", &nobody]);
-        command.arg("--clear-groups");
-        command.arg(env!("CARGO_BIN_EXE_chatroom")).env_clear();
-        command
-            .args(arguments.split(' '))
-            .args(["--runtime", runtime, "--host"]);
-        command.arg(host.to_string()).stderr(Stdio::piped());
+        let mut command = limited(
+            most,
+            &format!("{arguments} --runtime {runtime} --host {host}"),
+        );
+        command.stderr(Stdio::piped());
         Server::spawn(command, host, 10_000)
     };
-    let mut probe = Command::new("prlimit");
-    probe.args(["--nproc=9", "setpriv", "--reuid", &nobody]);
-    probe.arg(env!("CARGO_BIN_EXE_chatroom"));
-    let probe = probe.arg("--version").stdout(Stdio::null()).status();
+    let probe = limited(9, "--version").stdout(Stdio::null()).status();
     if !probe.is_ok_and(|status| status.success()) {
         return eprintln!(
             "this needs root, setpriv, prlimit and a binary that all may run: left out"
@@ -242,9 +230,7 @@ fn too_few_threads_are_reported_in_one_sentence() {
         for most in 1..=needs {
             let mut server = with(most, runtime, arguments);
             assert_eq!(server.status(), Some(1), "{runtime} {most}");
-            let mut said = String::new();
-            let stderr = server.child.stderr.as_mut().unwrap();
-            stderr.read_to_string(&mut said).unwrap();
+            let said = server.errors();
             let can = format!(
                 "on {runtime} needs {needs} additional threads, but only {} can be started: ",
                 most - 1
@@ -275,32 +261,28 @@ fn too_few_descriptors_are_reported_in_one_sentence() {
     }
 }
 
+/// Starts a single server under `ulimit LIMIT`, with a pipe for its errors.
+fn with_ulimit(limit: &str, options: &str) -> Server {
+    let (host, script) = (host(), format!("ulimit {limit}; exec \"$0\" \"$@\""));
+    let mut shell = wrapped(&["sh", "-c", &script], &serve(host, 0, 1, options));
+    shell.stderr(Stdio::piped());
+    Server::spawn(shell, host, 10_000)
+}
+
 /// Returns what a server that may open `most` descriptors prints when it fails, or `None` if it
 /// serves.
 fn startup_error(runtime: &str, most: u16) -> Option<String> {
-    let host = host();
-    let mut shell = Command::new("sh");
-    let bounded = format!("ulimit -n {most}; exec \"$0\" \"$@\"");
-    shell
-        .env_clear()
-        .args(["-c", &bounded, env!("CARGO_BIN_EXE_chatroom")]);
-    shell.args(["serve", "0", "1", "10000", "--runtime", runtime, "--host"]);
-    shell.arg(host.to_string()).stderr(Stdio::piped());
-    let mut server = Server::spawn(shell, host, 10_000);
-    let begin = Instant::now();
+    let mut server = with_ulimit(&format!("-n {most}"), &format!("--runtime {runtime}"));
     // The server catches signals before it listens, and handles them once it has all its resources.
-    while server.child.try_wait().unwrap().is_none() {
-        if TcpStream::connect((host, 10_000)).is_ok() {
-            server.signal("TERM");
-            break;
+    until("it listens or ends", || {
+        let listens = TcpStream::connect((server.host, 10_000)).is_ok();
+        if listens {
+            server.signal(Signal::TERM);
         }
-        assert!(begin.elapsed() < TIMEOUT, "{runtime}, {most}");
-        sleep(Duration::from_millis(5));
-    }
+        listens || server.try_wait().unwrap().is_some()
+    });
     let status = server.status();
-    let mut said = String::new();
-    let stderr = server.child.stderr.as_mut().unwrap();
-    stderr.read_to_string(&mut said).unwrap();
+    let said = server.errors();
     match status {
         Some(0) => None,
         Some(1) => Some(said),
@@ -329,36 +311,14 @@ fn a_start_error_ends_the_server_although_nobody_reads_standard_error() {
 #[test]
 fn the_server_survives_a_failed_recording() {
     for runtime in RUNTIMES {
-        let host = host();
-        let file = format!("{}/short-{host}.rec", env!("CARGO_TARGET_TMPDIR"));
-        let mut shell = Command::new("sh");
-        let bounded = "ulimit -f 2; exec \"$0\" \"$@\"";
-        shell
-            .env_clear()
-            .args(["-c", bounded, env!("CARGO_BIN_EXE_chatroom")]);
-        shell.args([
-            "serve",
-            "0",
-            "1",
-            "10000",
-            "--runtime",
-            runtime,
-            "--record",
-            &file,
-        ]);
-        shell
-            .args(["--host", &host.to_string()])
-            .stderr(Stdio::piped());
-        let mut server = Server::spawn(shell, host, 10_000);
+        let folder = folder();
+        let options = format!("--runtime {runtime} --record {}/short", folder.display());
+        let mut server = with_ulimit("-f 2", &options);
         let mut master = server.master();
         master.send(&format!("broadcast {}", "x".repeat(10_000)));
         assert_eq!(master.ask("alive"), "alive 0");
-        server.signal("TERM");
-        assert_eq!(server.status(), Some(0));
-        let mut log = String::new();
-        let stderr = server.child.stderr.as_mut().unwrap();
-        stderr.read_to_string(&mut log).unwrap();
+        assert_eq!(server.end(Signal::TERM), Some(0));
+        let log = server.errors();
         assert!(log.contains("recording stopped"), "{log}");
-        std::fs::remove_file(file).unwrap();
     }
 }

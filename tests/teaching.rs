@@ -1,24 +1,16 @@
 //! The commands of the teaching material: broken servers by name, and the lab's scripts, drawn and
 //! saved.
 
+mod server;
+
+use server::{chatroom, folder};
 use std::fs;
-use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Output;
 
 fn sim(arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chatroom"));
+    let mut command = chatroom("sim");
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
-    command
-        .arg("sim")
-        .args(arguments)
-        .output()
-        .expect("it runs")
-}
-
-fn folder(name: &str) -> PathBuf {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-    fs::create_dir_all(&folder).expect("there is room");
-    folder
+    command.args(arguments).output().expect("it runs")
 }
 
 fn said(output: &Output) -> String {
@@ -47,7 +39,7 @@ fn the_readme_shows_the_real_output() {
 
 #[test]
 fn every_broken_server_is_caught_and_replayable() {
-    let folder = folder("broken");
+    let folder = folder();
     let list = said(&sim(&["broken"]));
     assert!((3..=6).contains(&list.lines().count()), "{list}");
     for line in list.lines() {
@@ -79,7 +71,8 @@ fn every_broken_server_is_caught_and_replayable() {
 
 #[test]
 fn a_script_is_drawn_saved_and_replayed() {
-    let plan = folder("script").join("message.plan");
+    let folder = folder();
+    let plan = folder.join("message.plan");
     let plan = plan.to_str().expect("a path in UTF-8");
     let script = "tests/message.input";
     let drawn = sim(&["script", script, "--format", "svg", "--save", plan]);

@@ -8,67 +8,57 @@ use chatroom_tls::rustls::pki_types::ServerName;
 use chatroom_tls::rustls::sign::CertifiedKey;
 use chatroom_tls::rustls::{ClientConfig, ClientConnection, SignatureScheme, StreamOwned};
 use chatroom_tls::{Credentials, Files};
-use server::{RUNTIMES, Server, TIMEOUT, chatroom, host, run, text};
+use server::{
+    GridFile, RUNTIMES, Server, Signal, TIMEOUT, chatroom, connect, host, http, on, resident, run,
+    run_with, text, wait_for,
+};
 use std::fs;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{BufRead, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
+use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio, id};
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const METRICS: u16 = 9100;
 
-type Stream = StreamOwned<ClientConnection, TcpStream>;
+type Master = server::Master<StreamOwned<ClientConnection, TcpStream>>;
 
 /// The certificates of one test, made by `chatroom cert`, and a grid of three that uses them.
-struct Grid {
-    folder: PathBuf,
+struct SecuredGrid {
+    file: GridFile,
     hosts: [Ipv4Addr; 3],
 }
 
-impl Grid {
-    fn new(name: &str, runtime: &'static str) -> Self {
-        let folder = format!("tls-{}-{name}-{runtime}", id());
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(folder);
-        fs::create_dir_all(&folder).unwrap();
-        let grid = Self {
-            folder,
-            hosts: [host(), host(), host()],
-        };
-        grid.cert("ca test");
-        let mut file = format!(
-            "name = \"test\"\nruntime = \"{runtime}\"\ntls-ca = \"{0}/test-ca.pem\"\ntls-crl = \"{0}/test-crl.pem\"\n",
-            grid.folder.display()
-        );
+impl Deref for SecuredGrid {
+    type Target = GridFile;
+
+    fn deref(&self) -> &GridFile {
+        &self.file
+    }
+}
+
+impl SecuredGrid {
+    fn new(runtime: &str) -> Self {
+        let hosts = [host(), host(), host()];
+        let file = GridFile::with_tls(&format!("runtime = \"{runtime}\"\n{}", on(&hosts)));
+        let at = file.folder().display();
         // The server must refuse this certificate from the start.
-        grid.cert("client test admin");
-        grid.cert(&format!(
-            "revoke test {}",
-            grid.path("test-client-admin.pem").display()
-        ));
-        for (id, host) in grid.hosts.iter().enumerate() {
-            grid.cert(&format!("node test {id}"));
-            let own = grid.path(&format!("test-node-{id}"));
-            let own = own.display();
-            file += &format!(
-                "[[server]]\nid = {id}\nlisten = \"{host}:3000\"\nmasters = \"{host}:10000\"\n\
-                 tls-cert = \"{own}.pem\"\ntls-key = \"{own}.key\"\n"
-            );
-        }
-        fs::write(grid.path("grid.toml"), file).unwrap();
-        grid
+        file.cert("client test admin");
+        file.cert(&format!("revoke test {at}/test-client-admin.pem"));
+        file.write(&format!("tls-crl = \"{at}/test-crl.pem\"\n{}", file.read()));
+        file.cert("client test speak");
+        Self { file, hosts }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
-    }
-
-    fn cert(&self, arguments: &str) {
-        let made = run(&format!("cert {arguments} --dir {}", self.folder.display()));
-        assert!(made.status.success(), "{}", text(&made.stderr));
+    /// Returns the options of a client with this role.
+    fn options(&self, role: &str) -> String {
+        let at = self.folder().display();
+        let own = format!("{at}/test-client-{role}");
+        format!("--tls-cert {own}.pem --tls-key {own}.key --tls-ca {at}/test-ca.pem")
     }
 
     /// Creates a certificate with other names than `chatroom cert` writes, such as
@@ -86,22 +76,18 @@ impl Grid {
         );
         let made = Command::new("openssl")
             .args(arguments.split(' '))
-            .current_dir(&self.folder)
+            .current_dir(self.folder())
             .output()
             .expect("this test needs OpenSSL 3");
         assert!(made.status.success(), "{}", text(&made.stderr));
     }
 
     fn up(&self) -> [Server; 3] {
-        let file = self.path("grid.toml");
+        let at = self.folder().display();
         [0, 1, 2].map(|id| {
-            let command = chatroom(&format!(
-                "serve --grid {} --id {id} --log info --metrics {}:{METRICS} --record {}",
-                file.display(),
-                self.hosts[id],
-                self.path(&format!("{id}.rec")).display()
-            ));
-            Server::spawn(command, self.hosts[id], 10_000)
+            let host = self.hosts[id];
+            let options = format!("--log info --metrics {host}:{METRICS} --record {at}/{id}.rec");
+            self.server(host, id, &options)
         })
     }
 
@@ -116,13 +102,8 @@ impl Grid {
     }
 
     fn metrics(&self, id: usize) -> String {
-        let mut socket = TcpStream::connect((self.hosts[id], METRICS)).unwrap();
-        socket
-            .write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
-            .unwrap();
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).unwrap();
-        answer
+        let request = "GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n";
+        http(self.hosts[id], METRICS, request).unwrap()
     }
 
     /// Connects with the certificate `name`.
@@ -131,71 +112,33 @@ impl Grid {
     }
 
     fn connect_as(&self, client: Arc<ClientConfig>, id: usize, port: u16) -> Master {
-        let begin = Instant::now();
-        let socket = loop {
-            match TcpStream::connect((self.hosts[id], port)) {
-                Ok(socket) => break socket,
-                Err(error) => assert!(begin.elapsed() < TIMEOUT, "{error}"),
-            }
-        };
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let socket = connect((self.hosts[id], port), TIMEOUT).unwrap();
         let server = ServerName::try_from("node").unwrap();
         let tls = ClientConnection::new(client, server).unwrap();
-        Master(BufReader::new(StreamOwned::new(tls, socket)))
+        Master::over(StreamOwned::new(tls, socket))
     }
 }
 
-impl Drop for Grid {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.folder);
-    }
-}
-
-struct Master(BufReader<Stream>);
-
-impl Master {
-    fn ask(&mut self, line: &str) -> String {
-        writeln!(self.0.get_mut(), "{line}").unwrap();
-        let mut reply = String::new();
-        self.0.read_line(&mut reply).unwrap();
-        reply.trim_end_matches('\n').to_owned()
-    }
-
-    fn wait_for(&mut self, request: &str, wanted: &str, within: Duration) {
-        let begin = Instant::now();
-        loop {
-            let reply = self.ask(request);
-            if reply == wanted {
-                return;
-            }
-            assert!(begin.elapsed() < within, "{reply:?} instead of {wanted:?}");
-            sleep(Duration::from_millis(5));
-        }
-    }
-
-    /// Whether the server closes the connection after `line` without answering it.
-    fn refuses(mut self, line: &str) -> bool {
-        let _ = writeln!(self.0.get_mut(), "{line}");
-        let mut reply = Vec::new();
-        match self.0.read_to_end(&mut reply) {
-            // A server greets the node that it takes the other side for.
-            Ok(_) => reply.is_empty() || reply.starts_with(b"ping "),
-            Err(error) => error.kind() != ErrorKind::WouldBlock,
-        }
+/// Whether the server closes the connection after `line` without answering it.
+fn refuses(mut master: Master, line: &str) -> bool {
+    let _ = master.write(format!("{line}\n").as_bytes());
+    let mut reply = Vec::new();
+    match master.reader.read_to_end(&mut reply) {
+        // A server greets the node that it takes the other side for.
+        Ok(_) => reply.is_empty() || reply.starts_with(b"ping "),
+        Err(error) => error.kind() != ErrorKind::WouldBlock,
     }
 }
 
 #[test]
 fn the_certificate_determines_the_role_of_a_client() {
     for runtime in RUNTIMES {
-        let grid = Grid::new("roles", runtime);
-        for role in ["read", "speak"] {
-            grid.cert(&format!("client test {role}"));
-        }
+        let grid = SecuredGrid::new(runtime);
+        grid.cert("client test read");
         grid.cert("client test admin --renew");
         let mut servers = grid.up();
         let mut reader = grid.connect("test-client-read", 0, 10_000);
-        reader.wait_for("alive", "alive 0,1,2", TIMEOUT);
+        reader.wait_for("alive", "alive 0,1,2");
         let denied = reader.ask("broadcast no");
         assert!(
             denied.ends_with("is not allowed for the role read: expected speak"),
@@ -207,7 +150,7 @@ fn the_certificate_determines_the_role_of_a_client() {
             denied.ends_with("is not allowed for the role speak: expected admin"),
             "{denied}"
         );
-        reader.wait_for("get", "messages yes", TIMEOUT);
+        reader.wait_for("get", "messages yes");
         let coded = reader.ask("codes\ncrash\n");
         assert_eq!(coded, "codes");
         let denied = reader.ask("");
@@ -215,11 +158,9 @@ fn the_certificate_determines_the_role_of_a_client() {
             denied.starts_with("error forbidden \"crash\" is not"),
             "{denied}"
         );
-        let _ = grid
-            .connect("test-client-admin", 2, 10_000)
-            .refuses("crash");
+        let _ = refuses(grid.connect("test-client-admin", 2, 10_000), "crash");
         assert_eq!(servers[2].status(), Some(3));
-        reader.wait_for("alive", "alive 0,1", TIMEOUT);
+        reader.wait_for("alive", "alive 0,1");
         drop(servers);
         // What was refused is refused again.
         for id in 0..3 {
@@ -233,37 +174,20 @@ fn the_certificate_determines_the_role_of_a_client() {
 /// Everything that people use: the shell commands, the chat, and IRC clients behind a gateway.
 #[test]
 fn client_commands_work_with_certificates() {
-    let grid = Grid::new("people", "smol");
+    let grid = SecuredGrid::new("smol");
     grid.cert("client test read");
-    grid.cert("client test speak");
     let _servers = grid.up();
     let [at, other, _] = grid.hosts.map(|host| format!("{host}:10000"));
-    let shown = |role: &str| {
-        let own = grid.path(&format!("test-client-{role}"));
-        let (own, ca) = (own.display(), grid.path("test-ca.pem"));
-        let ca = ca.display();
-        format!("--tls-cert {own}.pem --tls-key {own}.key --tls-ca {ca}")
-    };
-    let (reader, speaker) = (shown("read"), shown("speak"));
+    let (reader, speaker) = (grid.options("read"), grid.options("speak"));
     let until = |arguments: &str, wanted: &str| {
-        let begin = Instant::now();
-        loop {
-            let output = run(arguments);
-            let said = text(&output.stdout);
-            if said.contains(wanted) {
-                return;
-            }
-            let error = text(&output.stderr);
-            assert!(begin.elapsed() < TIMEOUT, "{arguments}: {said:?}, {error}");
-        }
+        wait_for(|| run(arguments), |it| text(&it.stdout).contains(wanted));
     };
     until(&format!("status {at} --json {reader}"), "\"up\":[0,1,2]");
     // The certificate is the client's, or the one in the grid's file.
-    let file = grid.path("grid.toml");
     for arguments in [
         format!("status {at} {reader}"),
-        format!("status --grid {}", file.display()),
-        format!("top --grid {}", file.display()),
+        format!("status --grid {}", grid.file),
+        format!("top --grid {}", grid.file),
     ] {
         let status = run(&arguments);
         let lines: Vec<_> = text(&status.stdout).lines().collect();
@@ -288,15 +212,12 @@ fn client_commands_work_with_certificates() {
     assert!(text(&plain.stderr).contains("--tls-cert"));
 
     let mut chat = chatroom(&format!("chat --as ann {at} {speaker}"));
-    let mut chat = chat
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    let mut input = chat.stdin.take().unwrap();
-    input.write_all(b"from a terminal\n").unwrap();
-    drop(input);
-    assert!(chat.wait().unwrap().success());
+    assert!(
+        run_with(&mut chat, b"from a terminal\n")
+            .unwrap()
+            .status
+            .success()
+    );
     until(&format!("get {other} {reader}"), "from a terminal");
 
     let gateway_host = grid.hosts[2];
@@ -312,7 +233,7 @@ fn client_commands_work_with_certificates() {
         );
         // A client whose certificate may only read cannot sign in.
         let first = irc.ask(&lines);
-        let others = irc.0.by_ref().lines().map_while(Result::ok);
+        let others = irc.reader.by_ref().lines().map_while(Result::ok);
         let mut replies = std::iter::once(first).chain(others);
         let last = replies.find(|reply| reply.contains("PONG") || reply.contains("not allowed"));
         let last = last.expect("it answers");
@@ -327,17 +248,15 @@ fn client_commands_work_with_certificates() {
 #[test]
 fn connections_without_a_valid_certificate_are_refused() {
     for runtime in RUNTIMES {
-        let grid = Grid::new("hostile", runtime);
-        grid.cert("client test speak");
+        let grid = SecuredGrid::new(runtime);
         let _servers = grid.up();
         let mut master = grid.connect("test-client-speak", 0, 10_000);
-        master.wait_for("alive", "alive 0,1,2", TIMEOUT);
+        master.wait_for("alive", "alive 0,1,2");
 
         // An authority of the same name, one of another name, and an expired certificate.
-        let other = Grid::new("other", runtime);
+        let other = SecuredGrid::new(runtime);
         grid.cert("ca elsewhere");
         grid.cert("node elsewhere 2");
-        other.cert("client test speak");
         grid.cert("client test read --days 0");
         for name in ["node-2", "client-speak"] {
             for end in ["pem", "key"] {
@@ -357,7 +276,7 @@ fn connections_without_a_valid_certificate_are_refused() {
             ("test-client-admin", 10_000, "get"),
         ] {
             let stranger = grid.connect(name, 0, port);
-            assert!(stranger.refuses(line), "{name} at {port} with {line:?}");
+            assert!(refuses(stranger, line), "{name} at {port} with {line:?}");
         }
         for port in [3000, 10_000] {
             let mut plain = TcpStream::connect((grid.hosts[0], port)).unwrap();
@@ -382,7 +301,7 @@ fn connections_without_a_valid_certificate_are_refused() {
         }
         assert!(begin.elapsed() < TIMEOUT);
         assert_eq!(master.ask("alive"), "alive 0,1,2");
-        master.wait_for("broadcast on\nget", "messages on", TIMEOUT);
+        master.wait_for("broadcast on\nget", "messages on");
         let metrics = grid.metrics(0);
         for line in [
             "chatroom_certificate_not_after_seconds ",
@@ -413,8 +332,7 @@ fn connections_without_a_valid_certificate_are_refused() {
 
 #[test]
 fn dns_names_identify_servers() {
-    let grid = Grid::new("dns", "std");
-    grid.cert("client test speak");
+    let grid = SecuredGrid::new("std");
     // Server 2 has a SPIFFE id.
     for id in [0, 1] {
         grid.cert_for(
@@ -422,16 +340,15 @@ fn dns_names_identify_servers() {
             &format!("DNS:node-{id}.example.org"),
         );
     }
-    let file = grid.path("grid.toml");
-    let mut toml = fs::read_to_string(&file).unwrap();
+    let mut toml = grid.read();
     for id in [0, 1, 2] {
         let named = format!("id = {id}\ntls-name = \"Node-{id}.example.org\"\n");
         toml = toml.replace(&format!("id = {id}\n"), &named);
     }
-    fs::write(&file, &toml).unwrap();
+    grid.write(&toml);
     let servers = grid.up();
     let mut master = grid.connect("test-client-speak", 0, 10_000);
-    master.wait_for("alive", "alive 0,1,2", TIMEOUT);
+    master.wait_for("alive", "alive 0,1,2");
 
     grid.cert_for("two", "DNS:node-1.example.org, DNS:node-2.example.org");
     grid.cert_for("unknown", "DNS:www.example.org");
@@ -448,7 +365,7 @@ fn dns_names_identify_servers() {
         ("elsewhere", 10_000, "get"),
     ] {
         let stranger = grid.connect(name, 0, port);
-        assert!(stranger.refuses(line), "{name} at {port} with {line:?}");
+        assert!(refuses(stranger, line), "{name} at {port} with {line:?}");
     }
     let metrics = grid.metrics(0);
     for (why, count) in [("impostor", 1), ("no_identity", 4), ("not_expected", 2)] {
@@ -458,13 +375,7 @@ fn dns_names_identify_servers() {
     assert_eq!(master.ask("alive"), "alive 0,1,2");
 
     // Our clients know the names only from the grid's file.
-    let own = grid.path("test-client-speak");
-    let status = format!(
-        "status {}:10000 --tls-cert {1}.pem --tls-key {1}.key --tls-ca {2}",
-        grid.hosts[0],
-        own.display(),
-        grid.path("test-ca.pem").display()
-    );
+    let status = format!("status {}:10000 {}", grid.hosts[0], grid.options("speak"));
     let refused = run(&status);
     let said = text(&refused.stderr);
     assert!(
@@ -472,7 +383,7 @@ fn dns_names_identify_servers() {
         "{said}"
     );
     assert!(
-        run(&format!("{status} --tls-grid {}", file.display()))
+        run(&format!("{status} --tls-grid {}", grid.file))
             .status
             .success()
     );
@@ -487,14 +398,14 @@ fn dns_names_identify_servers() {
     );
 
     // Server 1 gets another name, and only then a certificate with it.
-    fs::write(&file, toml.replace("Node-1", "new")).unwrap();
+    grid.write(&toml.replace("Node-1", "new"));
     for server in &servers {
-        server.signal("HUP");
+        server.signal(Signal::HUP);
     }
-    master.wait_for("alive", "alive 0,2", TIMEOUT);
-    assert!(grid.connect("test-node-1", 0, 10_000).refuses("get"));
+    master.wait_for("alive", "alive 0,2");
+    assert!(refuses(grid.connect("test-node-1", 0, 10_000), "get"));
     grid.cert_for("test-node-1", "DNS:new.example.org");
-    master.wait_for("alive", "alive 0,1,2", TIMEOUT);
+    master.wait_for("alive", "alive 0,1,2");
 }
 
 /// The first message of a client that supports at most TLS 1.2 (RFC 5246, section 7.4.1.2), with a
@@ -522,11 +433,10 @@ impl ResolvesClientCert for Nobody {
 #[test]
 fn incomplete_or_outdated_handshakes_are_refused() {
     for runtime in RUNTIMES {
-        let grid = Grid::new("halves", runtime);
-        grid.cert("client test speak");
+        let grid = SecuredGrid::new(runtime);
         let _servers = grid.up();
         let mut master = grid.connect("test-client-speak", 0, 10_000);
-        master.wait_for("alive", "alive 0,1,2", TIMEOUT);
+        master.wait_for("alive", "alive 0,1,2");
 
         let digits: Vec<u8> = TLS_1_2.bytes().filter(|byte| *byte != b' ').collect();
         let hello = digits
@@ -543,14 +453,14 @@ fn incomplete_or_outdated_handshakes_are_refused() {
             let mut config = (*grid.credentials("test-client-speak").client()).clone();
             config.client_auth_cert_resolver = Arc::new(Nobody);
             let stranger = grid.connect_as(config.into(), 0, port);
-            assert!(stranger.refuses("get"));
+            assert!(refuses(stranger, "get"));
         }
 
         // A command whose record is cut at every byte, and sent whole in the end.
         let mut cut = 0;
         loop {
-            let Master(session) = grid.connect("test-client-speak", 0, 10_000);
-            let StreamOwned { mut conn, mut sock } = session.into_inner();
+            let session = grid.connect("test-client-speak", 0, 10_000);
+            let StreamOwned { mut conn, mut sock } = session.reader.into_inner();
             conn.complete_io(&mut sock).unwrap();
             conn.writer().write_all(b"broadcast cut\n").unwrap();
             let mut record = Vec::new();
@@ -566,24 +476,18 @@ fn incomplete_or_outdated_handshakes_are_refused() {
             cut += 1;
         }
         assert!(cut > "broadcast cut\n".len());
-        master.wait_for("get", "messages cut", TIMEOUT);
+        master.wait_for("get", "messages cut");
         assert_eq!(master.ask("alive"), "alive 0,1,2");
     }
 }
 
 #[test]
 fn a_thousand_slow_handshakes_block_nobody() {
-    let grid = Grid::new("dribble", "std");
-    grid.cert("client test speak");
+    let grid = SecuredGrid::new("std");
     let servers = grid.up();
     let mut master = grid.connect("test-client-speak", 0, 10_000);
-    master.wait_for("alive", "alive 0,1,2", TIMEOUT);
-    let resident = || {
-        let status = fs::read_to_string(format!("/proc/{}/status", servers[0].child.id())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let kib = line.and_then(|line| line.trim().strip_suffix(" kB"));
-        kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap() * 1024
-    };
+    master.wait_for("alive", "alive 0,1,2");
+    let resident = || resident(servers[0].id()).unwrap();
     let before = resident();
     let slow = || TcpStream::connect((grid.hosts[0], 10_000)).unwrap();
     let mut slow: Vec<_> = (0..1000).map(|_| slow()).collect();
@@ -594,7 +498,7 @@ fn a_thousand_slow_handshakes_block_nobody() {
         }
         let begin = Instant::now();
         let mut newcomer = grid.connect("test-client-speak", 0, 10_000);
-        newcomer.wait_for("alive", "alive 0,1,2", TIMEOUT);
+        newcomer.wait_for("alive", "alive 0,1,2");
         assert_eq!(master.ask("alive"), "alive 0,1,2");
         sleep(Duration::from_secs(1).saturating_sub(begin.elapsed()));
     }
@@ -604,16 +508,15 @@ fn a_thousand_slow_handshakes_block_nobody() {
 
 #[test]
 fn certificates_can_be_renewed_and_revoked_at_run_time() {
-    let grid = Grid::new("rotation", "std");
-    grid.cert("client test speak");
+    let grid = SecuredGrid::new("std");
     let _servers = grid.up();
     let mut masters = [0, 1, 2].map(|id| grid.connect("test-client-speak", id, 10_000));
     for master in &mut masters {
-        master.wait_for("alive", "alive 0,1,2", TIMEOUT);
+        master.wait_for("alive", "alive 0,1,2");
     }
     // A new authority, trusted beside the old one until it has issued every certificate.
     let old = fs::read_to_string(grid.path("test-ca.pem")).unwrap();
-    let next = Grid::new("next", "std");
+    let next = SecuredGrid::new("std");
     let new = fs::read_to_string(next.path("test-ca.pem")).unwrap();
     fs::write(grid.path("test-ca.pem"), format!("{old}{new}")).unwrap();
     fs::copy(next.path("test-ca.key"), grid.path("test-ca.key")).unwrap();
@@ -629,33 +532,31 @@ fn certificates_can_be_renewed_and_revoked_at_run_time() {
     let mut masters = [0, 1, 2].map(|id| {
         // This connection still uses the old certificate.
         let mut closed = String::new();
-        let _ = masters[id].0.read_to_string(&mut closed);
+        let _ = masters[id].reader.read_to_string(&mut closed);
         grid.connect("test-client-speak", id, 10_000)
     });
     for master in &mut masters {
-        master.wait_for("alive", "alive 0,1,2", TIMEOUT);
-        let begin = Instant::now();
-        while master.ask("get").len() < "messages 0,1,2".len() {
-            assert!(begin.elapsed() < TIMEOUT, "a message is lost");
-        }
+        master.wait_for("alive", "alive 0,1,2");
+        wait_for(|| master.get(), |log| log.len() >= 3);
     }
     let certificate = grid.path("test-node-2.pem");
     grid.cert(&format!("revoke test {}", certificate.display()));
     for master in &mut masters[..2] {
-        master.wait_for("alive", "alive 0,1", Duration::from_secs(5));
+        master.limit = Duration::from_secs(5);
+        master.wait_for("alive", "alive 0,1");
     }
 }
 
 #[test]
 fn keys_are_private_and_nothing_is_overwritten() {
-    let grid = Grid::new("files", "std");
+    let grid = SecuredGrid::new("std");
     for key in ["test-ca.key", "test-node-0.key"] {
         let mode = fs::metadata(grid.path(key)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
     let before = fs::read(grid.path("test-node-0.key")).unwrap();
     for what in ["ca test", "node test 0"] {
-        let again = run(&format!("cert {what} --dir {}", grid.folder.display()));
+        let again = run(&format!("cert {what} --dir {}", grid.folder().display()));
         assert_eq!(again.status.code(), Some(1));
         assert!(text(&again.stderr).contains("cannot write"));
     }
@@ -665,8 +566,7 @@ fn keys_are_private_and_nothing_is_overwritten() {
 /// A key whose line breaks were lost, as by `echo $KEY >FILE`, or that was given instead of its name.
 #[test]
 fn no_error_contains_a_private_key() {
-    let grid = Grid::new("secrets", "std");
-    grid.cert("client test speak");
+    let grid = SecuredGrid::new("std");
     let is_leaked = |said: &str| {
         ["ca", "node-0", "client-speak"].iter().any(|name| {
             let key = fs::read_to_string(grid.path(&format!("{name}.good"))).unwrap();
@@ -684,24 +584,15 @@ fn no_error_contains_a_private_key() {
     };
 
     // While it runs.
-    let (host, file) = (grid.hosts[0], grid.path("grid.toml"));
-    let serve = format!("serve --grid {} --id 0", file.display());
-    let mut command = chatroom(&serve);
-    let log = grid.path("log");
-    command.stderr(fs::File::create(&log).unwrap());
-    let server = Server::spawn(command, host, 10_000);
+    let (host, serve) = (grid.hosts[0], grid.serve(0, ""));
+    let (server, log) = grid.logged(host, 0, "");
     drop(server.master());
     for name in ["client-speak", "ca"] {
         break_key(name);
     }
     let key = break_key("node-0");
-    let begin = Instant::now();
-    let mut said = String::new();
-    while !said.contains("cannot reload the certificates") {
-        assert!(begin.elapsed() < TIMEOUT, "{said}");
-        sleep(Duration::from_millis(20));
-        said = fs::read_to_string(&log).unwrap();
-    }
+    log.wait_for(&["cannot reload the certificates"]);
+    let said = log.all().join("\n");
     assert!(
         said.contains("test-node-0.key: has lost line breaks"),
         "{said}"
@@ -709,13 +600,7 @@ fn no_error_contains_a_private_key() {
     assert!(!is_leaked(&said), "{said}");
     drop(server);
 
-    let client = grid.path("test-client-speak");
-    let (client, root) = (client.display(), grid.path("test-ca.pem"));
-    let client = format!(
-        "--tls-cert {client}.pem --tls-key {client}.key --tls-ca {}",
-        root.display()
-    );
-    let (file, folder) = (file.display(), grid.folder.display());
+    let (client, file, folder) = (grid.options("speak"), &grid.file, grid.folder().display());
     for arguments in [
         serve.clone(),
         format!("status --grid {file}"),
@@ -762,31 +647,18 @@ fn no_error_contains_a_private_key() {
 
 #[test]
 fn an_overdue_revocation_list_is_used_with_a_warning() {
-    let grid = Grid::new("overdue", "std");
-    grid.cert("client test speak");
+    let grid = SecuredGrid::new("std");
     grid.cert("revoke test --days 0");
-    let (host, log) = (grid.hosts[0], grid.path("log"));
-    let mut command = chatroom(&format!(
-        "serve --grid {} --id 0",
-        grid.path("grid.toml").display()
-    ));
-    command.stderr(fs::File::create(&log).unwrap());
-    let _server = Server::spawn(command, host, 10_000);
-    let refused = grid.connect("test-client-admin", 0, 10_000).refuses("get");
+    let host = grid.hosts[0];
+    let (_server, log) = grid.logged(host, 0, "");
+    let refused = refuses(grid.connect("test-client-admin", 0, 10_000), "get");
     assert!(refused, "it was revoked");
-    let (own, folder) = (grid.path("test-client-speak"), grid.folder.display());
+    let (client, list) = (grid.options("speak"), grid.path("test-crl.pem"));
     let status = run(&format!(
-        "status {host}:10000 --tls-cert {0}.pem --tls-key {0}.key --tls-ca {folder}/test-ca.pem \
-         --tls-crl {folder}/test-crl.pem",
-        own.display()
+        "status {host}:10000 {client} --tls-crl {}",
+        list.display()
     ));
-    for said in [
-        fs::read_to_string(&log).unwrap(),
-        text(&status.stderr).to_owned(),
-    ] {
-        assert!(
-            said.contains("test-crl.pem: a new revocation list was due on 20"),
-            "{said}"
-        );
-    }
+    let warning = "test-crl.pem: a new revocation list was due on 20";
+    log.wait_for(&[warning]);
+    assert!(text(&status.stderr).contains(warning), "{status:?}");
 }

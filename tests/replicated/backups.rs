@@ -1,14 +1,13 @@
 //! `chatroom backup` and `chatroom restore`, with processes that are killed in the middle.
 
-use crate::Group;
-use crate::server::{RUNTIMES, TIMEOUT, chatroom, text};
+use crate::server::{Group, RUNTIMES, TIMEOUT, chatroom, text, wait_for};
+use crate::store;
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
-use std::time::Instant;
 use std::{fs, thread};
 
 /// The number of large values, which make a backup take many requests.
@@ -17,7 +16,7 @@ const BALLAST: usize = 100;
 impl Group {
     /// Returns a store with large values.
     fn filled(runtime: &str) -> Self {
-        let group = Self::new(&format!("--protocol kv --runtime {runtime}"));
+        let group = store(runtime);
         let value = "%00".repeat(10_000);
         (0..BALLAST).for_each(|i| group.wait_for(0, &format!("put k{i} {value}"), "ok"));
         group
@@ -38,14 +37,6 @@ impl Group {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap()
-    }
-
-    /// Waits until a reply begins like this.
-    fn wait_for_start(&self, id: usize, line: &str, wanted: &str) {
-        let (begin, mut master) = (Instant::now(), self.server(id).master());
-        while !master.ask(line).starts_with(wanted) {
-            assert!(begin.elapsed() < TIMEOUT, "{line}: no {wanted:?}");
-        }
     }
 }
 
@@ -100,9 +91,9 @@ fn stalling_relay(host: Ipv4Addr) -> mpsc::Receiver<()> {
 fn backup_has_one_moment_although_its_server_is_killed() {
     for runtime in RUNTIMES {
         let mut group = Group::filled(runtime);
-        let file = group.state.join("backup");
+        let file = group.folder.join("backup");
         group.wait_for(1, "txn put a 0 put z 0", "ok");
-        let (mut writer, is_done) = (group.server(1).master(), AtomicBool::new(false));
+        let (mut writer, is_done) = (group[1].master(), AtomicBool::new(false));
         let stalled = stalling_relay(group.host);
         let output = thread::scope(|scope| {
             scope.spawn(|| {
@@ -120,7 +111,7 @@ fn backup_has_one_moment_although_its_server_is_killed() {
         });
         assert!(output.contains(": 102 keys, "), "{output}");
 
-        let mut new = Group::new(&format!("--protocol kv --runtime {runtime}"));
+        let mut new = store(runtime);
         new.wait_for(0, "get a", "none");
         let stalled = stalling_relay(new.host);
         let mut restore = new.spawn("restore", &file, &[RELAY]);
@@ -129,11 +120,12 @@ fn backup_has_one_moment_although_its_server_is_killed() {
         restore.wait().unwrap();
         (0..3).for_each(|id| new.kill(id));
         (0..3).for_each(|id| new.start(id));
-        new.wait_for_start(1, "get a", "error a backup is being restored");
+        let refusal = "error a backup is being restored";
+        wait_for(|| new.ask(1, "get a"), |reply| reply.starts_with(refusal));
         assert!(error_of(new.spawn("backup", &file, &[1])).contains("is being restored"));
         let restore = || new.spawn("restore", &file, &[0, 1, 2]);
         assert_eq!(printed(restore()), "restored 102 keys\n");
-        let mut master = new.server(2).master();
+        let mut master = new[2].master();
         assert_eq!(master.ask("get a"), master.ask("get z"));
         assert_eq!(
             master.ask("get k99"),
@@ -147,17 +139,17 @@ fn backup_has_one_moment_although_its_server_is_killed() {
 fn survivor_gives_every_key_that_it_acknowledged() {
     for runtime in RUNTIMES {
         let mut group = Group::filled(runtime);
-        let file = group.state.join("backup");
+        let file = group.folder.join("backup");
         group.kill(0);
         // Now nothing is decided without server 2, which is killed before it can store that it was.
         group.wait_for(1, "put last acknowledged", "ok");
         (1..3).for_each(|id| group.kill(id));
         for id in [0, 1] {
-            fs::remove_dir_all(group.state.join(format!("{}/3000-kv-{id}", group.host))).unwrap();
+            fs::remove_dir_all(group.folder.join(format!("{}/3000-kv-{id}", group.host))).unwrap();
         }
         for id in [0, 2] {
             group.start(id);
-            group.server(id.into()).master();
+            group[id].master();
         }
         let output = printed(group.spawn("backup --alone", &file, &[0, 2]));
         assert!(
@@ -165,7 +157,7 @@ fn survivor_gives_every_key_that_it_acknowledged() {
             "{output}"
         );
 
-        let mut new = Group::new(&format!("--protocol kv --runtime {runtime}"));
+        let mut new = store(runtime);
         new.wait_for(0, "get last", "none");
         assert!(error_of(new.spawn("backup --alone", &file, &[0])).contains("has any command"));
         let stalled = stalling_relay(new.host);

@@ -1,8 +1,8 @@
 //! Bursts of messages, and receivers that fail during a burst.
 
-use crate::grid::master::Master;
 use crate::grid::pump::{broadcast_until_dropped, complete, numbers, text};
-use crate::grid::{Grid, Kind, all, long, long_timeouts, strict, within};
+use crate::grid::server::Master;
+use crate::grid::{Kind, RecordedGrid, all, long, long_timeouts, strict, within};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -22,13 +22,13 @@ fn burst(count: usize, length: usize) -> Vec<u8> {
 /// Sends a burst and waits until the server has processed it. Returns how long that took.
 fn send_burst(master: &mut Master, burst: &[u8]) -> Duration {
     let begin = Instant::now();
-    master.send(burst);
+    master.write(burst).unwrap();
     master.alive();
     begin.elapsed()
 }
 
 pub(crate) fn ten_thousand_broadcasts_in_one_write_arrive_in_order(kind: Kind) {
-    let grid = Grid::connected(&all(kind, 8), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 8), long_timeouts());
     let begin = Instant::now();
     send_burst(&mut grid.master(0), &burst(10_000, 64));
     for id in grid.ids() {
@@ -44,7 +44,7 @@ pub(crate) fn killing_a_receiver_in_a_burst_affects_no_other(kind: Kind) {
     const COUNT: usize = 20_000;
     let lines = burst(COUNT, 64);
     for round in 0..if long() { 100 } else { 1 } {
-        let mut grid = Grid::connected(&all(kind, 4), long_timeouts());
+        let mut grid = RecordedGrid::connected(&all(kind, 4), long_timeouts());
         let mut master = grid.master(0);
         let mut victim = grid.master(2);
         thread::scope(|scope| {
@@ -74,7 +74,7 @@ pub(crate) fn a_paused_receiver_blocks_nobody_and_catches_up(kind: Kind) {
     const COUNT: usize = 5000;
     let lines = burst(COUNT, 4096);
     let run = |stopped: bool| {
-        let grid = Grid::connected(&all(kind, 4), long_timeouts());
+        let grid = RecordedGrid::connected(&all(kind, 4), long_timeouts());
         if stopped {
             grid.stop(2);
         }
@@ -110,7 +110,7 @@ pub(crate) fn a_paused_receiver_blocks_nobody_and_catches_up(kind: Kind) {
     grid.check_delivery(0, &[1, 2, 3]);
 }
 
-fn wait_for_others(grid: &Grid, begin: Instant, count: usize) -> Duration {
+fn wait_for_others(grid: &RecordedGrid, begin: Instant, count: usize) -> Duration {
     for id in [1, 3] {
         complete(grid, id, &[(0, count)]);
     }
@@ -122,7 +122,7 @@ pub(crate) fn a_receiver_beyond_max_lag_is_dropped_and_reconnects(kind: Kind) {
         "{} --max-lag 1000000 --max-high-water 200000",
         long_timeouts()
     );
-    let grid = Grid::connected(&all(kind, 4), &options);
+    let grid = RecordedGrid::connected(&all(kind, 4), &options);
     grid.stop(2);
     let count = broadcast_until_dropped(&grid, 2, &[1, 3], || {});
     for id in [1, 3] {

@@ -2,7 +2,7 @@
 //! server was busy or stopped when they came.
 
 use crate::grid::raw_client::RawClient;
-use crate::grid::{Grid, Kind, all, long_timeouts, until};
+use crate::grid::{Kind, RecordedGrid, all, link_port, long_timeouts, master_port, until};
 use std::sync::Barrier;
 use std::thread::{self, sleep};
 use std::time::Duration;
@@ -27,7 +27,7 @@ impl Resets {
 }
 
 /// Connects, sends `line` and leaves.
-fn connect_and_send(grid: &Grid, port: u16, line: &str, resets: bool) {
+fn connect_and_send(grid: &RecordedGrid, port: u16, line: &str, resets: bool) {
     let mut client = RawClient::new(grid.host, port);
     client.send(line.as_bytes());
     if resets {
@@ -48,24 +48,24 @@ enum Traffic {
 }
 
 impl Traffic {
-    fn connect_and_send(self, grid: &Grid, number: usize, resets: Resets) {
+    fn connect_and_send(self, grid: &RecordedGrid, number: usize, resets: Resets) {
         let resets = resets.includes(number);
         let peer = match self {
             Self::Broadcast => {
                 let line = format!("broadcast m{number}\n");
-                return connect_and_send(grid, Grid::master_port(0), &line, resets);
+                return connect_and_send(grid, master_port(0), &line, resets);
             }
             Self::AsOnePeer => 1,
             Self::AsPeers => 1 + number % CLIENTS,
         };
         let line = format!("ping {peer}\nmsg {peer} m{number}\n");
-        connect_and_send(grid, Grid::link_port(0), &line, resets);
+        connect_and_send(grid, link_port(0), &line, resets);
     }
 }
 
 /// Starts one server of a grid whose other servers are played by the test.
-fn single_server(kind: Kind) -> Grid {
-    let mut grid = Grid::new(&all(kind, 1 + CLIENTS), long_timeouts());
+fn single_server(kind: Kind) -> RecordedGrid {
+    let mut grid = RecordedGrid::new(&all(kind, 1 + CLIENTS), long_timeouts());
     grid.start(0);
     grid.wait_alive(&[0]);
     grid
@@ -73,7 +73,7 @@ fn single_server(kind: Kind) -> Grid {
 
 /// Waits until the log has `count` texts, then asserts that each is there once, and in order if
 /// `ordered`.
-fn check_log(grid: &Grid, count: usize, ordered: bool) {
+fn check_log(grid: &RecordedGrid, count: usize, ordered: bool) {
     let mut master = grid.master(0);
     let mut had = 0;
     let mut log = Vec::new();

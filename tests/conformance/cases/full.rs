@@ -1,8 +1,8 @@
 //! A full log: new messages are refused, the gap is announced, and the server stays in the grid.
 
-use crate::grid::master::Watch;
 use crate::grid::pump::{complete, numbers, text};
-use crate::grid::{Grid, Kind, all, long_timeouts, until};
+use crate::grid::watch::Watch;
+use crate::grid::{Kind, RecordedGrid, all, long_timeouts, until};
 
 const LOG: usize = 20_000;
 
@@ -18,7 +18,7 @@ fn counts(watch: &Watch, sender: usize) -> (usize, usize) {
 /// others miss nothing.
 pub(crate) fn a_server_with_a_full_log_announces_gaps(kind: Kind) {
     const COUNT: usize = 3000;
-    let mut grid = Grid::new(&all(kind, 3), long_timeouts());
+    let mut grid = RecordedGrid::new(&all(kind, 3), long_timeouts());
     grid.set_options(1, &format!("--max-log {LOG} --max-text {LOG}"));
     grid.start_all();
     grid.wait_connected();
@@ -26,7 +26,7 @@ pub(crate) fn a_server_with_a_full_log_announces_gaps(kind: Kind) {
     let mut senders = [0, 2].map(|id| grid.master(id));
     for number in 0..COUNT {
         for (sender, id) in senders.iter_mut().zip([0, 2]) {
-            sender.send_line(&format!("broadcast {} of some length", text(id, number)));
+            sender.send(&format!("broadcast {} of some length", text(id, number)));
         }
     }
     for id in [0, 2] {
@@ -54,7 +54,7 @@ pub(crate) fn a_server_with_a_full_log_announces_gaps(kind: Kind) {
     let reply = middle.ask(&format!("broadcast {}", "x".repeat(LOG)));
     assert!(reply.starts_with("error "), "{reply}");
     // Later messages are announced as missing too, and no server has left the grid.
-    senders[0].send_line("broadcast one more");
+    senders[0].send("broadcast one more");
     until("the next gap is announced", || {
         let (delivered, missing) = counts(&watches[1], 0);
         delivered + missing == COUNT + 1

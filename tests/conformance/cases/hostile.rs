@@ -2,7 +2,7 @@
 
 use crate::grid::pump::{Pump, complete, text};
 use crate::grid::raw_client::{RawClient, begin_to_connect};
-use crate::grid::{Grid, Kind, all, long_timeouts, until, within};
+use crate::grid::{Kind, RecordedGrid, all, link_port, long_timeouts, master_port, until, within};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, sleep};
@@ -23,14 +23,14 @@ pub(crate) fn http_requests_are_refused_and_not_executed(kind: Kind) {
         "Host: here\r\ncrash\r\n",
         "host:here\ncrash\n",
     ];
-    let grid = Grid::connected(&all(kind, 2), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 2), long_timeouts());
     let pump = Pump::start(&grid, &[0, 1]);
     for request in requests {
         for id in grid.ids() {
-            let mut whole = RawClient::new(grid.host, Grid::master_port(id));
+            let mut whole = RawClient::new(grid.host, master_port(id));
             whole.send(request.as_bytes());
             whole.assert_closed();
-            let mut pieces = RawClient::new(grid.host, Grid::master_port(id));
+            let mut pieces = RawClient::new(grid.host, master_port(id));
             for byte in request.as_bytes() {
                 pieces.send(&[*byte]);
             }
@@ -38,7 +38,7 @@ pub(crate) fn http_requests_are_refused_and_not_executed(kind: Kind) {
             // A master that was already served is closed as well.
             let mut master = grid.master(id);
             assert_eq!(master.alive(), [0, 1]);
-            master.send(request.as_bytes());
+            master.write(request.as_bytes()).unwrap();
             assert_eq!(master.read_line(), None, "{request:?}");
         }
     }
@@ -58,9 +58,9 @@ pub(crate) fn http_requests_are_refused_and_not_executed(kind: Kind) {
 /// idle for ten seconds it gets a place, and the master that loses its place gets an error.
 pub(crate) fn idle_masters_are_evicted_with_an_error(kind: Kind) {
     const MASTERS: usize = 32;
-    let grid = Grid::connected(&all(kind, 1), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 1), long_timeouts());
     let mut idle: Vec<_> = (0..MASTERS).map(|_| grid.master(0)).collect();
-    // The master that `Grid::connected` used has left, but keeps its place until the server
+    // The master that `RecordedGrid::connected` used has left, but keeps its place until the server
     // notices.
     for master in &mut idle {
         until("every master is admitted", || {
@@ -94,14 +94,14 @@ pub(crate) fn idle_masters_are_evicted_with_an_error(kind: Kind) {
 /// Impostors repeatedly claim the id of a connected peer: the real link stays up and loses nothing.
 fn impersonated(kind: Kind, a_second: u32) {
     // The timeouts keep busy servers from being suspected; impostors are judged as by default.
-    let grid = Grid::connected(&all(kind, 3), "--suspicion 25000 --dial 25000");
+    let grid = RecordedGrid::connected(&all(kind, 3), "--suspicion 25000 --dial 25000");
     let watches = [0, 1, 2].map(|id| grid.watch(id));
     let pump = Pump::start(&grid, &[0, 1, 2]);
     let begin = Instant::now();
     let mut impostors = VecDeque::new();
     for number in 0..2 * a_second {
         sleep((number * SECOND / a_second).saturating_sub(begin.elapsed()));
-        let mut impostor = RawClient::new(grid.host, Grid::link_port(number as usize % 2));
+        let mut impostor = RawClient::new(grid.host, link_port(number as usize % 2));
         impostor.send(b"ping 2\nmsg 2 forged\n");
         impostors.push_back(impostor);
         if impostors.len() > 20 {
@@ -135,7 +135,7 @@ pub(crate) fn a_peer_impersonated_100_times_per_second_stays_up(kind: Kind) {
 fn flooded(kind: Kind, a_second: u32) {
     const TIME: Duration = Duration::from_secs(3);
     const HELD: usize = 2000;
-    let mut grid = Grid::connected(&all(kind, 3), long_timeouts());
+    let mut grid = RecordedGrid::connected(&all(kind, 3), long_timeouts());
     let mut steady = grid.master(0);
     assert_eq!(steady.alive(), [0, 1, 2]);
     let stop = AtomicBool::new(false);
@@ -148,7 +148,7 @@ fn flooded(kind: Kind, a_second: u32) {
             while !stop.load(Relaxed) && begin.elapsed() < 3 * TIME {
                 let due = (begin.elapsed().as_secs_f64() * f64::from(a_second)) as u32;
                 for number in made..due {
-                    let port = [Grid::master_port(0), Grid::link_port(0)][number as usize % 2];
+                    let port = [master_port(0), link_port(0)][number as usize % 2];
                     silent.push_back(begin_to_connect(host, port));
                     if silent.len() > HELD {
                         silent.pop_front();
@@ -167,7 +167,7 @@ fn flooded(kind: Kind, a_second: u32) {
             assert!(master.alive().contains(&0));
             slowest = slowest.max(came.elapsed());
             served += 1;
-            steady.send_line(&format!("broadcast {}", text(0, served - 1)));
+            steady.send(&format!("broadcast {}", text(0, served - 1)));
             assert!(steady.alive().contains(&0));
             sleep(Duration::from_millis(10));
         }
@@ -198,7 +198,7 @@ pub(crate) fn clients_are_served_under_5000_connections_per_second(kind: Kind) {
 
 /// Many servers dial while the accept rate is low: all of them get connected.
 fn connects_with_accepts(kind: Kind, accepts: u32) {
-    let mut grid = Grid::new(&all(kind, 16), &format!("--max-accepts {accepts}"));
+    let mut grid = RecordedGrid::new(&all(kind, 16), &format!("--max-accepts {accepts}"));
     grid.start_all();
     let took = grid.wait_connected();
     within("16 servers are connected", took, 5 * SECOND);

@@ -2,14 +2,14 @@
 
 use crate::grid::pump::Pump;
 use crate::grid::raw_client::RawClient;
-use crate::grid::{Grid, Kind, all, long_timeouts, until};
+use crate::grid::{Kind, RecordedGrid, all, link_port, long_timeouts, master_port, until};
 
 /// The longest message that a server takes from a peer by default, in bytes.
 const LONGEST: usize = 16 << 20;
 
 /// A grid of four in which the test plays server 3.
-fn grid_without_3(kind: Kind) -> Grid {
-    let mut grid = Grid::new(&all(kind, 4), long_timeouts());
+fn grid_without_3(kind: Kind) -> RecordedGrid {
+    let mut grid = RecordedGrid::new(&all(kind, 4), long_timeouts());
     for id in 0..3 {
         grid.start(id);
     }
@@ -52,12 +52,12 @@ pub(crate) fn invalid_lines_close_only_their_link(kind: Kind) {
         let own = format!("ping {id}\n").into_bytes();
         let other = format!("ping {}\n", (id + 1) % 3).into_bytes();
         for line in broken.iter().chain(&unidentified).chain([&own[..]].iter()) {
-            let mut client = RawClient::new(grid.host, Grid::link_port(id));
+            let mut client = RawClient::new(grid.host, link_port(id));
             client.send(line);
             client.assert_closed();
         }
         for line in broken.iter().chain([&own[..], &other[..]].iter()) {
-            let mut peer = RawClient::new(grid.host, Grid::link_port(id));
+            let mut peer = RawClient::new(grid.host, link_port(id));
             peer.send(b"ping 3\n");
             assert_eq!(peer.read_line(), format!("ping {id}"));
             // Messages of unknown kinds are skipped, since a later protocol may have them, so this
@@ -68,7 +68,7 @@ pub(crate) fn invalid_lines_close_only_their_link(kind: Kind) {
         }
     }
     // Once it has identified itself, a peer may have a higher limit, but not any.
-    let mut peer = RawClient::new(grid.host, Grid::link_port(0));
+    let mut peer = RawClient::new(grid.host, link_port(0));
     peer.send(b"ping 3\n");
     peer.send(&vec![b'y'; LONGEST + 100]);
     peer.assert_closed();
@@ -77,7 +77,7 @@ pub(crate) fn invalid_lines_close_only_their_link(kind: Kind) {
 }
 
 pub(crate) fn each_invalid_command_gets_an_error(kind: Kind) {
-    let grid = Grid::connected(&all(kind, 3), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 3), long_timeouts());
     let pump = Pump::start(&grid, &[0, 1, 2]);
     let long = [b"broadcast ".to_vec(), vec![b'x'; 65_537]].concat();
     let longer = vec![b'y'; 300_000];
@@ -102,8 +102,8 @@ pub(crate) fn each_invalid_command_gets_an_error(kind: Kind) {
     for id in 0..3 {
         let mut master = grid.master(id);
         for line in wrong {
-            master.send(line);
-            master.send(b"\n");
+            master.write(line).unwrap();
+            master.write(b"\n").unwrap();
             let reply = master.read_line().expect("a reply");
             assert!(reply.starts_with("error "), "{reply}");
             assert_eq!(master.alive(), [0, 1, 2]);
@@ -118,7 +118,7 @@ pub(crate) fn peers_may_reset_at_any_byte(kind: Kind) {
     let input = b"ping 3\nmsg 3 once\nlater 3\nmsg 3 twice\nping 3\n";
     for id in 0..3 {
         for end in 0..=input.len() {
-            let mut peer = RawClient::new(grid.host, Grid::link_port(id));
+            let mut peer = RawClient::new(grid.host, link_port(id));
             peer.send(&input[..end]);
             peer.reset();
         }
@@ -128,12 +128,12 @@ pub(crate) fn peers_may_reset_at_any_byte(kind: Kind) {
 }
 
 pub(crate) fn masters_may_reset_at_any_byte(kind: Kind) {
-    let grid = Grid::connected(&all(kind, 3), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 3), long_timeouts());
     let pump = Pump::start(&grid, &[0, 1, 2]);
     let input = b"get\nbroadcast once\nwatch\nalive\nwhat\nbroadcast twice\nget\n";
     for id in 0..3 {
         for end in 0..=input.len() {
-            let mut master = RawClient::new(grid.host, Grid::master_port(id));
+            let mut master = RawClient::new(grid.host, master_port(id));
             master.send(&input[..end]);
             master.reset();
         }

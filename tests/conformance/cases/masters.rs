@@ -1,19 +1,19 @@
 //! Masters that come and go, many masters at once, masters that do not read, and watchers.
 
-use crate::grid::master::texts;
 use crate::grid::pump::{Pump, complete, is_ascending, numbers, text};
-use crate::grid::{Grid, Kind, all, long_timeouts, until};
+use crate::grid::server::texts;
+use crate::grid::{Kind, RecordedGrid, all, long_timeouts, until};
 use std::thread;
 
 pub(crate) fn masters_may_disconnect_at_any_time(kind: Kind) {
-    let grid = Grid::connected(&all(kind, 3), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 3), long_timeouts());
     let pump = Pump::start(&grid, &[0, 1, 2]);
     for round in 0..60 {
         let mut master = grid.master(round % 3);
         match round % 4 {
             0 => {}
-            1 => master.send(b"broad"),
-            2 => master.send_line("get"),
+            1 => master.write(b"broad").unwrap(),
+            2 => master.send("get"),
             _ => assert_eq!(master.alive(), [0, 1, 2]),
         }
     }
@@ -24,14 +24,14 @@ pub(crate) fn masters_may_disconnect_at_any_time(kind: Kind) {
 pub(crate) fn order_is_kept_for_each_concurrent_master(kind: Kind) {
     const MASTERS: usize = 20;
     const EACH: usize = 50;
-    let grid = Grid::connected(&all(kind, 2), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 2), long_timeouts());
     thread::scope(|scope| {
         for number in 0..MASTERS {
             let mut master = grid.master(0);
             scope.spawn(move || {
                 for count in 0..EACH {
                     let own = text(100 + number, count);
-                    master.send_line(&format!("broadcast {own}"));
+                    master.send(&format!("broadcast {own}"));
                     let log = master.get();
                     assert!(log.contains(&own), "its own message is missing");
                 }
@@ -47,21 +47,21 @@ pub(crate) fn order_is_kept_for_each_concurrent_master(kind: Kind) {
 
 pub(crate) fn a_slow_master_blocks_nobody_and_gets_every_reply(kind: Kind) {
     const ASKED: usize = 400;
-    let grid = Grid::connected(&all(kind, 3), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 3), long_timeouts());
     let mut other = grid.master(0);
     // Replies of 100 kB: far more of them than the socket buffers hold.
     let filler = "x".repeat(5000);
     for number in 0..20 {
-        other.send_line(&format!("broadcast {} {filler}", text(9, number)));
+        other.send(&format!("broadcast {} {filler}", text(9, number)));
     }
     // The log is complete before another master asks for it.
     assert_eq!(other.get().len(), 20);
     let pump = Pump::start(&grid, &[0, 1, 2]);
     let mut slow = grid.master(0);
     for _ in 0..ASKED {
-        slow.send_line("get");
+        slow.send("get");
     }
-    slow.send_line("broadcast after all of it");
+    slow.send("broadcast after all of it");
     for _ in 0..50 {
         assert_eq!(other.alive(), [0, 1, 2]);
     }
@@ -77,18 +77,18 @@ pub(crate) fn a_slow_master_blocks_nobody_and_gets_every_reply(kind: Kind) {
 }
 
 pub(crate) fn a_half_closed_master_gets_its_replies(kind: Kind) {
-    let grid = Grid::connected(&all(kind, 2), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 2), long_timeouts());
     for id in grid.ids() {
         let mut master = grid.master(id);
         let count = 200;
         for number in 0..count {
-            master.send_line(&format!("broadcast {}", text(id, number)));
-            master.send_line("alive");
+            master.send(&format!("broadcast {}", text(id, number)));
+            master.send("alive");
         }
-        master.send_line("what");
-        master.send_line("get");
+        master.send("what");
+        master.send("get");
         // An unterminated line is ignored.
-        master.send(b"broadcast unfinished");
+        master.write(b"broadcast unfinished").unwrap();
         let rest = master.finish();
         let lines: Vec<_> = rest.lines().collect();
         assert_eq!(lines.len(), count + 2);
@@ -102,7 +102,7 @@ pub(crate) fn a_half_closed_master_gets_its_replies(kind: Kind) {
 }
 
 pub(crate) fn a_watcher_gets_every_event_in_order(kind: Kind) {
-    let mut grid = Grid::new(&all(kind, 3), long_timeouts());
+    let mut grid = RecordedGrid::new(&all(kind, 3), long_timeouts());
     grid.start(1);
     let watch = grid.watch(1);
     let wait_for_events = |lines: &[&str]| {
@@ -119,9 +119,9 @@ pub(crate) fn a_watcher_gets_every_event_in_order(kind: Kind) {
     wait_for_events(&["up 0", "up 2"]);
     grid.wait_connected();
     let mut masters: Vec<_> = (0..3).map(|id| grid.master(id)).collect();
-    masters[0].send_line("broadcast of the first");
+    masters[0].send("broadcast of the first");
     wait_for_events(&["delivered 0 of the first"]);
-    masters[1].send_line("broadcast  of its own, with a comma");
+    masters[1].send("broadcast  of its own, with a comma");
     wait_for_events(&["delivered 1  of its own, with a comma"]);
     grid.kill(2);
     wait_for_events(&["down 2"]);
@@ -131,7 +131,7 @@ pub(crate) fn a_watcher_gets_every_event_in_order(kind: Kind) {
     until("server 2 is connected to server 1", || {
         third.alive().contains(&1)
     });
-    third.send_line("broadcast back");
+    third.send("broadcast back");
     wait_for_events(&[
         "up 0",
         "up 2",
@@ -145,13 +145,13 @@ pub(crate) fn a_watcher_gets_every_event_in_order(kind: Kind) {
 
 pub(crate) fn each_get_extends_the_previous_one_under_load(kind: Kind) {
     const COUNT: usize = 2000;
-    let grid = Grid::connected(&all(kind, 3), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 3), long_timeouts());
     thread::scope(|scope| {
         for id in grid.ids() {
             let mut master = grid.master(id);
             scope.spawn(move || {
                 for number in 0..COUNT {
-                    master.send_line(&format!("broadcast {}", text(id, number)));
+                    master.send(&format!("broadcast {}", text(id, number)));
                 }
                 master.alive();
             });

@@ -2,8 +2,8 @@
 //! with ours.
 
 use crate::grid::pump::{Pump, is_ascending, numbers, text};
-use crate::grid::{Grid, Kind, all, last_release, long_timeouts, until};
-use rustix::process::Signal;
+use crate::grid::server::Signal;
+use crate::grid::{Kind, RecordedGrid, all, last_release, long_timeouts, until};
 
 pub(crate) fn both_runtimes_interoperate(kind: Kind) {
     let other = if kind == Kind::Std {
@@ -11,7 +11,7 @@ pub(crate) fn both_runtimes_interoperate(kind: Kind) {
     } else {
         Kind::Std
     };
-    let mut grid = Grid::connected(&[kind, other, other, kind], long_timeouts());
+    let mut grid = RecordedGrid::connected(&[kind, other, other, kind], long_timeouts());
     let pump = Pump::start(&grid, &[0, 1]);
     for id in [2, 3] {
         grid.kill(id);
@@ -28,7 +28,7 @@ pub(crate) fn both_runtimes_interoperate(kind: Kind) {
 }
 
 /// Waits until the log of each of `ids` has at least `count` more messages of each of them.
-fn wait_for_traffic(grid: &Grid, ids: &[usize], count: usize) {
+fn wait_for_traffic(grid: &RecordedGrid, ids: &[usize], count: usize) {
     for &id in ids {
         let mut master = grid.master(id);
         let before = master.get();
@@ -49,7 +49,7 @@ pub(crate) fn no_message_is_lost_between_this_and_the_last_release(kind: Kind) {
             0 => kind,
             _ => Kind::Last,
         };
-        let grid = Grid::connected(&[0, 1, 2].map(of), long_timeouts());
+        let grid = RecordedGrid::connected(&[0, 1, 2].map(of), long_timeouts());
         let pump = Pump::start(&grid, &grid.ids());
         wait_for_traffic(&grid, &grid.ids(), 50);
         pump.stop_and_check(&grid);
@@ -62,7 +62,7 @@ pub(crate) fn a_rolling_upgrade_loses_no_message(kind: Kind) {
     if last_release().is_none() {
         return;
     }
-    let mut grid = Grid::connected(&all(Kind::Last, 3), long_timeouts());
+    let mut grid = RecordedGrid::connected(&all(Kind::Last, 3), long_timeouts());
     let back = grid.ids().into_iter().map(|id| (id, Kind::Last));
     for (id, next) in grid.ids().into_iter().map(|id| (id, kind)).chain(back) {
         let living = grid.others(id);
@@ -100,13 +100,13 @@ pub(crate) fn a_rolling_upgrade_loses_no_message(kind: Kind) {
 fn check_foreign(place: usize, foreign: Kind, kind: Kind) {
     let mut kinds = all(kind, 3);
     kinds[place] = foreign;
-    let mut grid = Grid::connected(&kinds, "");
-    let exchange = |grid: &Grid, round: usize| {
+    let mut grid = RecordedGrid::connected(&kinds, "");
+    let exchange = |grid: &RecordedGrid, round: usize| {
         for id in grid.ids() {
             let mut master = grid.master(id);
             for number in 0..20 {
                 let number = round * 20 + number;
-                master.send_line(&format!("broadcast {}", text(id, number)));
+                master.send(&format!("broadcast {}", text(id, number)));
             }
             assert!(!master.alive().is_empty());
         }
@@ -148,7 +148,7 @@ pub(crate) fn a_foreign_server_with_the_highest_id_works(kind: Kind) {
 pub(crate) fn a_foreign_server_may_send_before_its_first_ping(kind: Kind) {
     let mut kinds = all(kind, 3);
     kinds[2] = Kind::MsgFirst;
-    let mut grid = Grid::new(&kinds, long_timeouts());
+    let mut grid = RecordedGrid::new(&kinds, long_timeouts());
     grid.start(0);
     grid.start(1);
     grid.wait_alive(&[0, 1]);
@@ -158,7 +158,7 @@ pub(crate) fn a_foreign_server_may_send_before_its_first_ping(kind: Kind) {
         let mut master = grid.master(2);
         until("its links are up", || master.alive() == [0, 1, 2]);
         let text = format!("first of {}", grid.pid(2));
-        master.send_line(&format!("broadcast {text}"));
+        master.send(&format!("broadcast {text}"));
         grid.wait_connected();
         grid.check_delivery(2, &[0, 1]);
         let arrived = [0, 1].map(|id| grid.master(id).get().contains(&text));

@@ -2,7 +2,7 @@
 
 use crate::grid::pump::{Pump, broadcast_until_dropped, complete};
 use crate::grid::raw_client::RawClient;
-use crate::grid::{Grid, Kind, all, long_timeouts, until};
+use crate::grid::{Kind, RecordedGrid, all, link_port, long_timeouts, master_port, until};
 use std::io::{ErrorKind, Read};
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,12 @@ pub(crate) fn a_peer_that_never_reads_is_dropped(kind: Kind) {
         "{} --max-lag 1000000 --max-high-water 200000",
         long_timeouts()
     );
-    let mut grid = Grid::new(&all(kind, 4), &options);
+    let mut grid = RecordedGrid::new(&all(kind, 4), &options);
     for id in 0..3 {
         grid.start(id);
     }
     grid.wait_alive(&[0, 1, 2]);
-    let mut stalled = RawClient::new(grid.host, Grid::link_port(0));
+    let mut stalled = RawClient::new(grid.host, link_port(0));
     stalled.send(b"ping 3\n");
     let mut master = grid.master(0);
     until("the fourth server is up", || master.alive() == [0, 1, 2, 3]);
@@ -27,15 +27,15 @@ pub(crate) fn a_peer_that_never_reads_is_dropped(kind: Kind) {
 }
 
 pub(crate) fn idle_connections_are_evicted_for_active_ones(kind: Kind) {
-    let mut grid = Grid::connected(
+    let mut grid = RecordedGrid::connected(
         &all(kind, 3),
         &format!("{} --greeting 300", long_timeouts()),
     );
     let pump = Pump::start(&grid, &[0, 1]);
     let begin = Instant::now();
-    let port = Grid::link_port(0);
+    let port = link_port(0);
     let mut silent: Vec<_> = (0..100).map(|_| RawClient::new(grid.host, port)).collect();
-    let listeners = Grid::master_port(0);
+    let listeners = master_port(0);
     let idle: Vec<_> = (0..50)
         .map(|_| RawClient::new(grid.host, listeners))
         .collect();
@@ -55,10 +55,10 @@ pub(crate) fn idle_connections_are_evicted_for_active_ones(kind: Kind) {
 pub(crate) fn a_second_link_replaces_an_ended_or_silent_one(kind: Kind) {
     // The test plays server 1. The options keep a waiting link from being closed early on a busy
     // machine.
-    let mut grid = Grid::new(&all(kind, 2), "--suspicion 60000 --greeting 25000");
+    let mut grid = RecordedGrid::new(&all(kind, 2), "--suspicion 60000 --greeting 25000");
     grid.start(0);
     let mut master = grid.master(0);
-    let port = Grid::link_port(0);
+    let port = link_port(0);
     let mut old = RawClient::new(grid.host, port);
     old.send(b"ping 1\nmsg 1 one\n");
     master.wait_for_log("the first message", |log| log == ["one"]);
@@ -85,11 +85,11 @@ pub(crate) fn a_second_link_replaces_an_ended_or_silent_one(kind: Kind) {
 
 /// While the first link is active, the second is not read, and it is closed in the end.
 pub(crate) fn a_second_link_does_not_replace_an_active_one(kind: Kind) {
-    let mut grid = Grid::new(&all(kind, 2), "--suspicion 60000");
+    let mut grid = RecordedGrid::new(&all(kind, 2), "--suspicion 60000");
     grid.start(0);
     let mut master = grid.master(0);
     let watch = grid.watch(0);
-    let port = Grid::link_port(0);
+    let port = link_port(0);
     let mut first = RawClient::new(grid.host, port);
     first.send(b"ping 1\n");
     until("the first link is up", || master.alive() == [0, 1]);
@@ -118,7 +118,7 @@ pub(crate) fn a_second_link_does_not_replace_an_active_one(kind: Kind) {
 }
 
 pub(crate) fn connections_survive_a_lack_of_descriptors(kind: Kind) {
-    let mut grid = Grid::new(&all(kind, 3), long_timeouts());
+    let mut grid = RecordedGrid::new(&all(kind, 3), long_timeouts());
     grid.set_descriptors(0, 40);
     grid.start_all();
     grid.wait_connected();
@@ -126,9 +126,9 @@ pub(crate) fn connections_survive_a_lack_of_descriptors(kind: Kind) {
     assert_eq!(master.alive(), [0, 1, 2]);
     let pump = Pump::start(&grid, &[0, 1, 2]);
     // The server's limits on links and masters are higher than its limit on descriptors.
-    let port = Grid::link_port(0);
+    let port = link_port(0);
     let flood: Vec<_> = (0..120).map(|_| RawClient::new(grid.host, port)).collect();
-    let listeners = Grid::master_port(0);
+    let listeners = master_port(0);
     let more: Vec<_> = (0..60)
         .map(|_| RawClient::new(grid.host, listeners))
         .collect();

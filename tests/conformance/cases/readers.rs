@@ -2,11 +2,13 @@
 //! reads nothing does not block others, and neither costs more memory than its limit.
 
 use crate::grid::raw_client::RawClient;
-use crate::grid::{Grid, Kind, all, binary, long_timeouts, until, within};
+use crate::grid::server::command;
+use crate::grid::{
+    Kind, RecordedGrid, all, binary, link_port, long_timeouts, master_port, until, within,
+};
 use rustix::net::sockopt::set_socket_recv_buffer_size;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock};
 use std::thread::{self, sleep};
@@ -30,8 +32,8 @@ struct Reader {
 impl Reader {
     /// Connects to server 0 as peer `id`. `buffer` is the size of its receive buffer, `None` the
     /// default.
-    fn new(grid: &Grid, id: usize, buffer: Option<usize>) -> Self {
-        let mut client = RawClient::new(grid.host, Grid::link_port(0));
+    fn new(grid: &RecordedGrid, id: usize, buffer: Option<usize>) -> Self {
+        let mut client = RawClient::new(grid.host, link_port(0));
         if let Some(bytes) = buffer {
             set_socket_recv_buffer_size(&client.socket, bytes).unwrap();
         }
@@ -105,8 +107,8 @@ impl Reader {
 }
 
 /// Starts one server of a grid whose other `peers` servers are played by the test.
-fn single_server(kind: Kind, peers: usize, options: &str) -> Grid {
-    let mut grid = Grid::new(
+fn single_server(kind: Kind, peers: usize, options: &str) -> RecordedGrid {
+    let mut grid = RecordedGrid::new(
         &all(kind, 1 + peers),
         &format!("{} {options}", long_timeouts()),
     );
@@ -117,7 +119,7 @@ fn single_server(kind: Kind, peers: usize, options: &str) -> Grid {
 
 /// Broadcasts at server 0, 40 texts at a time, until `enough` returns true. Returns the number of
 /// texts.
-fn broadcast_until(grid: &Grid, mut enough: impl FnMut(usize) -> bool) -> usize {
+fn broadcast_until(grid: &RecordedGrid, mut enough: impl FnMut(usize) -> bool) -> usize {
     let mut master = grid.master(0);
     // The server may stop reading from this master while a peer lags, so writes must not block for
     // long.
@@ -255,7 +257,7 @@ pub(crate) fn the_longest_text_fits_any_valid_limits(kind: Kind) {
     const TEXT: usize = 1_000_000;
     let mut options = format!("--max-text {TEXT} --max-high-water 1");
     for name in ["--max-watch", "--max-lag"] {
-        let refused = Command::new(binary())
+        let refused = command(binary())
             .args(["serve", "0", "2", "10000", "--host", "127.0.0.1"])
             .args(options.split(' ').chain([name, "4000"]))
             .output()
@@ -267,12 +269,12 @@ pub(crate) fn the_longest_text_fits_any_valid_limits(kind: Kind) {
         let least = least.split([' ', ',']).next().unwrap();
         options += &format!(" {name} {least}");
     }
-    let grid = Grid::connected(&all(kind, 2), &format!("{} {options}", long_timeouts()));
+    let grid = RecordedGrid::connected(&all(kind, 2), &format!("{} {options}", long_timeouts()));
     let watches = [0, 1].map(|id| grid.watch(id));
     let mut master = grid.master(0);
     for round in 1..=3 {
         let text = round.to_string().repeat(TEXT);
-        master.send_line(&format!("broadcast {text}"));
+        master.send(&format!("broadcast {text}"));
         for watch in &watches {
             until("a watcher gets the longest text", || {
                 watch.events("delivered 0").len() >= round
@@ -288,11 +290,11 @@ pub(crate) fn the_longest_text_fits_any_valid_limits(kind: Kind) {
 pub(crate) fn masters_that_never_read_use_little_memory(kind: Kind) {
     const MASTERS: usize = 32;
     const MOST: usize = 16 << 20;
-    let grid = Grid::connected(&all(kind, 1), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 1), long_timeouts());
     let before = grid.memory(0);
     let mut masters: Vec<_> = (0..MASTERS)
         .map(|_| {
-            let master = RawClient::new(grid.host, Grid::master_port(0));
+            let master = RawClient::new(grid.host, master_port(0));
             set_socket_recv_buffer_size(&master.socket, 2048).unwrap();
             master.socket.set_nonblocking(true).unwrap();
             master
@@ -321,12 +323,12 @@ pub(crate) fn unfinished_lines_use_little_memory(kind: Kind) {
     const LINE: usize = 64 << 10;
     // A thread, and the buffers of a connection.
     const EACH: usize = 32 << 10;
-    let grid = Grid::connected(&all(kind, 1), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 1), long_timeouts());
     let before = grid.memory(0);
     let begun = [b"broadcast ".as_slice(), &[b'x'; LINE]].concat();
     let mut newcomers = Vec::new();
     for number in 0..NEWCOMERS + 88 {
-        let mut newcomer = RawClient::new(grid.host, Grid::master_port(0));
+        let mut newcomer = RawClient::new(grid.host, master_port(0));
         newcomer.send(&begun);
         newcomers.push(newcomer);
         if number % 50 == 0 {

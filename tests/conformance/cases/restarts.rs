@@ -1,8 +1,8 @@
 //! How servers end and come back: killed, stopped, terminated, all at once.
 
 use crate::grid::pump::{Pump, complete, is_ascending, numbers, text};
-use crate::grid::{Grid, Kind, all, long, long_timeouts, strict, until, within};
-use rustix::process::Signal;
+use crate::grid::server::Signal;
+use crate::grid::{Kind, RecordedGrid, all, long, long_timeouts, strict, until, within};
 use std::io::Write;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 const SECOND: Duration = Duration::from_secs(1);
 
 pub(crate) fn killed_servers_are_detected_and_restart_empty(kind: Kind) {
-    let mut grid = Grid::connected(&all(kind, 3), long_timeouts());
+    let mut grid = RecordedGrid::connected(&all(kind, 3), long_timeouts());
     for id in grid.ids() {
         let others = grid.others(id);
         grid.check_delivery(id, &others);
@@ -34,7 +34,7 @@ pub(crate) fn killed_servers_are_detected_and_restart_empty(kind: Kind) {
 }
 
 pub(crate) fn paused_servers_are_detected_and_rejoin(kind: Kind) {
-    let grid = Grid::connected(&all(kind, 3), "");
+    let grid = RecordedGrid::connected(&all(kind, 3), "");
     for id in grid.ids() {
         let others = grid.others(id);
         let begin = Instant::now();
@@ -61,7 +61,7 @@ pub(crate) fn paused_servers_are_detected_and_rejoin(kind: Kind) {
 
 /// Both incarnations survive and only their link breaks, so the session resumes.
 pub(crate) fn a_paused_server_misses_no_message(kind: Kind) {
-    let grid = Grid::connected(&all(kind, 3), "");
+    let grid = RecordedGrid::connected(&all(kind, 3), "");
     let watch = grid.watch(2);
     let pump = Pump::start(&grid, &[0, 1]);
     for _ in 0..3 {
@@ -80,7 +80,7 @@ pub(crate) fn a_paused_server_misses_no_message(kind: Kind) {
 /// Its peers keep dialling it meanwhile. Connections that have ended before they are read are not
 /// sessions, and a watcher must not be told of any.
 pub(crate) fn a_resumed_server_reports_no_phantom_sessions(kind: Kind) {
-    let grid = Grid::connected(&all(kind, 4), "");
+    let grid = RecordedGrid::connected(&all(kind, 4), "");
     let watch = grid.watch(0);
     grid.stop(0);
     sleep(3 * SECOND);
@@ -97,7 +97,7 @@ pub(crate) fn a_resumed_server_reports_no_phantom_sessions(kind: Kind) {
 /// Its peers' suspicion timeout is longer than the pause, its own is shorter: only the bytes that
 /// wait in its sockets show it that its peers are alive.
 pub(crate) fn a_paused_server_suspects_no_live_peer(kind: Kind) {
-    let mut grid = Grid::new(&all(kind, 3), "");
+    let mut grid = RecordedGrid::new(&all(kind, 3), "");
     for id in [0, 2] {
         grid.set_options(id, "--suspicion 25000");
     }
@@ -123,7 +123,7 @@ pub(crate) fn a_pause_of_the_whole_grid_breaks_no_session(kind: Kind) {
     } else {
         ("--heartbeat 1500 --suspicion 3000", 4 * SECOND)
     };
-    let grid = Grid::connected(&all(kind, 3), options);
+    let grid = RecordedGrid::connected(&all(kind, 3), options);
     let watches = [0, 1, 2].map(|id| grid.watch(id));
     let pump = Pump::start(&grid, &[0, 1, 2]);
     for id in grid.ids() {
@@ -141,13 +141,13 @@ pub(crate) fn a_pause_of_the_whole_grid_breaks_no_session(kind: Kind) {
 }
 
 pub(crate) fn a_restart_before_detection_is_accepted(kind: Kind) {
-    let mut grid = Grid::connected(&all(kind, 3), long_timeouts());
+    let mut grid = RecordedGrid::connected(&all(kind, 3), long_timeouts());
     // The stopped server notices none of this.
     for (observer, victim) in [(0, 2), (2, 1)] {
         grid.stop(observer);
         let mut master = grid.master(victim);
         for number in 0..200 {
-            master.send_line(&format!("broadcast {}", text(victim, number)));
+            master.send(&format!("broadcast {}", text(victim, number)));
         }
         let witness = 3 - observer - victim;
         complete(&grid, witness, &[(victim, 200)]);
@@ -174,7 +174,7 @@ pub(crate) fn a_restart_before_detection_is_accepted(kind: Kind) {
 
 pub(crate) fn shutdown_under_load_loses_no_accepted_message(kind: Kind) {
     for signal in [Signal::TERM, Signal::INT] {
-        let mut grid = Grid::connected(&all(kind, 3), long_timeouts());
+        let mut grid = RecordedGrid::connected(&all(kind, 3), long_timeouts());
         let watch = grid.watch(0);
         let mut master = grid.master(0);
         let flood = thread::spawn(move || {
@@ -208,7 +208,7 @@ pub(crate) fn shutdown_under_load_loses_no_accepted_message(kind: Kind) {
 }
 
 pub(crate) fn a_taken_port_ends_only_the_new_process(kind: Kind) {
-    let grid = Grid::connected(&all(kind, 2), long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 2), long_timeouts());
     let pump = Pump::start(&grid, &[0, 1]);
     for id in grid.ids() {
         assert_eq!(grid.start_duplicate(id), Some(1));
@@ -218,13 +218,13 @@ pub(crate) fn a_taken_port_ends_only_the_new_process(kind: Kind) {
 }
 
 pub(crate) fn the_grid_reconnects_after_twenty_kills(kind: Kind) {
-    let mut grid = Grid::connected(&all(kind, 4), long_timeouts());
+    let mut grid = RecordedGrid::connected(&all(kind, 4), long_timeouts());
     let mut steady = grid.master(3);
     let rounds = if long() { 5 } else { 1 };
     let mut sent = 0;
     for round in 0..rounds * 20 {
         let victim = (round * 2) % 3;
-        steady.send_line(&format!("broadcast {}", text(3, sent)));
+        steady.send(&format!("broadcast {}", text(3, sent)));
         sent += 1;
         grid.kill(victim);
         if round % 3 == 0 {
@@ -250,7 +250,7 @@ pub(crate) fn the_grid_reconnects_after_twenty_kills(kind: Kind) {
 }
 
 pub(crate) fn sixteen_servers_restarted_at_once_reconnect(kind: Kind) {
-    let mut grid = Grid::new(&all(kind, 16), long_timeouts());
+    let mut grid = RecordedGrid::new(&all(kind, 16), long_timeouts());
     grid.start_all();
     within("16 servers start", grid.wait_connected(), 3 * SECOND);
     grid.ids().into_iter().for_each(|id| grid.kill(id));

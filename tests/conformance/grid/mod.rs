@@ -1,43 +1,41 @@
 //! A grid of real processes on a private loopback address, with every server recorded. When a case
 //! drops its grid, all recordings are replayed and must match.
 
-pub(crate) mod master;
 pub(crate) mod permit;
 pub(crate) mod pump;
 pub(crate) mod raw_client;
 #[path = "../../server/mod.rs"]
-mod server;
+pub(crate) mod server;
+pub(crate) mod watch;
 
-use master::{Master, Watch};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-pub(crate) use server::last_release;
+use rustix::process::{Pid, kill_process_group};
+use server::{
+    BINARY, Folder, Master, Process, Signal, TIMEOUT, command, files, folder, host, resident,
+    until_within,
+};
+pub(crate) use server::{last_release, link_port, master_port};
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
-use std::fs;
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio, id};
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{panicking, sleep};
 use std::time::{Duration, Instant};
+use watch::Watch;
 
-/// The time limit for a condition.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeouts so long that no live server is suspected, however busy the machine, for cases in which
 /// every message must arrive.
 const LONG_TIMEOUTS: &str = "--suspicion 25000 --greeting 25000 --dial 25000";
-/// The number of texts that [`Grid::check_delivery`] has broadcast.
+/// The number of texts that [`RecordedGrid::check_delivery`] has broadcast.
 static DELIVERY_CHECKS: AtomicUsize = AtomicUsize::new(0);
-const BASE: u16 = 3000;
-const MASTERS: u16 = 10_000;
 
 /// The binary under test: this build's, or the one of another release that `CHATROOM_TEST_BINARY`
 /// names, to see a case fail with it.
 pub(crate) fn binary() -> OsString {
     let other = env::var_os("CHATROOM_TEST_BINARY");
-    other.unwrap_or_else(|| env!("CARGO_BIN_EXE_chatroom").into())
+    other.unwrap_or_else(|| BINARY.into())
 }
 
 /// A server program that shares no code with ours, named by `CHATROOM_TEST_PROCESS`.
@@ -55,12 +53,9 @@ pub(crate) fn timeout() -> Duration {
 }
 
 /// Kills a server and its process group, if it leads one.
-fn kill_group(child: &mut Child) {
-    let pid = Pid::from_raw(child.id() as i32).unwrap();
+fn kill_group(process: Process) {
     // Our servers run in the test's process group, so there is no such group to kill.
-    let _ = kill_process_group(pid, Signal::KILL);
-    let _ = child.kill();
-    child.wait().unwrap();
+    let _ = kill_process_group(Pid::from_child(&process), Signal::KILL);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +70,13 @@ pub(crate) enum Kind {
     Foreign,
     /// The same, but it broadcasts before its first ping.
     MsgFirst,
+}
+
+impl Kind {
+    /// The value of `--runtime`.
+    pub(crate) fn runtime(self) -> &'static str {
+        if self == Self::Smol { "smol" } else { "std" }
+    }
 }
 
 /// Whether time bounds are asserted, which needs an idle machine. Servers then also run with their
@@ -100,20 +102,9 @@ pub(crate) fn within(what: &str, took: Duration, bound: Duration) {
 }
 
 /// Waits until `holds` returns true, and returns how long that took.
-///
-/// # Panics
-/// After [`timeout`].
-pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) -> Duration {
-    let begin = Instant::now();
-    loop {
-        let asked = Instant::now();
-        if holds() {
-            return begin.elapsed();
-        }
-        assert!(begin.elapsed() < timeout(), "not in time: {what}");
-        // At most half of the time is spent in `holds`.
-        sleep(asked.elapsed().max(Duration::from_millis(3)));
-    }
+#[track_caller]
+pub(crate) fn until(what: &str, holds: impl FnMut() -> bool) -> Duration {
+    until_within(timeout(), what, holds)
 }
 
 /// `n` servers of one kind.
@@ -122,9 +113,9 @@ pub(crate) fn all(kind: Kind, n: usize) -> Vec<Kind> {
 }
 
 /// A grid of processes, killed on drop.
-pub(crate) struct Grid {
+pub(crate) struct RecordedGrid {
     pub(crate) host: Ipv4Addr,
-    folder: PathBuf,
+    folder: Folder,
     options: String,
     slots: Vec<Slot>,
 }
@@ -136,23 +127,17 @@ struct Slot {
     options: String,
     /// The limit on file descriptors of the process.
     descriptors: Option<u32>,
-    process: Option<Child>,
+    process: Option<Process>,
 }
 
-impl Grid {
+impl RecordedGrid {
     /// Creates a grid without starting it. `options` apply to all servers of ours.
     pub(crate) fn new(kinds: &[Kind], options: &str) -> Self {
-        static USED: AtomicU8 = AtomicU8::new(1);
-        let [.., a, b] = id().to_be_bytes();
-        let number = USED.fetch_add(1, Ordering::Relaxed);
         let host = match other_process() {
             // Other programs use only this address, so their cases run one at a time.
             Some(_) => Ipv4Addr::LOCALHOST,
-            None => Ipv4Addr::new(127, 192 | (a & 63), b, number),
+            None => host(),
         };
-        let name = format!("grid-{}-{number}", id());
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        fs::create_dir_all(&folder).unwrap();
         let slot = |&kind: &Kind| Slot {
             kind,
             options: String::new(),
@@ -161,7 +146,7 @@ impl Grid {
         };
         Self {
             host,
-            folder,
+            folder: folder(),
             options: options.to_owned(),
             slots: kinds.iter().map(slot).collect(),
         }
@@ -199,31 +184,23 @@ impl Grid {
         self.slots[id].descriptors = Some(most);
     }
 
-    pub(crate) fn link_port(id: usize) -> u16 {
-        BASE + id as u16
-    }
-
-    pub(crate) fn master_port(id: usize) -> u16 {
-        MASTERS + id as u16
-    }
-
     fn command(&self, id: usize) -> Command {
         let slot = &self.slots[id];
-        let place = [id, self.slots.len(), usize::from(Self::master_port(id))];
+        let place = [id, self.slots.len(), usize::from(master_port(id))];
         let place = place.map(|value| value.to_string());
         let other = other_process();
         let binary = other.clone().unwrap_or_else(binary);
         let mut command = match (slot.kind, slot.descriptors) {
-            (Kind::Std | Kind::Smol, None) => Command::new(binary),
+            (Kind::Std | Kind::Smol, None) => command(binary),
             (Kind::Std | Kind::Smol, Some(most)) => {
-                let mut shell = Command::new("sh");
+                let mut shell = command("sh");
                 let script = format!("ulimit -n {most}; exec \"$0\" \"$@\"");
                 shell.args(["-c", &script]).arg(binary);
                 shell
             }
-            (Kind::Last, _) => Command::new(last_release().expect("the last release")),
+            (Kind::Last, _) => command(last_release().expect("the last release")),
             (Kind::Foreign | Kind::MsgFirst, _) => {
-                let mut python = Command::new("python3");
+                let mut python = command("python3");
                 python.arg(concat!(
                     env!("CARGO_MANIFEST_DIR"),
                     "/tests/foreign/foreign.py"
@@ -231,25 +208,15 @@ impl Grid {
                 python
             }
         };
-        for (name, _) in env::vars_os() {
-            if name.to_string_lossy().starts_with("CHATROOM_") {
-                command.env_remove(name);
-            }
-        }
         command.env("CHATROOM_HOST", self.host.to_string());
-        command.env("CHATROOM_BASE_PORT", BASE.to_string());
+        command.env("CHATROOM_BASE_PORT", link_port(0).to_string());
         match slot.kind {
             Kind::Std | Kind::Smol if other.is_some() => {
                 command.args(place).process_group(0);
             }
             Kind::Std | Kind::Smol | Kind::Last => {
-                let runtime = if slot.kind == Kind::Smol {
-                    "smol"
-                } else {
-                    "std"
-                };
                 command.arg("serve").args(place);
-                command.args(["--runtime", runtime, "--log", "error"]);
+                command.args(["--runtime", slot.kind.runtime(), "--log", "error"]);
                 // If an option is given twice, the last one counts.
                 let words = [&self.options, &slot.options].map(|o| o.split_whitespace());
                 let words: Vec<_> = words.into_iter().flatten().collect();
@@ -259,7 +226,7 @@ impl Grid {
                 }
                 // Recordings of the last release cannot be replayed.
                 if slot.kind != Kind::Last {
-                    command.arg("--record").arg(&self.folder);
+                    command.arg("--record").arg(&*self.folder);
                 }
             }
             Kind::Foreign => {
@@ -269,12 +236,11 @@ impl Grid {
                 command.args(place).arg("--msg-first");
             }
         }
-        command.stdin(Stdio::null());
         command
     }
 
     pub(crate) fn start(&mut self, id: usize) {
-        let child = self.command(id).spawn().unwrap();
+        let child = Process::start(&mut self.command(id)).unwrap();
         let slot = &mut self.slots[id];
         assert!(slot.process.is_none(), "server {id} runs");
         slot.process = Some(child);
@@ -293,18 +259,21 @@ impl Grid {
         command.status().unwrap().code()
     }
 
+    fn process(&self, id: usize) -> &Process {
+        self.slots[id].process.as_ref().expect("it runs")
+    }
+
     pub(crate) fn pid(&self, id: usize) -> u32 {
-        self.slots[id].process.as_ref().expect("it runs").id()
+        self.process(id).id()
     }
 
     pub(crate) fn signal(&self, id: usize, signal: Signal) {
-        let pid = Pid::from_raw(self.pid(id) as i32).unwrap();
-        kill_process(pid, signal).unwrap();
+        self.process(id).signal(signal);
     }
 
     /// SIGKILL.
     pub(crate) fn kill(&mut self, id: usize) {
-        kill_group(&mut self.slots[id].process.take().expect("it runs"));
+        kill_group(self.slots[id].process.take().expect("it runs"));
     }
 
     /// SIGSTOP.
@@ -320,17 +289,12 @@ impl Grid {
     /// Waits until a server has ended, and returns its exit status.
     pub(crate) fn wait_exit(&mut self, id: usize) -> Option<i32> {
         let mut child = self.slots[id].process.take().expect("it runs");
-        let mut status = None;
-        until("the server ends", || {
-            status = child.try_wait().unwrap();
-            status.is_some()
-        });
-        status.and_then(|status| status.code())
+        child.wait_within(timeout()).expect("it ends").code()
     }
 
     /// Connects to the master port of a server.
     pub(crate) fn master(&self, id: usize) -> Master {
-        Master::new(self.host, Self::master_port(id))
+        Master::connect((self.host, master_port(id)), timeout())
     }
 
     pub(crate) fn watch(&self, id: usize) -> Watch {
@@ -356,9 +320,7 @@ impl Grid {
 
     /// The resident memory of a server, in bytes.
     pub(crate) fn memory(&self, id: usize) -> usize {
-        let statm = fs::read_to_string(format!("/proc/{}/statm", self.pid(id))).unwrap();
-        let pages: usize = statm.split(' ').nth(1).unwrap().parse().unwrap();
-        pages * rustix::param::page_size()
+        resident(self.pid(id)).expect("it runs") as usize
     }
 
     /// Waits until every server reports all servers as alive.
@@ -377,7 +339,7 @@ impl Grid {
                 "reach.{from}.{}",
                 DELIVERY_CHECKS.fetch_add(1, Ordering::Relaxed)
             );
-            sender.send_line(&format!("broadcast {text}"));
+            sender.send(&format!("broadcast {text}"));
             let begin = Instant::now();
             while begin.elapsed() < Duration::from_secs(2) {
                 if receivers.iter_mut().all(|m| m.get().contains(&text)) {
@@ -396,23 +358,20 @@ impl Grid {
                 if !matches!(child.try_wait(), Ok(None)) {
                     dead.push(id);
                 }
-                kill_group(&mut child);
+                kill_group(child);
             }
         }
         dead
     }
 
     fn replay(&self) {
-        let entries = fs::read_dir(&self.folder).unwrap();
+        let mut files = files(&self.folder);
         // A server that was killed before it did anything leaves an empty file.
-        let files: Vec<_> = (entries.map(|entry| entry.unwrap()))
-            .filter(|entry| entry.metadata().unwrap().len() > 0)
-            .map(|entry| entry.path())
-            .collect();
+        files.retain(|path| path.metadata().unwrap().len() > 0);
         if files.is_empty() {
             return;
         }
-        let mut command = Command::new(binary());
+        let mut command = command(binary());
         let output = command.arg("replay").args(&files).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -423,15 +382,13 @@ impl Grid {
     }
 }
 
-impl Drop for Grid {
+impl Drop for RecordedGrid {
     fn drop(&mut self) {
         let dead = self.kill_all();
         if panicking() {
-            eprintln!("the recordings are in {}", self.folder.display());
             return;
         }
         assert!(dead.is_empty(), "servers {dead:?} ended unexpectedly");
         self.replay();
-        fs::remove_dir_all(&self.folder).unwrap();
     }
 }

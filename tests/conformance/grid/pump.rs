@@ -1,6 +1,6 @@
 //! Broadcasts in the background, and checks of the logs that receive them.
 
-use super::{Grid, until};
+use super::{RecordedGrid, until};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -16,7 +16,7 @@ pub(crate) struct Pump {
 }
 
 impl Pump {
-    pub(crate) fn start(grid: &Grid, ids: &[usize]) -> Self {
+    pub(crate) fn start(grid: &RecordedGrid, ids: &[usize]) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let senders = ids.iter().map(|&id| {
             let mut master = grid.master(id);
@@ -27,7 +27,7 @@ impl Pump {
                 let mut count = 0;
                 // At least one, however late the thread runs.
                 while count == 0 || !stop.load(Ordering::Relaxed) {
-                    master.send_line(&format!("broadcast {}", text(id, count)));
+                    master.send(&format!("broadcast {}", text(id, count)));
                     count += 1;
                     thread::sleep(PAUSE);
                 }
@@ -54,7 +54,7 @@ impl Pump {
     }
 
     /// Stops, and waits until each of its servers has every broadcast once and in order.
-    pub(crate) fn stop_and_check(self, grid: &Grid) {
+    pub(crate) fn stop_and_check(self, grid: &RecordedGrid) {
         let counts = self.stop();
         for &(id, _) in &counts {
             complete(grid, id, &counts);
@@ -66,7 +66,7 @@ impl Pump {
 /// buffers. Returns the number of broadcasts. Waits for `readers` after every 100 texts; otherwise
 /// a busy machine might get them dropped too.
 pub(crate) fn broadcast_until_dropped(
-    grid: &Grid,
+    grid: &RecordedGrid,
     stalled: usize,
     readers: &[usize],
     mut each_piece: impl FnMut(),
@@ -78,7 +78,7 @@ pub(crate) fn broadcast_until_dropped(
     until("the stalled peer is dropped", || {
         each_piece();
         for _ in 0..100 {
-            master.send_line(&format!("broadcast {} {filler}", text(0, count)));
+            master.send(&format!("broadcast {} {filler}", text(0, count)));
             count += 1;
         }
         until("the readers have every text", || {
@@ -95,7 +95,7 @@ pub(crate) fn text(id: usize, number: usize) -> String {
 
 /// Waits until the log of `id` has all broadcasts in `counts`, and asserts that those of each
 /// sender are in order and without duplicates.
-pub(crate) fn complete(grid: &Grid, id: usize, counts: &[(usize, usize)]) {
+pub(crate) fn complete(grid: &RecordedGrid, id: usize, counts: &[(usize, usize)]) {
     let mut master = grid.master(id);
     for &(sender, count) in counts {
         let what = format!("{count} messages of {sender} at {id}");

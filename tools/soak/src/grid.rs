@@ -6,19 +6,16 @@ use crate::ledger::{Ledger, Outage, STALL};
 use crate::report::{Actions, Report, Series};
 use crate::sample::Usage;
 use crate::{Runtimes, Settings};
+use chatroom_kit::{Master, Process, Signal, command, host, link_port, master_port, retry};
 use fastrand::Rng;
-use rustix::process::Signal;
-use std::env;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, Stdio, id};
+use std::process::id;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-const BASE_LINK_PORT: u16 = 3000;
-const BASE_MASTER_PORT: u16 = 10_000;
 /// The exit status after a master's `crash`.
 const CRASHED: i32 = 3;
 /// How long a server may take to end; it sends pending bytes for at most a second.
@@ -46,7 +43,7 @@ struct Slot {
     series: Series,
 }
 
-pub(crate) struct Grid<'a> {
+pub(crate) struct Soak<'a> {
     settings: &'a Settings,
     host: Ipv4Addr,
     rng: Rng,
@@ -60,11 +57,9 @@ pub(crate) struct Grid<'a> {
     cpu: u64,
 }
 
-impl<'a> Grid<'a> {
+impl<'a> Soak<'a> {
     pub(crate) fn new(settings: &'a Settings) -> Self {
-        let n = settings.servers;
-        let [.., a, b] = id().to_be_bytes();
-        let host = Ipv4Addr::new(127, 16 | (a & 15), b, 200);
+        let (n, host) = (settings.servers, host());
         let slot = |_| Slot {
             incarnation: None,
             starts_at: Some(Instant::now()),
@@ -72,8 +67,8 @@ impl<'a> Grid<'a> {
             usage: Usage::default(),
             series: Series::default(),
         };
-        let links = (0..n).map(|id| BASE_LINK_PORT + id as u16).collect();
-        let masters = (0..n).map(|id| BASE_MASTER_PORT + id as u16).collect();
+        let links = (0..n).map(link_port).collect();
+        let masters = (0..n).map(master_port).collect();
         let adversary = Adversary::new(host, links, masters, settings.seed);
         Self {
             settings,
@@ -126,7 +121,7 @@ impl<'a> Grid<'a> {
     }
 
     fn master(&self, id: usize) -> SocketAddr {
-        SocketAddr::from((self.host, BASE_MASTER_PORT + id as u16))
+        SocketAddr::from((self.host, master_port(id)))
     }
 
     fn n(&self) -> usize {
@@ -144,31 +139,15 @@ impl<'a> Grid<'a> {
             Runtimes::Smol => "smol",
             Runtimes::Mixed => ["std", "smol"][self.rng.usize(..2)],
         };
-        let mut command = Command::new(&self.settings.binary);
-        for (name, _) in env::vars_os() {
-            if name.to_string_lossy().starts_with("CHATROOM_") {
-                command.env_remove(name);
-            }
-        }
-        command.arg("serve");
-        command.args(
-            [id, self.n(), usize::from(BASE_MASTER_PORT) + id].map(|number| number.to_string()),
-        );
-        command.args(["--host", &self.host.to_string(), "--runtime", runtime]);
-        command.args(["--base-port", &BASE_LINK_PORT.to_string(), "--log", "error"]);
+        let (n, host, master) = (self.n(), self.host, self.master(id));
+        let port = master.port();
+        let words = format!("serve {id} {n} {port} --host {host} --runtime {runtime} --log error");
         let slot = &mut self.slots[id];
         // Before the process starts: nothing that was accepted earlier may be in its log.
         let (number, floors) = lock(&self.ledger).start_incarnation(id, Instant::now());
-        let child = command.stdin(Stdio::null()).spawn()?;
-        let master = SocketAddr::from((self.host, BASE_MASTER_PORT + id as u16));
-        let ledger = &self.ledger;
-        slot.incarnation = Some(Incarnation::new(
-            child,
-            (id, number),
-            &floors,
-            master,
-            ledger,
-        ));
+        let process = Process::start(command(&self.settings.binary).args(words.split(' ')))?;
+        let incarnation = Incarnation::new(process, (id, number), &floors, master, &self.ledger);
+        slot.incarnation = Some(incarnation);
         slot.starts_at = None;
         Ok(())
     }
@@ -176,7 +155,7 @@ impl<'a> Grid<'a> {
     fn resume(&mut self, id: usize) {
         self.slots[id].resumes_at = None;
         if let Some(incarnation) = &self.slots[id].incarnation {
-            incarnation.signal(Signal::CONT);
+            incarnation.process.signal(Signal::CONT);
             lock(&self.ledger).record_resume(id, Instant::now());
         }
     }
@@ -198,7 +177,7 @@ impl<'a> Grid<'a> {
     fn replace_dead(&mut self) -> io::Result<()> {
         for id in 0..self.n() {
             if let Some(incarnation) = &mut self.slots[id].incarnation
-                && let Some(status) = incarnation.exit_status()?
+                && let Some(status) = incarnation.process.try_wait()?
             {
                 incarnation.expect_exit();
                 self.violation(format!(
@@ -238,7 +217,7 @@ impl<'a> Grid<'a> {
         // The expected exit: a code, or the signal that was sent.
         let (code, signal) = match way {
             0 if !stopped => {
-                incarnation.signal(Signal::TERM);
+                incarnation.process.signal(Signal::TERM);
                 self.actions.ends += 1;
                 (Some(0), Signal::TERM)
             }
@@ -247,13 +226,13 @@ impl<'a> Grid<'a> {
                 let told = TcpStream::connect_timeout(&master, Duration::from_millis(200))
                     .and_then(|mut socket| socket.write_all(b"crash\n"));
                 if told.is_err() {
-                    incarnation.signal(Signal::KILL);
+                    incarnation.process.signal(Signal::KILL);
                 }
                 self.actions.crashes += 1;
                 (Some(CRASHED), Signal::KILL)
             }
             _ => {
-                incarnation.signal(Signal::KILL);
+                incarnation.process.signal(Signal::KILL);
                 self.actions.kills += 1;
                 (None, Signal::KILL)
             }
@@ -280,7 +259,7 @@ impl<'a> Grid<'a> {
         let slot = &mut self.slots[id];
         if let (Some(incarnation), None) = (&slot.incarnation, slot.resumes_at) {
             lock(&self.ledger).record_outage(id, Outage::Stop, Instant::now());
-            incarnation.signal(Signal::STOP);
+            incarnation.process.signal(Signal::STOP);
             slot.resumes_at = Some(now + Duration::from_millis(millis));
             match long {
                 true => self.actions.long_stops += 1,
@@ -352,7 +331,7 @@ impl<'a> Grid<'a> {
             let Some(usage) = slot
                 .incarnation
                 .as_ref()
-                .and_then(|incarnation| Usage::of(incarnation.pid()))
+                .and_then(|incarnation| Usage::of(incarnation.process.id()))
             else {
                 continue;
             };
@@ -386,22 +365,19 @@ impl<'a> Grid<'a> {
 
     /// Waits until every server lists all servers as alive.
     fn wait_until_connected(&mut self) {
-        let begin = Instant::now();
         let ids: Vec<_> = (0..self.n()).map(|id| id.to_string()).collect();
-        let wanted = format!("alive {}\n", ids.join(","));
-        let mut replies = vec![String::new(); self.n()];
-        while begin.elapsed() < CONDITION_LIMIT {
-            for (id, reply) in replies.iter_mut().enumerate() {
-                *reply = alive(self.master(id)).unwrap_or_else(|error| error.to_string());
-            }
-            if replies.iter().all(|reply| *reply == wanted) {
-                return;
-            }
-            sleep(Duration::from_millis(5));
+        let wanted = format!("alive {}", ids.join(","));
+        let connected = retry(CONDITION_LIMIT, || {
+            let ask = |id| alive(self.master(id)).unwrap_or_else(|error| error.to_string());
+            let replies: Vec<_> = (0..self.n()).map(ask).collect();
+            let is_whole = replies.iter().all(|reply| *reply == wanted);
+            is_whole.then_some(()).ok_or(replies)
+        });
+        if let Err(replies) = connected {
+            self.violation(format!(
+                "11 accuracy: not fully connected {CONDITION_LIMIT:?} after the last fault: {replies:?}"
+            ));
         }
-        self.violation(format!(
-            "11 accuracy: not fully connected {CONDITION_LIMIT:?} after the last fault: {replies:?}"
-        ));
     }
 
     /// Waits until every server has the last text of every server, and every log was compared.
@@ -480,7 +456,7 @@ impl<'a> Grid<'a> {
                     return;
                 };
                 let log = incarnation.progress().log_bytes;
-                let Some(usage) = Usage::of(incarnation.pid()) else {
+                let Some(usage) = Usage::of(incarnation.process.id()) else {
                     return;
                 };
                 let first = slot
@@ -518,7 +494,7 @@ impl<'a> Grid<'a> {
             if let Some(incarnation) = &slot.incarnation {
                 incarnation.expect_exit();
                 lock(&self.ledger).record_outage(id, Outage::Shutdown, Instant::now());
-                incarnation.signal(Signal::TERM);
+                incarnation.process.signal(Signal::TERM);
             }
         }
         for id in 0..self.n() {
@@ -584,10 +560,6 @@ fn record_stalls(ledger: &Arc<Mutex<Ledger>>) {
 
 /// Returns a server's reply to `alive` on a new connection.
 fn alive(master: SocketAddr) -> io::Result<String> {
-    let mut socket = TcpStream::connect_timeout(&master, CONDITION_LIMIT)?;
-    socket.set_read_timeout(Some(CONDITION_LIMIT))?;
-    socket.write_all(b"alive\n")?;
-    let mut line = String::new();
-    BufReader::new(socket).read_line(&mut line)?;
-    Ok(line)
+    let socket = TcpStream::connect_timeout(&master, CONDITION_LIMIT)?;
+    Master::new(socket, CONDITION_LIMIT)?.try_ask("alive")
 }

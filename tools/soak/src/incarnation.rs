@@ -4,21 +4,19 @@
 use crate::judge::{Digest, Judge};
 use crate::ledger::Ledger;
 use crate::text::{self, Identity};
-use rustix::process::{Pid, Signal, kill_process};
+use chatroom_kit::{Process, TIMEOUT, retry};
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, ExitStatus};
+use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, sleep};
+use std::thread;
 use std::time::{Duration, Instant};
 
 /// The number of requests that may be queued for a server that is slow or stopped.
 const MAX_QUEUED: usize = 64;
-/// How long a server may take to open its master port.
-const CONNECT_LIMIT: Duration = Duration::from_secs(30);
 /// The number of bytes written at one time.
 const CHUNK: usize = 64 << 10;
 
@@ -53,7 +51,7 @@ struct Shared {
 
 /// A process and the threads that control and watch it.
 pub(crate) struct Incarnation {
-    child: Child,
+    pub(crate) process: Process,
     requests: SyncSender<Request>,
     shared: Arc<Shared>,
 }
@@ -63,9 +61,9 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Incarnation {
-    /// Controls and watches `child`, which is incarnation `number` of server `id`.
+    /// Controls and watches `process`, which is incarnation `number` of server `id`.
     pub(crate) fn new(
-        child: Child,
+        process: Process,
         (id, number): (usize, u32),
         floors: &[(u32, u64)],
         master: SocketAddr,
@@ -94,14 +92,10 @@ impl Incarnation {
             }
         });
         Self {
-            child,
+            process,
             requests,
             shared,
         }
-    }
-
-    pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
     }
 
     /// Queues a request. Returns false if the queue is full.
@@ -118,38 +112,18 @@ impl Incarnation {
         self.shared.exit_expected.store(true, Ordering::Release);
     }
 
-    pub(crate) fn signal(&self, signal: Signal) {
-        if let Some(pid) = Pid::from_raw(self.pid() as i32) {
-            // `exit_status` detects a process that is gone.
-            let _ = kill_process(pid, signal);
-        }
-    }
-
-    pub(crate) fn exit_status(&mut self) -> io::Result<Option<ExitStatus>> {
-        self.child.try_wait()
-    }
-
     /// Waits for the process to end, and kills it after `limit`.
     pub(crate) fn wait_for_exit(&mut self, limit: Duration) -> io::Result<ExitStatus> {
-        let until = Instant::now() + limit;
-        loop {
-            if let Some(status) = self.exit_status()? {
-                return Ok(status);
-            }
-            if Instant::now() > until {
-                self.child.kill()?;
-                return self.child.wait();
-            }
-            sleep(Duration::from_millis(2));
+        if self.process.wait_within(limit).is_none() {
+            self.process.kill()?;
         }
+        self.process.wait()
     }
 }
 
 impl Drop for Incarnation {
     fn drop(&mut self) {
         self.expect_exit();
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -166,14 +140,12 @@ impl Shared {
         judge: Judge,
         requests: &Receiver<Request>,
     ) -> io::Result<()> {
-        let begin = Instant::now();
-        let mut socket = loop {
-            match TcpStream::connect(master) {
-                Ok(socket) => break socket,
-                Err(error) if begin.elapsed() > CONNECT_LIMIT => return Err(error),
-                Err(_) if self.exit_expected.load(Ordering::Acquire) => return Ok(()),
-                Err(_) => sleep(Duration::from_millis(2)),
-            }
+        let connected = retry(TIMEOUT, || match TcpStream::connect(master) {
+            Err(_) if self.exit_expected.load(Ordering::Acquire) => Ok(None),
+            connected => connected.map(Some),
+        });
+        let Some(mut socket) = connected? else {
+            return Ok(());
         };
         socket.set_nodelay(true)?;
         lock(&self.progress).pending_gets.push_back(0);

@@ -62,7 +62,7 @@ pub struct Settings {
 /// # Errors
 /// If processes cannot be started or inspected. Violations are in the report.
 pub fn run(settings: &Settings) -> io::Result<Report> {
-    grid::Grid::new(settings).run()
+    grid::Soak::new(settings).run()
 }
 
 /// Parses a duration such as 90s, 60m or 8h, of a week at most.

@@ -17,16 +17,14 @@ impl Usage {
     /// Returns the usage of process `pid`, or `None` if it is gone.
     #[must_use]
     pub fn of(pid: u32) -> Option<Self> {
-        let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
-        let pages: u64 = read("statm")?.split(' ').nth(1)?.parse().ok()?;
-        let stat = read("stat")?;
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The process name in parentheses may contain any character.
         let (_, fields) = stat.rsplit_once(") ")?;
         let ticks: u64 = (fields.split(' ').skip(11).take(2))
             .filter_map(|field| field.parse::<u64>().ok())
             .sum();
         Some(Self {
-            resident: pages * rustix::param::page_size() as u64,
+            resident: chatroom_kit::resident(pid)?,
             descriptors: fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as u64,
             cpu: ticks * 1000 / rustix::param::clock_ticks_per_second(),
         })

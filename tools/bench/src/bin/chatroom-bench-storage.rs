@@ -2,6 +2,7 @@
 //! they are durable, and a bare loop of writes and syncs in the same directory for comparison.
 
 use chatroom_driver::{Addresses, Error, NoObserver, Outcome, Remotes, Stop, Stopper};
+use chatroom_kit::Folder;
 use chatroom_storage::testing::{Counter, CounterConfig, RECORD};
 use clap::Parser;
 use std::fs::File;
@@ -45,12 +46,7 @@ struct Options {
 
 fn main() -> Res<()> {
     let options = Options::parse();
-    let name = format!("chatroom-bench-storage-{}", std::process::id());
-    let directory = options.directory.join(name);
-    std::fs::create_dir_all(&directory)?;
-    let measured = measure(&options, &directory);
-    std::fs::remove_dir_all(&directory)?;
-    print(&measured?);
+    print(&measure(&options, &Folder::new(&options.directory)?)?);
     Ok(())
 }
 

@@ -1,17 +1,14 @@
 //! The grid, run by `chatroom up`: the actions of its page kill and stop servers, and cut links.
 
 use super::Settings;
-use rustix::process::{Pid, Signal, kill_process};
+use chatroom_kit::{Process, Signal, TIMEOUT, command};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use std::process::Stdio;
 
 /// A running grid, which ends when this is dropped.
-pub(super) struct Grid {
-    child: Child,
+pub(super) struct UpGrid {
+    child: Process,
     page: SocketAddr,
     token: String,
     /// The addresses at which its servers accept clients.
@@ -22,15 +19,12 @@ fn unexpected(what: &str) -> io::Error {
     io::Error::other(format!("`chatroom up` did not report its {what}"))
 }
 
-impl Grid {
+impl UpGrid {
     pub(super) fn start(settings: &Settings) -> io::Result<Self> {
-        let mut child = Command::new(&settings.binary)
-            .arg("up")
-            .arg(settings.servers.to_string())
-            .args(["--protocol", "kv", "--runtime", &settings.runtime])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()?;
+        let mut up = command(&settings.binary);
+        up.args(["up", &settings.servers.to_string()]);
+        up.args(["--protocol", "kv", "--runtime", &settings.runtime]);
+        let mut child = Process::start(up.stdout(Stdio::piped()))?;
         let stdout = child.stdout.take().ok_or_else(|| unexpected("address"))?;
         let address = BufReader::new(stdout)
             .lines()
@@ -86,9 +80,10 @@ impl Grid {
     }
 }
 
-impl Drop for Grid {
+impl Drop for UpGrid {
     fn drop(&mut self) {
-        let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
+        // It has to end its servers.
+        self.child.signal(Signal::TERM);
         let _ = self.child.wait();
     }
 }

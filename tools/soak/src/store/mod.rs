@@ -11,7 +11,7 @@ mod writes;
 use crate::incarnation::lock;
 use client::{Kind, LIMIT, Shared};
 use fastrand::Rng;
-use grid::Grid;
+use grid::UpGrid;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -126,7 +126,7 @@ type Repair = (Instant, String);
 /// # Errors
 /// If processes cannot be started or reached. Violations are in the report.
 pub fn run(settings: &Settings) -> io::Result<Report> {
-    let grid = Grid::start(settings)?;
+    let grid = UpGrid::start(settings)?;
     let mut report = Report::default();
     check_progress(&grid.addresses, &mut report);
     if let Some(violation) = report.violations.pop() {
@@ -198,7 +198,7 @@ fn with_clients<T>(
     result
 }
 
-fn inject_faults(settings: &Settings, grid: &Grid, report: &mut Report) -> io::Result<()> {
+fn inject_faults(settings: &Settings, grid: &UpGrid, report: &mut Report) -> io::Result<()> {
     let mut rng = Rng::with_seed(settings.seed);
     let (mut end, mut rounds) = (Instant::now() + settings.time, 0);
     let mut repairs: Vec<Repair> = Vec::new();
@@ -234,7 +234,7 @@ fn inject_faults(settings: &Settings, grid: &Grid, report: &mut Report) -> io::R
 }
 
 /// Restarts one server after the other, each once the one before serves again.
-fn restart_in_turn(grid: &Grid, report: &mut Report) -> io::Result<()> {
+fn restart_in_turn(grid: &UpGrid, report: &mut Report) -> io::Result<()> {
     for id in 0..grid.addresses.len() {
         grid.perform(&format!("restart {id}"))?;
         wait_for_progress(&grid.addresses, report);
@@ -247,7 +247,7 @@ fn restart_in_turn(grid: &Grid, report: &mut Report) -> io::Result<()> {
 fn perform_random_action(
     rng: &mut Rng,
     servers: usize,
-    grid: &Grid,
+    grid: &UpGrid,
     repairs: &mut Vec<Repair>,
     report: &mut Report,
 ) -> io::Result<()> {

@@ -1,35 +1,35 @@
 //! A client in Python: a process that runs client.py, and is told each call.
 
 use super::client::LIMIT;
+use chatroom_kit::Process;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 const FOLDER: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The process, which ends when this is dropped.
 pub(super) struct Python {
-    child: Child,
+    _process: Process,
     calls: ChildStdin,
     answers: BufReader<ChildStdout>,
 }
 
 impl Python {
     pub(super) fn start(program: &Path, mode: &str, servers: &[String]) -> io::Result<Self> {
-        let child = Command::new(program)
+        let mut command = Command::new(program);
+        command
             .arg(format!("{FOLDER}/client.py"))
             .args([mode, &servers.join(","), &LIMIT.as_secs().to_string()])
             .env("PYTHONPATH", format!("{FOLDER}/../../cli/python"))
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn();
-        let failed = |error| io::Error::other(format!("{}: {error}", program.display()));
-        let mut child = child.map_err(failed)?;
+            .stdout(Stdio::piped());
+        let mut child = Process::start(&mut command)?;
         let calls = child.stdin.take().expect("it is piped");
         let answers = BufReader::new(child.stdout.take().expect("it is piped"));
         Ok(Self {
-            child,
+            _process: child,
             calls,
             answers,
         })
@@ -50,12 +50,5 @@ impl Python {
                 ))
             });
         parsed.ok_or_else(|| io::Error::other(format!("client.py answered {read:?} to {line:?}")))
-    }
-}
-
-impl Drop for Python {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

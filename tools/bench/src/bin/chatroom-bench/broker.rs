@@ -3,17 +3,16 @@
 
 use crate::Res;
 use crate::floor::{self, FanOut};
-use crate::grid::{Process, TIMEOUT};
-use crate::master::Master;
+use crate::grid::{TIMEOUT, pid};
 use crate::probe::{self, Cpu};
 use crate::results::Case;
 use crate::sink::warm_memory;
+use chatroom_kit::{Master, Process, connect};
 use nix::unistd::Pid;
 use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 const PORT: u16 = 14_200;
 /// A byte that is once in each text, and nowhere in what either broker puts around it.
@@ -67,19 +66,13 @@ impl Broker {
         let mut command = Command::new(program);
         command.args(option).arg(file).current_dir(files);
         let command = command.stdin(Stdio::null()).stdout(Stdio::null());
-        Process::start(command.stderr(Stdio::null()))
+        Ok(Process::start(command.stderr(Stdio::null()))?)
     }
 
     /// Returns a connection that receives only texts from now on if it subscribes, and else nothing.
     fn connect(&self, subscribes: bool) -> Res<TcpStream> {
-        let begin = Instant::now();
-        let mut client = loop {
-            match TcpStream::connect(("127.0.0.1", PORT)) {
-                Ok(socket) => break Master::new(socket)?,
-                Err(e) if begin.elapsed() > TIMEOUT => return Err(e.into()),
-                Err(_) => std::thread::sleep(Duration::from_millis(5)),
-            }
-        };
+        let socket = connect(([127, 0, 0, 1], PORT), TIMEOUT)?;
+        let mut client = Master::new(socket, TIMEOUT)?;
         let (request, confirmation) = match (self.kind, subscribes) {
             (Kind::Nats, true) => (
                 "CONNECT {\"verbose\":false}\r\nSUB c 1\r\nPING\r\n",
@@ -89,9 +82,9 @@ impl Broker {
             (Kind::Redis, true) => ("SUBSCRIBE c\r\n", ":1\r"),
             (Kind::Redis, false) => ("PING\r\nCLIENT REPLY OFF\r\n", "+PONG\r"),
         };
-        client.send(request.as_bytes())?;
+        client.write(request.as_bytes())?;
         while client.line()? != confirmation.as_bytes() {}
-        client.socket()
+        Ok(client.reader.into_inner())
     }
 
     /// Publishes `count` texts at once. The CPU time includes that of the subscribers.
@@ -106,7 +99,7 @@ impl Broker {
             Kind::Redis => format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n${bytes}\r\n{text}\r\n"),
         };
         let all = one.repeat(count);
-        let cpu = Cpu::of(&[broker.pid(), Pid::this()])?;
+        let cpu = Cpu::of(&[pid(&broker), Pid::this()])?;
         warm_memory(all.len() * case.n);
         floor::deliver(&cpu, subscribers, MARK, count, count * case.n, || {
             Ok(publisher.write_all(all.as_bytes())?)

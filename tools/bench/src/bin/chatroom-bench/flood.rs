@@ -2,7 +2,7 @@
 
 use crate::Res;
 use crate::floor::FanOut;
-use crate::grid::Grid;
+use crate::grid::{MeasuredGrid, count_texts};
 use crate::probe::Cpu;
 use crate::results::{Case, Entry, Results};
 use crate::sink::warm_memory;
@@ -36,7 +36,7 @@ pub(crate) fn measure(
     deliveries: usize,
 ) -> Res<()> {
     let count = broadcasts(case, deliveries);
-    let mut grid = Grid::start_idle(subject, case.n, &[])?;
+    let mut grid = MeasuredGrid::start_idle(subject, case.n, &[])?;
     let cpu = Cpu::of(&grid.pids()?)?;
     let speakers = if case.all { case.n } else { 1 };
     let per: Vec<usize> = (0..case.n)
@@ -45,10 +45,10 @@ pub(crate) fn measure(
     let mut said = Vec::new();
     for (id, &own) in per.iter().enumerate().take(speakers) {
         let lines = text::broadcasts(id, 0, own, case.bytes);
-        said.push((grid.masters[id].socket()?, lines));
+        said.push((grid.masters[id].socket().try_clone()?, lines));
     }
     // On a connection of its own, which a server that does not know the command may close.
-    let can_count = matches!(grid.connect(0)?.texts(), Ok(Some(_)));
+    let can_count = matches!(count_texts(&mut grid.connect(0)?), Ok(Some(_)));
     warm_memory(count * case.n * (case.bytes + 1));
     let (used, begin) = (cpu.used()?, Instant::now());
     let (end, used_at_end) = std::thread::scope(|scope| -> Res<_> {
@@ -75,10 +75,10 @@ pub(crate) fn measure(
 }
 
 /// Waits until every server has `count` texts. Returns the time, and the CPU time used until then.
-fn until_delivered(grid: &mut Grid, cpu: &Cpu, count: usize) -> Res<(Instant, Duration)> {
+fn until_delivered(grid: &mut MeasuredGrid, cpu: &Cpu, count: usize) -> Res<(Instant, Duration)> {
     let begin = Instant::now();
     for master in &mut grid.masters {
-        while master.texts()?.ok_or("a status without texts")? < count {
+        while count_texts(master)?.ok_or("a status without texts")? < count {
             if begin.elapsed() > TIMEOUT {
                 return Err("texts were still missing after two minutes".into());
             }
@@ -116,7 +116,7 @@ pub(crate) fn paced(
     rate: u32,
     span: Duration,
 ) -> Res<()> {
-    let mut grid = Grid::start_idle(subject, case.n, &[])?;
+    let mut grid = MeasuredGrid::start_idle(subject, case.n, &[])?;
     let cpu = Cpu::of(&grid.pids()?)?;
     let (used, begin) = (cpu.used()?, Instant::now());
     std::thread::sleep(span);
@@ -126,7 +126,7 @@ pub(crate) fn paced(
     for number in 0..count {
         let due = begin + Duration::from_secs(1) * u32::try_from(number)? / rate;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        grid.masters[0].send(&text::broadcasts(0, number, 1, case.bytes))?;
+        grid.masters[0].write(&text::broadcasts(0, number, 1, case.bytes))?;
     }
     std::thread::sleep(Duration::from_millis(50));
     let beyond = (cpu.used()? - used).as_secs_f64() - at_rest * begin.elapsed().as_secs_f64();

@@ -1,21 +1,17 @@
 //! A grid of processes, killed on drop.
 
 use crate::Res;
-use crate::master::Master;
 use crate::subject::Subject;
 use crate::text;
+pub(crate) use chatroom_kit::TIMEOUT;
+use chatroom_kit::{Master, Process, ids, kill_all, master_port, retry};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::Pid;
 use std::net::TcpStream;
-use std::process::{Child, Command};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The time limit for steps that normally take a second at most.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The processes to end if this process is told to end.
-static STARTED: Mutex<Vec<Pid>> = Mutex::new(Vec::new());
+/// The time limit for a reply, which may be a long log.
+const REPLY_LIMIT: Duration = Duration::from_secs(60);
 
 /// Makes SIGINT and SIGTERM end the servers too.
 pub(crate) fn end_on_signals() -> Res<()> {
@@ -25,59 +21,45 @@ pub(crate) fn end_on_signals() -> Res<()> {
     signals.thread_block()?;
     std::thread::spawn(move || {
         let _ = signals.wait();
-        for &pid in STARTED
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-        {
-            let _ = kill(pid, Signal::SIGKILL);
-        }
+        kill_all();
         std::process::exit(130);
     });
     Ok(())
 }
 
-/// A process that is killed on drop, or when this process is told to end.
-#[derive(Debug)]
-pub(crate) struct Process(Child);
-
-impl Process {
-    pub(crate) fn start(command: &mut Command) -> Res<Self> {
-        let child = command
-            .spawn()
-            .map_err(|e| format!("cannot start {}: {e}", command.get_program().display()))?;
-        let process = Self(child);
-        started().push(process.pid());
-        Ok(process)
-    }
-
-    pub(crate) fn pid(&self) -> Pid {
-        Pid::from_raw(self.0.id().cast_signed())
-    }
-
-    pub(crate) fn signal(&self, signal: Signal) -> Res<()> {
-        Ok(kill(self.pid(), signal)?)
-    }
+pub(crate) fn pid(process: &Process) -> Pid {
+    Pid::from_raw(process.id().cast_signed())
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        // The process may already have ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-        started().retain(|&other| other != self.pid());
+/// Returns the servers that a server lists as alive.
+pub(crate) fn alive(master: &mut Master) -> Res<Vec<usize>> {
+    Ok(ids(master.try_ask("alive")?.as_bytes())?)
+}
+
+/// Returns the number of texts in a server's log; `None` if it has no `status` that tells.
+pub(crate) fn count_texts(master: &mut Master) -> Res<Option<usize>> {
+    // Every server answers the second command.
+    master.write(b"status\nalive\n")?;
+    let mut texts = None;
+    loop {
+        let line = String::from_utf8(master.line()?)?;
+        if line.starts_with("alive ") {
+            return Ok(texts);
+        }
+        let field = line.split(' ').find_map(|it| it.strip_prefix("texts="));
+        texts = field.map(str::parse).transpose()?;
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Grid {
+pub(crate) struct MeasuredGrid {
     subject: Subject,
-    children: Vec<Option<Process>>,
     pub(crate) masters: Vec<Master>,
+    children: Vec<Option<Process>>,
     environment: Vec<(&'static str, &'static str)>,
 }
 
-impl Grid {
+impl MeasuredGrid {
     /// Starts all servers at once and connects a master to each.
     pub(crate) fn start(
         subject: &Subject,
@@ -121,23 +103,19 @@ impl Grid {
 
     /// Connects another master to a server.
     pub(crate) fn connect(&mut self, id: usize) -> Res<Master> {
-        let begin = Instant::now();
-        loop {
-            if let Ok(socket) = TcpStream::connect(("127.0.0.1", Subject::master_port(id))) {
-                return Master::new(socket);
+        let child = self.children[id].as_mut().ok_or("no such server")?;
+        let connected = retry(TIMEOUT, || {
+            match (
+                TcpStream::connect(("127.0.0.1", master_port(id))),
+                child.try_wait(),
+            ) {
+                (Ok(socket), _) => Ok(Ok(socket)),
+                (_, Ok(Some(status))) => Ok(Err(status)),
+                _ => Err(format!("server {id} does not listen")),
             }
-            let ended = match self.children[id].as_mut() {
-                Some(child) => child.0.try_wait()?,
-                None => return Err(format!("server {id} is not running").into()),
-            };
-            if let Some(status) = ended {
-                return Err(format!("server {id} ended: {status}. Is its port taken?").into());
-            }
-            if begin.elapsed() > TIMEOUT {
-                return Err(format!("server {id} does not listen").into());
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        });
+        let ended = |status| format!("server {id} ended: {status}. Is its port taken?");
+        Ok(Master::new(connected?.map_err(ended)?, REPLY_LIMIT)?)
     }
 
     /// Waits until every server lists every other one.
@@ -148,7 +126,7 @@ impl Grid {
         while !lacking.is_empty() {
             let mut still = Vec::new();
             for &id in &lacking {
-                if self.masters[id].alive()?.len() < n {
+                if alive(&mut self.masters[id])?.len() < n {
                     still.push(id);
                 }
             }
@@ -165,7 +143,7 @@ impl Grid {
 
     pub(crate) fn pid(&self, id: usize) -> Res<Pid> {
         let child = self.children[id].as_ref().ok_or("no such server")?;
-        Ok(child.pid())
+        Ok(pid(child))
     }
 
     pub(crate) fn pids(&self) -> Res<Vec<Pid>> {
@@ -188,7 +166,8 @@ impl Grid {
     pub(crate) fn check_logs(&mut self, per: &[usize], bytes: usize) -> Res<()> {
         let mut checked = None;
         for (id, master) in self.masters.iter_mut().enumerate() {
-            let reply = master.ask(b"get\n")?;
+            master.write(b"get\n")?;
+            let reply = master.line()?;
             // With one speaker all are equal, and comparing is much faster.
             if checked.as_ref() != Some(&reply) {
                 text::check(&reply, per, bytes).map_err(|e| format!("the log of {id}: {e}"))?;
@@ -197,15 +176,4 @@ impl Grid {
         }
         Ok(())
     }
-}
-
-impl Drop for Grid {
-    fn drop(&mut self) {
-        self.masters.clear();
-        self.children.clear();
-    }
-}
-
-fn started() -> std::sync::MutexGuard<'static, Vec<Pid>> {
-    STARTED.lock().unwrap_or_else(PoisonError::into_inner)
 }

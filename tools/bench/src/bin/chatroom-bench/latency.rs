@@ -2,11 +2,11 @@
 
 use crate::Res;
 use crate::floor;
-use crate::grid::Grid;
-use crate::master::Master;
+use crate::grid::MeasuredGrid;
 use crate::results::{Case, Entry, Results};
 use crate::subject::Subject;
 use crate::text;
+use chatroom_kit::ids;
 use hdrhistogram::Histogram;
 use std::io::Read;
 use std::net::TcpStream;
@@ -21,16 +21,16 @@ const WATCHED: &[(&str, &str)] = &[("CHATROOM_MAX_WATCH", "1073741824")];
 /// Makes one broadcast at a time, and sends `get` to every server that lacks it. Works with any
 /// server, and includes the time of the requests.
 pub(crate) fn polled(results: &mut Results, subject: &Subject, n: usize, count: usize) -> Res<()> {
-    let mut grid = Grid::start_idle(subject, n, &[])?;
+    let mut grid = MeasuredGrid::start_idle(subject, n, &[])?;
     let mut latencies = Latencies::new()?;
     for number in 0..count {
         let line = text::broadcasts(0, number, 1, 16);
         let begin = Instant::now();
-        grid.masters[0].send(&line)?;
+        grid.masters[0].write(&line)?;
         let mut lacking: Vec<usize> = (0..n).collect();
         while !lacking.is_empty() {
             for &id in &lacking {
-                grid.masters[id].send(b"get\n")?;
+                grid.masters[id].write(b"get\n")?;
             }
             let mut still = Vec::new();
             for &id in &lacking {
@@ -104,13 +104,13 @@ struct Pace {
 /// Returns how long each batch took, from the time it was due until the last log had all of it, and
 /// how long the whole run took.
 fn run(subject: &Subject, n: usize, pace: Pace) -> Res<(Latencies, Duration)> {
-    let mut grid = Grid::start_idle(subject, n, WATCHED)?;
+    let mut grid = MeasuredGrid::start_idle(subject, n, WATCHED)?;
     let mut watchers = Vec::new();
     for id in 0..n {
         let mut watcher = grid.connect(id)?;
-        watcher.send(b"watch\nalive\n")?;
-        Master::ids(&watcher.line()?)?;
-        watchers.push(watcher.socket()?);
+        watcher.write(b"watch\nalive\n")?;
+        ids(&watcher.line()?)?;
+        watchers.push(watcher.socket().try_clone()?);
     }
     let batches: Vec<_> = (0..pace.ticks)
         .map(|tick| text::broadcasts(0, tick * pace.batch, pace.batch, BYTES))
@@ -124,7 +124,7 @@ fn run(subject: &Subject, n: usize, pace: Pace) -> Res<(Latencies, Duration)> {
         for (tick, batch) in batches.iter().enumerate() {
             let due = begin + pace.tick * u32::try_from(tick)?;
             std::thread::sleep(due.saturating_duration_since(Instant::now()));
-            grid.masters[0].send(batch)?;
+            grid.masters[0].write(batch)?;
         }
         readers
             .into_iter()

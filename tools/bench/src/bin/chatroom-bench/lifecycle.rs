@@ -2,12 +2,12 @@
 
 use crate::Res;
 use crate::floor;
-use crate::grid::{Grid, TIMEOUT};
-use crate::master::Master;
+use crate::grid::{MeasuredGrid, TIMEOUT, alive};
 use crate::probe::{self, Cpu};
 use crate::results::{Case, Entry, Results};
 use crate::subject::Subject;
 use crate::text;
+use chatroom_kit::ids;
 use nix::sys::signal::Signal;
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +34,7 @@ fn at<'a>(section: &'static str, subject: &'a str, n: usize) -> Entry<'a> {
 /// Measures the time from the first process's start until every server lists every other one.
 pub(crate) fn start(results: &mut Results, subject: &Subject, n: usize) -> Res<()> {
     let begin = Instant::now();
-    let mut grid = Grid::start(subject, n, &[])?;
+    let mut grid = MeasuredGrid::start(subject, n, &[])?;
     grid.wait_connected()?;
     let took = begin.elapsed().as_secs_f64() * 1e3;
     results.add(
@@ -48,7 +48,7 @@ pub(crate) fn start(results: &mut Results, subject: &Subject, n: usize) -> Res<(
 
 /// Measures the CPU time, wake-ups and memory of an idle grid.
 pub(crate) fn rest(results: &mut Results, subject: &Subject, n: usize, span: Duration) -> Res<()> {
-    let grid = Grid::start_idle(subject, n, &[])?;
+    let grid = MeasuredGrid::start_idle(subject, n, &[])?;
     std::thread::sleep(Duration::from_secs(1));
     let pids = grid.pids()?;
     let wakes = || -> Res<u64> { pids.iter().map(|&pid| probe::wakes(pid)).sum() };
@@ -101,9 +101,9 @@ pub(crate) fn detection(
     loaded: bool,
     count: usize,
 ) -> Res<()> {
-    let mut grid = Grid::start_idle(subject, n, &[])?;
+    let mut grid = MeasuredGrid::start_idle(subject, n, &[])?;
     let name = format!("{signal}{}", if loaded { " under load" } else { "" });
-    let speaker = grid.masters[0].socket()?;
+    let speaker = grid.masters[0].socket().try_clone()?;
     let over = AtomicBool::new(!loaded);
     let at = at("detection", &subject.name, n);
     std::thread::scope(|scope| -> Res<()> {
@@ -148,7 +148,7 @@ pub(crate) fn starved(
     busy: usize,
     span: Duration,
 ) -> Res<()> {
-    let mut grid = Grid::start_idle(subject, n, &[])?;
+    let mut grid = MeasuredGrid::start_idle(subject, n, &[])?;
     let at = at("starved", &subject.name, n);
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| -> Res<()> {
@@ -185,14 +185,14 @@ pub(crate) fn starved(
 }
 
 /// Returns how often a server stopped listing another one within `span`, while all of them live.
-fn suspicions(grid: &mut Grid, span: Duration) -> Res<usize> {
+fn suspicions(grid: &mut MeasuredGrid, span: Duration) -> Res<usize> {
     let n = grid.masters.len();
     let mut lacking = vec![0; n];
     let mut count = 0;
     let begin = Instant::now();
     while begin.elapsed() < span {
         for (id, lacking) in lacking.iter_mut().enumerate() {
-            let lacks = n - grid.masters[id].alive()?.len();
+            let lacks = n - alive(&mut grid.masters[id])?.len();
             count += lacks.saturating_sub(*lacking);
             *lacking = lacks;
         }
@@ -202,7 +202,7 @@ fn suspicions(grid: &mut Grid, span: Duration) -> Res<usize> {
 }
 
 /// Undoes the effect of `signal` on a server, and waits until all servers are connected.
-fn restore(grid: &mut Grid, victim: usize, signal: Signal) -> Res<()> {
+fn restore(grid: &mut MeasuredGrid, victim: usize, signal: Signal) -> Res<()> {
     if signal == Signal::SIGKILL {
         grid.restart(victim)?;
     } else {
@@ -230,7 +230,7 @@ impl Seen {
     }
 }
 
-fn observe(grid: &mut Grid, victim: usize, signal: Signal) -> Res<Seen> {
+fn observe(grid: &mut MeasuredGrid, victim: usize, signal: Signal) -> Res<Seen> {
     // Observes for a while after the last detection, to find false revivals.
     let (pause, stay) = if signal == Signal::SIGKILL {
         (Duration::ZERO, Duration::from_millis(20))
@@ -252,10 +252,10 @@ fn observe(grid: &mut Grid, victim: usize, signal: Signal) -> Res<Seen> {
     while done.is_none_or(|at: Instant| at.elapsed() < stay) {
         let others = || (0..n).filter(|&id| id != victim);
         for id in others() {
-            grid.masters[id].send(b"alive\n")?;
+            grid.masters[id].write(b"alive\n")?;
         }
         for id in others() {
-            let ids = Master::ids(&grid.masters[id].line()?)?;
+            let ids = ids(&grid.masters[id].line()?)?;
             let lists = ids.contains(&victim);
             for other in others() {
                 let lacks = !ids.contains(&other);

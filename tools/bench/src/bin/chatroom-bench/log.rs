@@ -1,7 +1,7 @@
 //! A long log: the cost of each message in it, and of a `get` of the whole log.
 
 use crate::Res;
-use crate::grid::{Grid, TIMEOUT};
+use crate::grid::{MeasuredGrid, TIMEOUT, alive};
 use crate::probe::{self, Cpu};
 use crate::results::{Case, Entry, Results};
 use crate::subject::Subject;
@@ -13,11 +13,11 @@ const BYTES: usize = 64;
 
 /// Measures a log of `count` messages at the second of two servers.
 pub(crate) fn measure(results: &mut Results, subject: &Subject, count: usize) -> Res<()> {
-    let mut grid = Grid::start_idle(subject, 2, &[])?;
+    let mut grid = MeasuredGrid::start_idle(subject, 2, &[])?;
     let pid = grid.pid(1)?;
     let before = probe::resident(pid)?;
     let lines = text::broadcasts(0, 0, count, BYTES);
-    grid.masters[0].send(&lines)?;
+    grid.masters[0].write(&lines)?;
     drop(lines);
     let cpu = Cpu::of(&[pid])?;
     wait_idle(&cpu)?;
@@ -30,13 +30,14 @@ pub(crate) fn measure(results: &mut Results, subject: &Subject, count: usize) ->
             let mut longest = Duration::ZERO;
             while !over.load(Ordering::Relaxed) {
                 let begin = Instant::now();
-                other.alive()?;
+                alive(&mut other)?;
                 longest = longest.max(begin.elapsed());
                 std::thread::sleep(Duration::from_millis(1));
             }
             Ok(longest)
         });
-        let reply = grid.masters[1].ask(b"get\n");
+        let master = &mut grid.masters[1];
+        let reply = master.write(b"get\n").and_then(|()| master.line());
         let took = begin.elapsed();
         over.store(true, Ordering::Relaxed);
         let waited = waiting.join().map_err(|_| "a master panicked")??;

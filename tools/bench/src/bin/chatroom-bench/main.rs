@@ -8,7 +8,6 @@ mod grid;
 mod latency;
 mod lifecycle;
 mod log;
-mod master;
 mod probe;
 mod replicated;
 mod results;
@@ -18,6 +17,7 @@ mod table;
 mod text;
 
 use broker::Broker;
+use chatroom_kit::Folder;
 use clap::builder::RangedU64ValueParser;
 use clap::{Parser, ValueEnum};
 use nix::sys::signal::Signal;
@@ -182,16 +182,6 @@ fn publish(options: &Options, results: &Results, ours: &[String]) -> Res<()> {
     }
 }
 
-/// Calls `f` with a new directory below `disk`, and removes the directory afterwards.
-fn with_directory(disk: &Path, f: impl FnOnce(&Path) -> Res<()>) -> Res<()> {
-    let name = format!("chatroom-bench-{}", std::process::id());
-    let files = disk.canonicalize()?.join(name);
-    std::fs::create_dir(&files)?;
-    let done = f(&files);
-    std::fs::remove_dir_all(&files)?;
-    done
-}
-
 struct Session<'a> {
     options: &'a Options,
     subjects: Vec<Subject>,
@@ -272,12 +262,10 @@ impl Session<'_> {
         let disk = self.options.disk.clone();
         for broker in Broker::installed() {
             self.attempt(&format!("{}, {name}", broker.name), |results| {
-                with_directory(&disk, |files| {
-                    // Fewer texts, so that the burst takes about as long as that of a grid.
-                    let fan_out = broker.fan_out(files, case, count / 4)?;
-                    fan_out.add_to(results, &broker.name, case);
-                    Ok(())
-                })
+                // Fewer texts, so that the burst takes about as long as that of a grid.
+                let fan_out = broker.fan_out(&Folder::new(&disk)?, case, count / 4)?;
+                fan_out.add_to(results, &broker.name, case);
+                Ok(())
             });
         }
     }
@@ -403,9 +391,7 @@ impl Session<'_> {
         let disk = self.options.disk.clone();
         for store in Store::all(&self.subjects) {
             let name = format!("{}, {name}{}", store.name, store.how);
-            self.attempt(&name, |results| {
-                with_directory(&disk, |files| f(results, &store, files))
-            });
+            self.attempt(&name, |results| f(results, &store, &Folder::new(&disk)?));
         }
     }
 
@@ -417,9 +403,7 @@ impl Session<'_> {
         let disk = self.options.disk.clone();
         for writers in [1, replicated::SERVERS] {
             self.attempt("bare sync", |results| {
-                with_directory(&disk, |files| {
-                    replicated::floor(results, files, writers, 2_000)
-                })
+                replicated::floor(results, &Folder::new(&disk)?, writers, 2_000)
             });
         }
         self.on_disk("replicated", |results, store, files| {

@@ -51,6 +51,5 @@ pub(crate) fn wakes(pid: Pid) -> Res<u64> {
 
 /// Returns the resident memory of a process, in bytes.
 pub(crate) fn resident(pid: Pid) -> Res<u64> {
-    let status = Process::new(pid.as_raw())?.status()?;
-    Ok(status.vmrss.ok_or("no resident memory")? * 1024)
+    Ok(chatroom_kit::resident(pid.as_raw().cast_unsigned()).ok_or("a server has ended")?)
 }

@@ -1,10 +1,8 @@
 //! The subject of a measurement: our binary on one of its runtimes, or another server.
 
+use chatroom_kit::master_port;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-
-/// The master port of server 0.
-const MASTERS: usize = 10_000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Subject {
@@ -70,10 +68,6 @@ impl Subject {
         matches!(self.how, How::Ours { .. })
     }
 
-    pub(crate) fn master_port(id: usize) -> u16 {
-        u16::try_from(MASTERS + id).expect("a small grid")
-    }
-
     pub(crate) fn command(&self, id: usize, n: usize) -> Command {
         let mut command = match &self.how {
             How::Ours {
@@ -92,7 +86,7 @@ impl Subject {
             }
         };
         command
-            .args([id, n, MASTERS + id].map(|number| number.to_string()))
+            .args([id, n, master_port(id).into()].map(|number| number.to_string()))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null());

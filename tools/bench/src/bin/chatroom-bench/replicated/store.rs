@@ -4,14 +4,15 @@ use super::client::{Client, Ours};
 use super::etcd::Etcd;
 use super::nats::Nats;
 use crate::Res;
-use crate::grid::{Process, TIMEOUT};
+use crate::grid::{TIMEOUT, pid};
 use crate::probe::version;
 use crate::subject::Subject;
-use nix::sys::signal::Signal;
+use chatroom_kit::{Folder, Process, master_port};
+use nix::sys::signal::{Signal, kill};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -77,7 +78,7 @@ impl Store {
 
     fn port(&self, id: usize) -> u16 {
         let first = match self.kind {
-            Kind::Ours { .. } => return Subject::master_port(id),
+            Kind::Ours { .. } => return master_port(id),
             Kind::Etcd => 12_379,
             Kind::Nats { .. } => 14_222,
         };
@@ -206,17 +207,15 @@ fn send_request(port: u16, line: &str, end: u8) -> Res<String> {
 /// Three servers of a store. On drop they are killed and their files removed.
 pub(super) struct Group<'a> {
     store: &'a Store,
-    files: PathBuf,
     servers: Vec<Process>,
+    files: Folder,
 }
 
 impl<'a> Group<'a> {
     pub(super) fn start(store: &'a Store, disk: &Path) -> Res<Self> {
-        let files = disk.join("servers");
-        fs::create_dir_all(&files)?;
         let mut group = Self {
             store,
-            files,
+            files: Folder::new(disk)?,
             servers: Vec::new(),
         };
         for id in 0..SERVERS {
@@ -250,7 +249,7 @@ impl<'a> Group<'a> {
     }
 
     pub(super) fn signal(&self, id: usize, signal: Signal) -> Res<()> {
-        self.servers[id].signal(signal)
+        Ok(kill(pid(&self.servers[id]), signal)?)
     }
 
     /// Undoes the effect of `signal` on a server.
@@ -262,13 +261,5 @@ impl<'a> Group<'a> {
         let server = Process::start(&mut self.store.command(id, &self.files)?)?;
         self.servers.insert(id, server);
         Ok(())
-    }
-}
-
-impl Drop for Group<'_> {
-    fn drop(&mut self) {
-        self.servers.clear();
-        // If this fails, the servers of the next group report why they cannot start.
-        let _ = fs::remove_dir_all(&self.files);
     }
 }

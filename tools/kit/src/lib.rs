@@ -1,0 +1,127 @@
+//! What tests, soaks and benchmarks need to run real servers: addresses, folders, processes, and
+//! connections. kit.py is the same for Python.
+//!
+//! Functions that return no `Result` are meant for tests: they panic if something fails or is late.
+
+mod lines;
+mod master;
+mod process;
+
+pub use lines::Lines;
+pub use master::{Master, connect, ids, texts};
+pub use process::{Process, command, kill_all, resident};
+pub use rustix::process::Signal;
+
+use std::fmt::Debug;
+use std::net::Ipv4Addr;
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
+
+/// The time limit for what must happen, on a busy machine too.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns a loopback address that nobody else uses, so that all grids can have the same ports.
+pub fn host() -> Ipv4Addr {
+    static USED: AtomicU8 = AtomicU8::new(1);
+    let [.., a, b] = std::process::id().to_be_bytes();
+    Ipv4Addr::new(127, 64 | (a & 63), b, USED.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Returns the default port for the links of server `id`.
+#[must_use]
+pub const fn link_port(id: usize) -> u16 {
+    3000 + id as u16
+}
+
+/// Returns the usual port for the masters of server `id`.
+#[must_use]
+pub const fn master_port(id: usize) -> u16 {
+    10_000 + id as u16
+}
+
+/// Repeats `attempt` until it succeeds.
+///
+/// # Errors
+/// That of the last attempt, once `limit` has passed.
+pub fn retry<T, E>(limit: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
+    let ms = Duration::from_millis;
+    let begin = Instant::now();
+    loop {
+        let tried = Instant::now();
+        let outcome = attempt();
+        if outcome.is_ok() || begin.elapsed() >= limit {
+            return outcome;
+        }
+        // Short waits are measured precisely, and costly attempts leave time to the servers.
+        let pause = (begin.elapsed() / 20).clamp(ms(1), ms(4));
+        thread::sleep(tried.elapsed().clamp(pause, ms(100)));
+    }
+}
+
+/// Repeats `get` until it returns something that `is_expected`, and returns that.
+#[track_caller]
+pub fn wait_for<T: Debug>(mut get: impl FnMut() -> T, is_expected: impl Fn(&T) -> bool) -> T {
+    let attempt = || match get() {
+        found if is_expected(&found) => Ok(found),
+        found => Err(found),
+    };
+    retry(TIMEOUT, attempt).expect("what is expected in time")
+}
+
+/// Waits until `holds`, and returns how long that took.
+#[track_caller]
+pub fn until_within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) -> Duration {
+    let begin = Instant::now();
+    retry(limit, || holds().then_some(()).ok_or(what)).expect("not in time");
+    begin.elapsed()
+}
+
+/// [`until_within`] the usual [`TIMEOUT`].
+#[track_caller]
+pub fn until(what: &str, holds: impl FnMut() -> bool) -> Duration {
+    until_within(TIMEOUT, what, holds)
+}
+
+/// A folder that nobody else uses. It is removed on drop, unless a panic may need explaining.
+#[derive(Debug)]
+pub struct Folder(PathBuf);
+
+impl Folder {
+    /// Creates an empty folder in `parent`.
+    ///
+    /// # Errors
+    /// If `parent` does not exist, or can't be written.
+    pub fn new(parent: impl AsRef<Path>) -> io::Result<Self> {
+        static USED: AtomicUsize = AtomicUsize::new(0);
+        let parent = parent.as_ref().canonicalize()?;
+        loop {
+            let number = USED.fetch_add(1, Ordering::Relaxed);
+            let path = parent.join(format!("chatroom-{}-{number}", std::process::id()));
+            match fs::create_dir(&path) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                created => return created.map(|()| Self(path)),
+            }
+        }
+    }
+}
+
+impl Deref for Folder {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("the files are kept in {}", self.0.display());
+        } else if let Err(error) = fs::remove_dir_all(&self.0) {
+            eprintln!("cannot remove {}: {error}", self.0.display());
+        }
+    }
+}
