@@ -11,7 +11,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections import deque
@@ -19,79 +18,58 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tools/kit"))
+
+from kit import PROGRAM, Servers, until
+
 SERVERS = 6
 # The server that is never ended, and has the clients.
 STAYS = 5
 PATIENCE = 120
 
 
-class Grid:
-    """Servers with both runtimes, and their file."""
+class Agents(Servers):
+    """Servers with both runtimes, and the agents in their file."""
 
-    def __init__(self, program: str, host: str, folder: Path) -> None:
-        self.program, self.host, self.folder = program, host, folder
+    def __init__(self, program: str) -> None:
+        super().__init__(SERVERS, program)
         self.agents = {
             "store": 'type = "kv"\nservers = [0]',
             "locks": 'type = "locks"\nshards = 1\nvoters = 3\nservers = [0, 1, 2]',
         }
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        self.write("first.toml")
+        self.write(tail=self.tables())
 
-    def write(self, name: str) -> str:
-        text = 'name = "changes"\n'
-        for server in range(SERVERS):
-            text += f'[[server]]\nid = {server}\nlisten = "{self.host}:{3000 + server}"\n'
-            text += f'masters = "{self.host}:{10000 + server}"\n'
-        text += "".join(f"[agent.{name}]\n{keys}\n" for name, keys in self.agents.items())
-        (self.folder / name).write_text(text)
-        return name
+    def tables(self) -> str:
+        return "".join(f"[agent.{name}]\n{keys}\n" for name, keys in self.agents.items())
 
-    def start(self, server: int) -> None:
+    def start(self, number: int) -> None:
         """Starts a server, always with the first file: the table counts."""
-        command = [self.program, "serve", str(server), "--grid", "first.toml", "--state", "state"]
-        command += ["--log", "error", "--runtime", ["std", "smol"][server % 2]]
-        self.processes[server] = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.DEVNULL)
-
-    def kill(self, server: int) -> None:
-        process = self.processes.pop(server)
-        process.kill()
-        process.wait()
+        super().start(number, "--state", "state", "--log", "error", "--runtime", ["std", "smol"][number % 2])
 
     def begin(self, **agents: str) -> subprocess.Popen[str]:
         """Begins a change of some agents."""
         self.agents.update(agents)
-        command = [self.program, "grid", "apply", "--delete", self.write("next.toml")]
-        command += ["--server", f"{self.host}:{10000 + STAYS}"]
+        self.write(tail=self.tables(), name="next.toml")
+        command = [self.program, "grid", "apply", "--delete", "next.toml", "--server", self.addresses[STAYS]]
         return subprocess.Popen(command, cwd=self.folder, stdout=subprocess.PIPE, text=True)
 
     def apply(self, **agents: str) -> None:
         finish(self.begin(**agents))
 
-    def connect(self, server: int) -> socket.socket:
-        end = time.monotonic() + PATIENCE
-        while True:
-            try:
-                client = socket.create_connection((self.host, 10000 + server), PATIENCE)
-            except ConnectionRefusedError:
-                assert time.monotonic() < end, f"server {server} accepts no clients"
-                time.sleep(0.02)
-            else:
-                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                return client
+    def connect(self, number: int) -> socket.socket:
+        client = super().connect(number)
+        client.settimeout(PATIENCE)
+        return client
 
-    def ask(self, lines: list[str], server: int = STAYS) -> list[str]:
+    def answers(self, lines: list[str]) -> list[str]:
         """Returns the answers to lines, of which only the choice of an agent has none."""
-        with self.connect(server) as client, client.makefile() as answers:
+        with self.connect(STAYS) as client, client.makefile() as answers:
             client.sendall("".join(f"{line}\n" for line in lines).encode())
             asked = [line for line in lines if not line.startswith("agent ")]
             return [answers.readline().rstrip("\n") for _ in asked]
 
     def until(self, server: int, line: str, holds: Callable[[str], bool]) -> None:
-        end = time.monotonic() + PATIENCE
-        while not holds(answer := self.ask([line], server)[0]):
-            assert time.monotonic() < end, answer
-            time.sleep(0.01)
+        until(lambda: holds(self.ask(server, line)), f"the answer of {server} to {line}", PATIENCE)
 
     def await_ready(self) -> None:
         for server in self.processes:
@@ -106,13 +84,13 @@ def finish(change: subprocess.Popen[str]) -> None:
 class Load:
     """Sends requests at a fixed rate, whether or not the earlier ones are answered."""
 
-    def __init__(self, grid: Grid, rate: int) -> None:
-        grid.ask(["agent store"] + [f"put counter{key} 0" for key in range(64)])
+    def __init__(self, grid: Agents, rate: int) -> None:
+        grid.answers(["agent store"] + [f"put counter{key} 0" for key in range(64)])
         # A lease of no time is always granted, and its token counts the messages of its bucket.
         names = [f"lock name{key} 0" for key in range(200)]
-        tokens = grid.ask(["agent locks", *names])
+        tokens = grid.answers(["agent locks", *names])
         self.locks = [line for line, token in zip(names, tokens) if token == "token 0"]
-        tokens = grid.ask(["agent locks", *self.locks])
+        tokens = grid.answers(["agent locks", *self.locks])
         self.first = [int(token.split()[1]) + 1 for token in tokens]
         self.client, self.rate = grid.connect(STAYS), rate
         self.waiting: deque[tuple[float, str, str]] = deque()
@@ -154,9 +132,7 @@ class Load:
         begun, before, self.slowest = time.monotonic(), self.answered, 0.0
         action()
         took, sent = time.monotonic() - begun, self.answered + len(self.waiting)
-        while self.answered <= sent:
-            assert time.monotonic() < begun + took + PATIENCE, f"{name}: no more answers"
-            time.sleep(0.01)
+        until(lambda: self.answered > sent, f"{name}: more answers", PATIENCE)
         assert not self.wrong, f"{name}: {self.wrong[:3]}"
         count, slowest = self.answered - before, self.slowest * 1000
         print(f"{name:<44}{took:6.2f} s {count:8} answers, slowest {slowest:5.0f} ms", flush=True)
@@ -168,7 +144,7 @@ class Load:
         assert not self.wrong and not self.waiting, (self.wrong[:3], len(self.waiting))
 
 
-def run(grid: Grid, rate: int, values: int, agents: int) -> None:
+def run(grid: Agents, rate: int, values: int, agents: int) -> None:
     def store(servers: list[int]) -> str:
         return f'type = "kv"\nvoters = {len(servers)}\nservers = {servers}'
 
@@ -193,21 +169,20 @@ def run(grid: Grid, rate: int, values: int, agents: int) -> None:
 
     def ask_all() -> None:
         lines = [line for it in range(agents) for line in (f"agent a{it}", "get key")]
-        assert grid.ask(lines) == ["none"] * agents
+        assert grid.answers(lines) == ["none"] * agents
 
     def end(server: int, how: signal.Signals) -> None:
         grid.processes[server].send_signal(how)
         ask_all()
         grid.kill(server)
 
-    for server in range(SERVERS):
-        grid.start(server)
+    grid.start_all()
     grid.await_ready()
-    assert grid.ask(["codes", "@grid plan"]) == ["codes", "error invalid there are no agents: expected at least one"]
+    assert grid.answers(["codes", "@grid plan"]) == ["codes", "error invalid there are no agents: expected at least one"]
     value = "x" * 32_768
     for first in range(0, values, 32):
         puts = [f"put value{key} {value}" for key in range(first, first + 32)]
-        assert (answers := set(grid.ask(["agent store", *puts]))) == {"ok"}, (first, answers)
+        assert (answers := set(grid.answers(["agent store", *puts]))) == {"ok"}, (first, answers)
     load = Load(grid, rate)
     load.during("no change", lambda: time.sleep(1))
     load.during("1 to 3 replicas", lambda: grid.apply(store=store([0, 1, 2])))
@@ -229,29 +204,21 @@ def run(grid: Grid, rate: int, values: int, agents: int) -> None:
     grid.agents = {name: keys for name, keys in grid.agents.items() if name not in many}
     load.during("delete them", grid.apply)
     load.end()
-    for server in range(SERVERS):
-        grid.kill(server)
-    for server in range(SERVERS):
-        grid.start(server)
+    grid.kill(*range(SERVERS))
+    grid.start_all()
     grid.await_ready()
-    assert grid.ask(["agent store", f"get value{values - 1}"]) == [f"value {value}"]
-    counters = grid.ask(["agent store"] + [f"get counter{key}" for key in range(64)])
+    assert grid.answers(["agent store", f"get value{values - 1}"]) == [f"value {value}"]
+    counters = grid.answers(["agent store"] + [f"get counter{key}" for key in range(64)])
     assert sum(int(answer.split()[1]) for answer in counters) == load.answered // 2
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--program", default=str(ROOT / "target/release/chatroom"))
-    parser.add_argument("--host", default="127.39.1.1")
+    parser.add_argument("--program", default=PROGRAM)
     parser.add_argument("--full", action="store_true")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder:
-        grid = Grid(options.program, options.host, Path(folder))
-        try:
-            run(grid, *((5_000, 1_248, 1_000) if options.full else (1_000, 256, 20)))
-        finally:
-            for server in list(grid.processes):
-                grid.kill(server)
+    with Agents(options.program) as grid:
+        run(grid, *((5_000, 1_248, 1_000) if options.full else (1_000, 256, 20)))
     return 0
 
 

@@ -9,20 +9,18 @@ import http.server
 import json
 import os
 import pathlib
-import socket
-import subprocess
 import sys
-import tempfile
 import threading
-import time
 import unittest
 
-from driver import TIMEOUT, Browser
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/kit"))
+
+from driver import Browser
+from kit import HOSTS, LINKS, Servers, until
 
 BINARY = pathlib.Path(os.environ.get("CHATROOM_TEST_BINARY") or sys.argv[1]).resolve()
-# Addresses that no other run uses: for the servers, and for the page.
-HOST, ELSEWHERE = ("127.%d.%d.%d" % (64 | os.getpid() >> 8 & 63, os.getpid() & 255, last) for last in (1, 2))
-MASTERS, BASE = 20000, 3000
+# The address of the page.
+ELSEWHERE = next(HOSTS)
 REASON = "an HTTP request: this is not a web server"
 # What the servers would execute if they read beyond the first lines of the request.
 COMMANDS = "broadcast from a web page\r\ncrash\r\n"
@@ -43,46 +41,6 @@ class Page(http.server.BaseHTTPRequestHandler):
         pass
 
 
-class Server:
-    """One of two servers, with its log in a file."""
-
-    def __init__(self, number, folder):
-        self.port = MASTERS + number
-        self.file = pathlib.Path(folder) / str(number)
-        # With default options, whatever the environment says.
-        plain = {name: value for name, value in os.environ.items() if not name.startswith("CHATROOM_")}
-        with self.file.open("wb") as log:
-            self.process = subprocess.Popen(
-                [str(BINARY), "serve", str(number), "2", str(self.port), "--host", HOST, "--base-port", str(BASE)],
-                stdin=subprocess.DEVNULL, stderr=log, env=plain)
-
-    def log(self):
-        return self.file.read_text(encoding="utf-8")
-
-    def ask(self, command):
-        """Returns a server's answer, or an empty string if there is none."""
-        try:
-            with socket.create_connection((HOST, self.port), TIMEOUT) as master:
-                master.sendall(command.encode() + b"\n")
-                return master.makefile(encoding="utf-8", newline="\n").readline().rstrip("\n")
-        except OSError:
-            return ""
-
-    def until(self, holds, what):
-        end = time.monotonic() + TIMEOUT
-        while not holds():
-            if self.process.poll() is not None:
-                raise AssertionError("the server ended with status %d" % self.process.returncode)
-            if time.monotonic() > end:
-                raise AssertionError("timed out: %s; the log: %s" % (what, self.log()))
-            time.sleep(0.01)
-
-    def end(self):
-        if self.process.poll() is None:
-            self.process.kill()
-        self.process.wait()
-
-
 class Web(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -94,15 +52,14 @@ class Web(unittest.TestCase):
         cls.addClassCleanup(cls.browser.__exit__)
 
     def setUp(self):
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
-        self.servers = []
-        for number in range(2):
-            self.servers.append(Server(number, folder.name))
-            self.addCleanup(self.servers[-1].end)
-        for server in self.servers:
-            server.until(lambda: server.ask("alive") == "alive 0,1", "the grid is whole")
-        self.url = "http://%s:%d/" % (HOST, MASTERS)
+        self.grid = Servers(2, BINARY)
+        self.addCleanup(self.grid.close)
+        self.log = self.grid.folder / "log"
+        with self.log.open("wb") as log:
+            self.grid.start(0, stderr=log)
+        self.grid.start(1, "--log", "off")
+        until(lambda: all(self.grid.ask(it, "alive") == "alive 0,1" for it in range(2)), "the grid is whole")
+        self.url = "http://%s/" % self.grid.addresses[0]
         self.browser.open("http://%s:%d/" % (ELSEWHERE, self.pages.server_port))
 
     def attack(self, script):
@@ -113,17 +70,15 @@ class Web(unittest.TestCase):
     def check_unaffected(self):
         """Asserts that the first server closed the browser's connection and executed nothing from
         it."""
-        first = self.servers[0]
-        first.until(lambda: REASON in first.log(), "the log has the reason")
+        until(lambda: REASON in self.log.read_text(), "the log has the reason")
         # An honest text arrives after anything that the page could have broadcast, on both servers.
-        self.assertEqual(first.ask("get"), "messages ")
-        self.assertEqual(first.ask("broadcast honest\nget"), "messages honest")
-        second = self.servers[1]
-        second.until(lambda: second.ask("get") == "messages honest", "the honest text arrives")
-        for server in self.servers:
-            self.assertEqual(server.ask("alive"), "alive 0,1")
-            self.assertEqual(server.ask("get"), "messages honest")
-            self.assertIsNone(server.process.poll())
+        self.assertEqual(self.grid.ask(0, "get"), "messages ")
+        self.assertEqual(self.grid.ask(0, "broadcast honest\nget"), "messages honest")
+        until(lambda: self.grid.ask(1, "get") == "messages honest", "the honest text arrives")
+        for server, process in self.grid.processes.items():
+            self.assertEqual(self.grid.ask(server, "alive"), "alive 0,1")
+            self.assertEqual(self.grid.ask(server, "get"), "messages honest")
+            self.assertIsNone(process.poll())
 
     def test_a_post_without_cors_is_refused(self):
         self.attack("fetch(url, { method: 'POST', mode: 'no-cors', body: commands }).catch(() => {});")
@@ -179,13 +134,12 @@ frame.name = "inside"; document.body.append(frame);
         self.check_unaffected()
 
     def test_the_link_port_delivers_nothing(self):
-        first = self.servers[0]
-        url = "http://%s:%d/" % (HOST, BASE)
+        url = "http://%s:%d/" % (self.grid.host, LINKS)
         self.browser.run("fetch(%s, { method: 'POST', mode: 'no-cors', body: 'ping 1\\nmsg 1 from a web page\\n' }).catch(() => {});"
                          % json.dumps(url))
-        first.until(lambda: "reason=the peer did not identify itself" in first.log(), "the log has the reason")
-        self.assertEqual(first.ask("get"), "messages ")
-        self.assertEqual(self.servers[1].ask("alive"), "alive 0,1")
+        until(lambda: "reason=the peer did not identify itself" in self.log.read_text(), "the log has the reason")
+        self.assertEqual(self.grid.ask(0, "get"), "messages ")
+        self.assertEqual(self.grid.ask(1, "alive"), "alive 0,1")
 
 
 if __name__ == "__main__":

@@ -4,7 +4,6 @@ Every host is a network namespace with a tun device. The thread of `Network` rea
 one device and writes it to another, later or not at all. This is what netem does, which not every
 kernel has. Needs Linux, and root or user namespaces with access to /dev/net/tun; otherwise creating
 a host fails."""
-from __future__ import print_function
 
 import ctypes
 import fcntl
@@ -12,12 +11,16 @@ import heapq
 import os
 import random
 import select
-import socket
 import struct
 import subprocess
 import sys
 import threading
 import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
+
+from kit import ENVIRONMENT, MASTERS, Master, connect
 
 CLONE_NEWNET = 0x40000000
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454ca, 1, 0x1000
@@ -68,17 +71,15 @@ class Host(object):
     def __exit__(self, *_):
         _call('setns', self.home, CLONE_NEWNET)
 
-    def connect(self, port, patience=5):
-        """Connects to a port of the host, from the host itself."""
-        end = time.time() + patience
+    def start(self, command, **popen):
+        """Starts a server."""
         with self:
-            while True:
-                try:
-                    return socket.create_connection(('127.0.0.1', port), patience)
-                except (OSError, socket.error):
-                    if time.time() > end:
-                        raise
-                    time.sleep(0.01)
+            return subprocess.Popen(command, env=ENVIRONMENT, **popen)
+
+    def master(self, timeout=5):
+        """Connects to the host's server, from the host itself."""
+        with self:
+            return Master(connect('127.0.0.1', MASTERS, 5), timeout)
 
 
 class Direction(object):

@@ -1,4 +1,4 @@
-#!/usr/bin/env python
+#!/usr/bin/env python3
 """Runs a grid of three servers, each on a separate host, over a bad network. All of them broadcast
 all the time. In the end every log must have every message of every server once and in order,
 however often links broke.
@@ -14,10 +14,9 @@ however often links broke.
                                                     servers are killed and stopped and packets lost
 
 Needs `./build`. Exits with status 0 on success, and 77 if the machine allows no such network."""
-from __future__ import print_function
-
 import argparse
 import collections
+import contextlib
 import os
 import shlex
 import shutil
@@ -29,9 +28,8 @@ import threading
 import time
 
 import emulator
+from kit import PROGRAM, until, wait_connected
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-BINARY = os.path.join(HERE, '..', '..', 'target', 'release', 'chatroom')
 SKIPPED = 77
 COUNT = 3
 ALL = list(range(COUNT))
@@ -39,45 +37,26 @@ ALL = list(range(COUNT))
 PAIR = [(1, 2), (2, 1)]
 
 
-class Failure(Exception):
-    pass
-
-
 def check(condition, *words):
     if not condition:
-        raise Failure(' '.join(str(word) for word in words))
+        raise AssertionError(' '.join(str(word) for word in words))
 
 
 class Server(object):
     """A server, a master that talks to it, and one that watches it."""
 
-    def __init__(self, number, host, command):
-        self.number = number
-        with host:
-            self.process = subprocess.Popen(command + ['--id', str(number)])
-        self.master = host.connect(10000)
-        self.replies = self.master.makefile('rb')
-        self.sent = 0
+    def __init__(self, number, host):
+        self.number, self.master, self.sent = number, host.master(), 0
         # What the watcher reported, each with the time.
         self.events = []
-        watcher = host.connect(10000)
-        watcher.settimeout(None)
-        watcher.sendall(b'watch\n')
-        thread = threading.Thread(target=self.watch, args=(watcher.makefile('rb'),))
-        thread.daemon = True
-        thread.start()
+        watcher = host.master(timeout=None)
+        watcher.socket.sendall(b'watch\n')
+        threading.Thread(target=self.watch, args=(watcher.replies,), daemon=True).start()
 
     def watch(self, lines):
         for line in lines:
             if not line.startswith(b'delivered'):
                 self.events.append((time.time(), line.strip().decode()))
-
-    def ask(self, line):
-        self.master.sendall(line + b'\n')
-        return self.replies.readline().strip().decode()
-
-    def alive(self):
-        return [int(number) for number in self.ask(b'alive')[len('alive '):].split(',')]
 
     def broadcast(self, count=1, size=0):
         lines = []
@@ -85,11 +64,11 @@ class Server(object):
             self.sent += 1
             text = '%d-%d-' % (self.number, self.sent)
             lines.append('broadcast %s\n' % text.ljust(size, 'x'))
-        self.master.sendall(''.join(lines).encode())
+        self.master.socket.sendall(''.join(lines).encode())
 
     def log(self):
         """Returns the numbers of each sender's messages, in the order of the log."""
-        texts = self.ask(b'get')[len('messages '):]
+        texts = self.master.ask('get')[len('messages '):]
         numbers = dict((number, []) for number in ALL)
         for text in texts.split(',') if texts else []:
             sender, number = text.split('-')[:2]
@@ -100,44 +79,49 @@ class Server(object):
         return [(at, line) for at, line in list(self.events) if line.startswith('down') and at >= since]
 
 
-class Grid(object):
+class Hosts(object):
+    """Three hosts and the file of their grid. Their servers end with a `with` block."""
+
+    def __init__(self, options, head):
+        self.network, self.binary = emulator.Network(COUNT, options.seed), options.binary
+        self.folder, self.processes = tempfile.mkdtemp(), {}
+        with open(self.folder + '/grid.toml', 'w') as file:
+            file.write('name = "hosts"\nexpose = true\ninsecure = true\nruntime = "%s"\n%s\n' % (options.runtime, head))
+            for number, host in enumerate(self.network.hosts):
+                file.write('[[server]]\nid = %d\nlisten = "%s:3000"\n' % (number, host.address))
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        for number in self.processes:
+            self.kill(number)
+        shutil.rmtree(self.folder)
+
+    def start(self, number, *options):
+        command = [self.binary, 'serve', '--grid', self.folder + '/grid.toml', '--id', str(number), *options]
+        self.processes[number] = self.network.hosts[number].start(command)
+
+    def kill(self, number):
+        self.processes[number].kill()
+        self.processes[number].wait()
+
+
+class Chat(Hosts):
     def __init__(self, options, times):
-        self.network = emulator.Network(COUNT, options.seed)
-        file = tempfile.NamedTemporaryFile(mode='w', suffix='.toml')  # noqa: SIM115 (it lives as long as the grid)
-        file.write('name = "hosts"\ntimes = "%s"\nmasters = "127.0.0.1:10000"\n' % times)
-        file.write('expose = true\ninsecure = true\nruntime = "%s"\n' % options.runtime)
-        for number, host in enumerate(self.network.hosts):
-            file.write('[[server]]\nid = %d\nlisten = "%s:3000"\n' % (number, host.address))
-        file.flush()
-        command = [options.binary, 'serve', '--grid', file.name]
+        super().__init__(options, 'times = "%s"\nmasters = "127.0.0.1:10000"' % times)
         self.servers = []
         try:
             for number, host in enumerate(self.network.hosts):
-                self.servers.append(Server(number, host, command))
+                self.start(number)
+                self.servers.append(Server(number, host))
             self.wait_connected(5)
         except BaseException:
-            self.end()
+            self.__exit__()
             raise
-        finally:
-            file.close()
-
-    def end(self):
-        for server in self.servers:
-            server.process.kill()
-            server.process.wait()
-
-    def until(self, condition, patience, what):
-        """Waits until something is true, and returns how long that took."""
-        begin = time.time()
-        while not condition():
-            check(time.time() - begin < patience, what, 'took more than %g s' % patience)
-            time.sleep(0.005)
-        return time.time() - begin
 
     def wait_connected(self, patience):
-        """Waits until every server lists every other one."""
-        return self.until(lambda: all(server.alive() == ALL for server in self.servers), patience,
-                          'connecting all servers')
+        return wait_connected([server.master for server in self.servers], patience)
 
     def broadcast_for(self, seconds, each=0.05):
         end = time.time() + seconds
@@ -158,7 +142,7 @@ class Grid(object):
                     check(numbers == expected[sender][:len(numbers)], 'of server', sender, 'came',
                           [a for a, b in zip(numbers, expected[sender]) if a != b][:5], 'out of order')
             return all(log == expected for log in logs)
-        took = self.until(arrived, patience, 'the last message')
+        took = until(arrived, 'the last message', patience)
         count = sum(len(numbers) for numbers in expected.values())
         return '%d messages, the last reached every log within %.2f s' % (count, took)
 
@@ -169,8 +153,7 @@ def check_no_suspicion(grid):
 
 
 def lossy(options):
-    grid = Grid(options, 'wan')
-    try:
+    with Chat(options, 'wan') as grid:
         grid.network.set(delay=0.2, loss=0.05)
         grid.broadcast_for(15)
         results = grid.check_logs(15)
@@ -179,7 +162,7 @@ def lossy(options):
         directions = [(a, b) for a, b in grid.network.directions if (a == 2) != (b == 2)]
         grid.network.set(directions, cut=True)
         cut = time.time()
-        grid.until(lambda: all(grid.servers[i].downs(cut) for i in (0, 1)), 8 + options.second, 'suspicion')
+        until(lambda: all(grid.servers[i].downs(cut) for i in (0, 1)), 'suspicion', 8 + options.second)
         noticed = [grid.servers[i].downs(cut)[0][0] - cut for i in (0, 1)]
         # The last heartbeat came up to 1 s before the cut, or 2 s if one was lost, or is under way.
         for took in noticed:
@@ -189,13 +172,10 @@ def lossy(options):
         healed = grid.wait_connected(options.second + 4 * 0.2)
         return '%s; suspected after %.2f and %.2f s, reconnected %.2f s after the cut ended' % (
             (results,) + tuple(noticed) + (healed,))
-    finally:
-        grid.end()
 
 
 def narrow(options):
-    grid = Grid(options, 'lan')
-    try:
+    with Chat(options, 'lan') as grid:
         grid.network.set(delay=0.005, rate=1000000)
         # Takes 8 s for each of the others.
         grid.servers[0].broadcast(500, 2000)
@@ -203,13 +183,10 @@ def narrow(options):
         results = grid.check_logs(60)
         check_no_suspicion(grid)
         return results
-    finally:
-        grid.end()
 
 
 def one_way(options):
-    grid = Grid(options, 'lan')
-    try:
+    with Chat(options, 'lan') as grid:
         grid.network.set(delay=0.005)
         results = []
         for receiver, sender in ((1, 2), (2, 1)):
@@ -217,22 +194,19 @@ def one_way(options):
             grid.network.set([(sender, receiver)], cut=True)
             cut = time.time()
             server = grid.servers[receiver]
-            took = grid.until(lambda: server.downs(cut), options.second, 'suspicion')
+            took = until(lambda: server.downs(cut), 'suspicion', options.second)
             grid.broadcast_for(1)
             for number in (1, 2):
-                check(0 in grid.servers[number].alive(), 'server 0 is not up for', number)
+                check(0 in grid.servers[number].master.alive(), 'server 0 is not up for', number)
             grid.network.set([(sender, receiver)], cut=False)
             healed = grid.wait_connected(options.second)
             results.append('suspected after %.2f s, reconnected after %.2f s' % (took, healed))
         check(not grid.servers[0].downs(), 'server 0 reports', grid.servers[0].downs())
         return '; '.join(results + [grid.check_logs(10)])
-    finally:
-        grid.end()
 
 
 def flapping(options):
-    grid = Grid(options, 'lan')
-    try:
+    with Chat(options, 'lan') as grid:
         grid.network.set(delay=0.005)
         for _ in range(12):
             for cut in (False, True):
@@ -245,51 +219,31 @@ def flapping(options):
         downs = len(grid.servers[1].downs())
         check(downs > 0, 'no cut was long enough to be detected')
         return '%d cuts detected, reconnected %.2f s after the last; %s' % (downs, healed, results)
-    finally:
-        grid.end()
 
 
 def calm(options):
-    grid = Grid(options, 'wan')
-    try:
+    with Chat(options, 'wan') as grid:
         grid.network.set(delay=0.2, jitter=0.05, loss=0.02)
         grid.broadcast_for(options.minutes * 60, 0.5)
         check_no_suspicion(grid)
         return '%g minutes, no live server was suspected; %s' % (options.minutes, grid.check_logs(15))
-    finally:
-        grid.end()
 
 
 def store(options):
     """Runs a command on host 0, for which the store is at 10.83.0.1 to 10.83.0.3, port 10000. It
     must end successfully. There are faults in its first 17 s."""
-    network = emulator.Network(COUNT, options.seed)
-    choose = network.random
-    state = tempfile.mkdtemp()
-    processes, clients = {}, None
+    with Hosts(options, 'protocol = "kv"\nlog = "off"') as grid, contextlib.ExitStack() as stack:
+        network, choose, processes = grid.network, grid.network.random, grid.processes
 
-    def start(number):
-        address = network.hosts[number].address
-        command = [options.binary, 'serve', '--grid', state + '/grid.toml', '--id', str(number),
-                   '--masters', address + ':10000', '--log', 'off']
-        with network.hosts[number]:
-            processes[number] = subprocess.Popen(command)
+        def start(number):
+            grid.start(number, '--masters', network.hosts[number].address + ':10000', '--state', grid.folder)
 
-    def kill(number):
-        processes[number].kill()
-        processes[number].wait()
-
-    with open(state + '/grid.toml', 'w') as file:
-        file.write('name = "hosts"\nprotocol = "kv"\nstate = "%s"\nruntime = "%s"\n' % (state, options.runtime))
-        file.write('expose = true\ninsecure = true\n')
-        for number, host in enumerate(network.hosts):
-            file.write('[[server]]\nid = %d\nlisten = "%s:3000"\n' % (number, host.address))
-    network.set(delay=0.003, jitter=0.002, loss=0.01)
-    try:
+        network.set(delay=0.003, jitter=0.002, loss=0.01)
         for number in ALL:
             start(number)
         with network.hosts[0]:
             clients = subprocess.Popen(shlex.split(options.clients), env=dict(os.environ, CHATROOM_TEST_INSIDE='clients'))
+        stack.callback(clients.kill)
         counts = collections.Counter()
         end = time.time() + 15
         while time.time() < end and clients.poll() is None:
@@ -298,7 +252,7 @@ def store(options):
             counts[fault] += 1
             directions = [(number, other), (other, number)][:1 if fault == 'one-way cut' else 2]
             if fault == 'kill':
-                kill(number)
+                grid.kill(number)
             elif fault == 'stop':
                 processes[number].send_signal(signal.SIGSTOP)
             elif fault == 'loss':
@@ -313,12 +267,6 @@ def store(options):
             time.sleep(choose.uniform(0, 0.5))
         check(clients.wait() == 0, 'the clients ended with', clients.returncode)
         return ', '.join('%s: %d' % fault for fault in sorted(counts.items()))
-    finally:
-        if clients is not None and clients.poll() is None:
-            clients.kill()
-        for number in processes:
-            kill(number)
-        shutil.rmtree(state)
 
 
 SCENARIOS = {'lossy': lossy, 'narrow': narrow, 'one-way': one_way, 'flapping': flapping, 'calm': calm,
@@ -331,7 +279,7 @@ def main():
     parser.add_argument('--minutes', type=float, default=1)
     parser.add_argument('--seed', type=int, default=1)
     parser.add_argument('--runtime', default='std', choices=['std', 'smol'])
-    parser.add_argument('--binary', default=BINARY)
+    parser.add_argument('--binary', default=PROGRAM)
     parser.add_argument('--clients', metavar='COMMAND', help='the command that uses the store')
     parser.add_argument('--second', type=float, default=1.05, metavar='S',
                         help='time allowed for what should take a second: more on a busy machine')
@@ -347,7 +295,7 @@ def main():
         return SKIPPED
     try:
         print('%s, %s: %s' % (options.scenario, options.runtime, SCENARIOS[options.scenario](options)))
-    except Failure as failure:
+    except AssertionError as failure:
         print('FAILED: %s, %s: %s' % (options.scenario, options.runtime, failure))
         return 1
     return 0

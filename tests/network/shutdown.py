@@ -1,4 +1,4 @@
-#!/usr/bin/env python
+#!/usr/bin/env python3
 """Stops a server that has just accepted messages while its link is slow. The exit status must match
 what arrived, and the server must end in time.
 
@@ -7,30 +7,16 @@ what arrived, and the server must end in time.
 
 Each server is on a separate host (see emulator.py). Needs `./build`. Exits with status 0 on
 success, and 77 if the machine allows no such network."""
-from __future__ import print_function
-
 import argparse
-import os
 import signal
 import subprocess
 import sys
 import time
 
 import emulator
+from kit import PROGRAM, wait_connected
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-BINARY = os.path.join(HERE, '..', '..', 'target', 'release', 'chatroom')
 SKIPPED = 77
-
-
-class Master(object):
-    def __init__(self, host):
-        self.sock = host.connect(10000)
-        self.lines = self.sock.makefile('rb')
-
-    def ask(self, line):
-        self.sock.sendall(line + b'\n')
-        return self.lines.readline().strip()
 
 
 def check(options):
@@ -46,30 +32,23 @@ def check(options):
         command = [options.binary, 'serve', str(number), '2', '10000', '--route', routes,
                    '--listen', host.address + ':3000', '--expose', '--insecure',
                    '--runtime', options.runtime]
-        with host:
-            servers.append(subprocess.Popen(command, stderr=subprocess.PIPE))
+        servers.append(host.start(command, stderr=subprocess.PIPE))
     try:
         return stop_one(options, network.hosts, servers)
     finally:
         for server in servers:
-            if server.poll() is None:
-                server.kill()
+            server.kill()
             server.wait()
 
 
 def stop_one(options, hosts, servers):
-    masters = [Master(host) for host in hosts]
-    end = time.time() + 5
-    while any(master.ask(b'alive') != b'alive 0,1' for master in masters):
-        if time.time() > end:
-            print('WRONG: the servers do not connect')
-            return 1
-        time.sleep(0.05)
+    masters = [host.master() for host in hosts]
+    wait_connected(masters, 5)
     stops, other = options.stops, 1 - options.stops
     texts = [('%05d ' % i).encode().ljust(options.size, b'x') for i in range(options.texts)]
-    masters[stops].sock.sendall(b''.join(b'broadcast ' + text + b'\n' for text in texts))
+    masters[stops].socket.sendall(b''.join(b'broadcast ' + text + b'\n' for text in texts))
     # The reply shows that all of them were accepted. This master stays connected until the end.
-    masters[stops].ask(b'alive')
+    masters[stops].alive()
     begin = time.time()
     servers[stops].send_signal(signal.SIGTERM)
     while servers[stops].poll() is None:
@@ -78,7 +57,7 @@ def stop_one(options, hosts, servers):
     stderr = servers[stops].stderr.read().decode('utf-8', 'replace').strip()
     # Time for everything that is still under way.
     time.sleep(options.delay / 1000.0 + 0.5)
-    arrived = masters[other].ask(b'get')[len(b'messages '):]
+    arrived = masters[other].ask('get').encode()[len(b'messages '):]
     arrived = arrived.split(b',') if arrived else []
     complete = arrived == texts
     print('%s: %d of %d texts of %d bytes arrived, status %d after %.2f s%s' % (
@@ -112,7 +91,7 @@ def main():
     parser.add_argument('--stops', type=int, default=1, choices=[0, 1], help='which server')
     parser.add_argument('--require-all', action='store_true', help='fail unless all texts arrive')
     parser.add_argument('--runtime', default='std', choices=['std', 'smol'])
-    parser.add_argument('--binary', default=BINARY)
+    parser.add_argument('--binary', default=PROGRAM)
     options = parser.parse_args()
     emulator.become_root()
     return check(options)

@@ -18,17 +18,17 @@ import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests/browser"))
+sys.path[:0] = [str(ROOT / "tests/browser"), str(ROOT / "tools/kit")]
 from driver import Browser  # noqa: E402
+from kit import HOSTS, Servers, until  # noqa: E402
 
 BINARY = os.environ.get("CHATROOM", str(ROOT / "target/release/chatroom"))
 SECONDS = float(sys.argv[1]) if len(sys.argv) > 1 else 300
-# An address that no other run uses.
-HOST = "127.%d.%d.1" % (64 | os.getpid() >> 8 & 63, os.getpid() & 255)
+# The address of the gateways.
+HOST = next(HOSTS)
 SERVERS = 5
 # The pause between two messages, and between two failures of servers, in seconds.
 MESSAGE_INTERVAL, FAULT_INTERVAL = 0.2, 6
@@ -198,31 +198,24 @@ class WeeChat(LogFileClient):
 class Crowd:
     """The servers, the gateways in front of them, and the people."""
 
-    def __init__(self, folder):
-        self.folder, self.processes, self.people = folder, [], []
+    def __init__(self, grid):
+        self.grid, self.folder, self.processes, self.people = grid, grid.folder, [], []
         self.tmux = Tmux()
-        self.file = folder / "grid.toml"
-        tables = ['[[server]]\nid = %d\nlisten = "%s:%d"\nmasters = "%s:%d"' % (id, HOST, 3000 + id, HOST, 10000 + id) for id in range(SERVERS)]
-        self.file.write_text('name = "crowd"\n\n' + "\n\n".join(tables) + "\n")
-        self.servers = [None] * SERVERS
-        for id in range(SERVERS):
-            self.serve(id)
+        grid.write('log = "error"')
+        grid.start_all()
 
     def start(self, *command, **options):
         self.processes.append(subprocess.Popen(command, **options))
         return self.processes[-1]
 
-    def serve(self, id):
-        self.servers[id] = self.start(BINARY, "serve", "--grid", str(self.file), "--id", str(id), "--log", "error")
-
     def start_clients(self):
         def around(first):
-            return ["%s:%d" % (HOST, 10000 + (first + step) % SERVERS) for step in range(SERVERS)]
+            return self.grid.addresses[first:] + self.grid.addresses[:first]
 
         folder, tmux = self.folder, self.tmux
         for gateway in range(3):
             self.start(BINARY, "irc", "--listen", "%s:%d" % (HOST, 6660 + gateway), "--log", "error", *around(gateway + 1))
-        up = self.start(BINARY, "up", "--grid", str(self.file), stdout=subprocess.PIPE, text=True)
+        up = self.start(BINARY, "up", "--grid", self.grid.file, stdout=subprocess.PIPE, text=True)
         address = next(line.strip() for line in up.stdout if "http://" in line)
         eve = Pipe("eve", folder, around(4))
         self.processes.append(eve.process)
@@ -239,11 +232,7 @@ class Crowd:
         self.processes += [one.process for one in self.people if isinstance(one, WeeChat)]
 
     def await_joined(self, name):
-        end = time.monotonic() + 30
-        while not re.search(r"\b%s\b" % name, (self.folder / "eve").read_text()):
-            if time.monotonic() > end:
-                raise RuntimeError("%s did not join the room" % name)
-            time.sleep(0.05)
+        until(lambda: re.search(r"\b%s\b" % name, (self.folder / "eve").read_text()), "%s joins" % name)
 
     def end(self):
         for one in self.people:
@@ -275,11 +264,11 @@ class Crowd:
                 pending_restore = None
             if now >= next_fault and now < begin + SECONDS - DOWNTIME:
                 id = faults // 2 * 2 % SERVERS
-                server = self.servers[id]
+                server = self.grid.processes[id]
                 if faults % 2 == 0:
-                    server.kill()
+                    self.grid.kill(id)
                     crashes.append(now)
-                    pending_restore = (now + DOWNTIME, lambda id=id: self.serve(id))
+                    pending_restore = (now + DOWNTIME, lambda id=id: self.grid.start(id))
                     for one in self.people:
                         send_next(one)
                 else:
@@ -323,8 +312,8 @@ def main():
         sys.exit("crowd.py: not installed: %s" % ", ".join(missing))
     for name in [name for name in os.environ if name.startswith("CHATROOM_")]:
         del os.environ[name]
-    with tempfile.TemporaryDirectory(prefix="crowd-") as folder:
-        crowd = Crowd(pathlib.Path(folder))
+    with Servers(SERVERS, BINARY) as grid:
+        crowd = Crowd(grid)
         try:
             crowd.start_clients()
             said, crashes, faults = crowd.run()

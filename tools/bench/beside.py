@@ -1,127 +1,56 @@
 #!/usr/bin/env python3
 """Compares the speed and memory of two builds of the chat: the ratio of NEW to BASE, per measurement.
 
-    python3 tools/bench/beside.py BASE NEW                 two `chatroom` binaries, as root
+    python3 tools/bench/beside.py BASE NEW                 two `chatroom` binaries
     python3 tools/bench/beside.py BASE NEW --n 16 --rounds 40 --only paced,bulk
     python3 tools/bench/beside.py BASE NEW --n 3 --only detect,store,bytes,commit
 
-One grid of each build runs all the time, in a network namespace of its own. They take turns of a
+One grid of each build runs all the time, on a loopback address of its own. They take turns of a
 fraction of a second, so that whatever else slows the machine affects both alike: repeated runs differ
 by 2 to 3 percent, and those of chatroom-bench by 20. Each ratio is the median over the rounds, followed
 by its quartiles. Below 1, NEW is faster or smaller, except for "deliveries" and "requests" a second, where
 it is slower. The files of the store and of commit are in the working directory, which must be on a disk.
 """
 import argparse
-import ctypes
 import mmap
 import os
-import pathlib
 import signal
-import socket
 import statistics
 import subprocess
 import sys
-import tempfile
 import threading
 import time
+from pathlib import Path
 
-MASTERS = 10000
-CLONE_NEWNET = 0x40000000
-LIBC = ctypes.CDLL(None, use_errno=True)
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+
+from kit import Master, Servers, wait_connected
 
 
-class Grid:
-    """Servers of one build in a network namespace."""
+class Build(Servers):
+    """Servers of one build, with a master for each."""
 
     def __init__(self, binary, runtime, n, options=()):
-        self.binary, self.runtime, self.n, self.options = binary, runtime, n, list(options)
-        self.servers, self.masters = [], []
-        # The namespace lives as long as this process that was made in it.
-        self.holder = subprocess.Popen(
-            ["unshare", "-n", "sh", "-c", "ip link set lo up && echo && exec sleep infinity"],
-            stdout=subprocess.PIPE)
-        if not self.holder.stdout.readline():
-            sys.exit("beside.py: no network namespace could be made.\n  hint: run it as root")
-        self.namespace = os.open("/proc/%d/ns/net" % self.holder.pid, os.O_RDONLY)
-
-    def enter(self):
-        """Moves this thread to the grid's namespace: what it opens or starts from now on is there."""
-        if LIBC.setns(self.namespace, CLONE_NEWNET) != 0:
-            raise OSError(ctypes.get_errno(), "setns")
-
-    def start(self):
-        """Starts all servers. Returns the seconds until all of them see all alive."""
-        self.enter()
-        began = time.perf_counter()
-        for server in range(self.n):
-            arguments = [self.binary, "serve", "--runtime", self.runtime]
-            arguments += [str(server), str(self.n), str(MASTERS + server)] + self.options
-            self.servers.append(subprocess.Popen(arguments, stderr=subprocess.DEVNULL))
-        self.masters = [self.connect(server) for server in range(self.n)]
-        if self.options:
-            return time.perf_counter() - began
-        everyone = "alive %s" % ",".join(map(str, range(self.n)))
-        for master in self.masters:
-            while ask(master, "alive") != everyone:
-                time.sleep(0.0005)
-        return time.perf_counter() - began
-
-    def connect(self, server):
-        by = time.monotonic() + 10
-        while True:
-            try:
-                master = socket.create_connection(("127.0.0.1", MASTERS + server))
-                master.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                return master
-            except ConnectionRefusedError:
-                if time.monotonic() > by:
-                    sys.exit("beside.py: %s does not start." % self.binary)
-                time.sleep(0.0005)
-
-    def stop(self):
-        for master in self.masters:
-            master.close()
-        for server in self.servers:
-            server.send_signal(signal.SIGKILL)
-            server.wait()
-        self.servers, self.masters = [], []
-
-    def end(self):
-        self.stop()
-        self.holder.kill()
-        self.holder.wait()
-        os.close(self.namespace)
-
-    def cpu(self):
-        """Returns the processor time that the servers have used, in seconds."""
-        # The clock of another process: clock_getcpuclockid(3).
-        return sum(time.clock_gettime((~server.pid << 3) | 2) for server in self.servers)
-
-    def memory(self, field):
-        """Returns a field of all servers' smaps_rollup, in KiB for each server."""
-        total = 0
-        for server in self.servers:
-            for line in pathlib.Path("/proc/%d/smaps_rollup" % server.pid).read_text().splitlines():
-                if line.startswith(field + ":"):
-                    total += int(line.split()[1])
-        return total / self.n
+        super().__init__(n, binary, parent=".")
+        self.runtime, self.options, self.masters, self.sent = runtime, options, [], 0
 
 
-def ask(master, command):
-    """Returns the reply to a command."""
-    master.sendall(command.encode() + b"\n")
-    reply = b""
-    while not reply.endswith(b"\n"):
-        piece = master.recv(1 << 20)
-        if not piece:
-            sys.exit("beside.py: a server closed the connection instead of answering %r." % command)
-        reply += piece
-    return reply.decode().rstrip("\n")
+def restart(grid):
+    """Starts all servers anew. Returns the seconds until all of them see all alive."""
+    for master in grid.masters:
+        master.close()
+    grid.kill(*grid.processes)
+    began = time.perf_counter()
+    grid.start_all("--runtime", grid.runtime, *grid.options, stderr=subprocess.DEVNULL)
+    grid.masters = [Master(grid.connect(server), timeout=None) for server in range(grid.count)]
+    if not grid.options:
+        wait_connected(grid.masters)
+    return {"time": time.perf_counter() - began}
 
 
-def count_texts(master: socket.socket) -> int:
+def count_texts(master: Master) -> int:
     """Returns the number of texts in a server's log."""
-    return int(ask(master, "status").split(" texts=")[1].split()[0])
+    return int(master.status()["texts"])
 
 
 def warm_memory(size: int) -> None:
@@ -139,9 +68,9 @@ def paced(grid, texts=250, interval=0.001):
         due += interval
         while time.perf_counter() < due:
             time.sleep(max(0, due - time.perf_counter()))
-        grid.masters[0].sendall(b"broadcast %064d\n" % i)
+        grid.masters[0].socket.sendall(b"broadcast %064d\n" % i)
     time.sleep(0.005)
-    return {"CPU": (grid.cpu() - before) / texts / grid.n}
+    return {"CPU": (grid.cpu() - before) / texts / grid.count}
 
 
 def latency(grid, texts=20):
@@ -151,9 +80,9 @@ def latency(grid, texts=20):
         grid.sent += 1
         text = "text %d" % grid.sent
         began = time.perf_counter()
-        grid.masters[0].sendall(b"broadcast %s\n" % text.encode())
+        grid.masters[0].socket.sendall(b"broadcast %s\n" % text.encode())
         for master in grid.masters[::-1]:
-            while not ask(master, "get").endswith(text):
+            while not master.ask("get").endswith(text):
                 pass
         took.append(time.perf_counter() - began)
         # The next one begins on idle servers, at no particular phase of their heartbeats.
@@ -165,11 +94,11 @@ def burst(size, speakers):
     """Returns a measurement of texts of `size` bytes that `speakers` servers broadcast at once."""
     def run(grid):
         speaking = grid.masters[:speakers]
-        texts = int(3_000_000 / (grid.n * (8 + size / 16)) / len(speaking))
+        texts = int(3_000_000 / (grid.count * (8 + size / 16)) / len(speaking))
         lines = b"".join(b"broadcast %0*d\n" % (size, i) for i in range(texts))
-        threads = [threading.Thread(target=master.sendall, args=(lines,)) for master in speaking]
+        threads = [threading.Thread(target=master.socket.sendall, args=(lines,)) for master in speaking]
         expected = count_texts(speaking[0]) + texts * len(speaking)
-        warm_memory(len(lines) * len(speaking) * grid.n)
+        warm_memory(len(lines) * len(speaking) * grid.count)
         used, began = grid.cpu(), time.perf_counter()
         for thread in threads:
             thread.start()
@@ -179,17 +108,17 @@ def burst(size, speakers):
             while count_texts(master) < expected:
                 time.sleep(0.001)
         took = time.perf_counter() - began
-        deliveries = texts * len(speaking) * grid.n
+        deliveries = texts * len(speaking) * grid.count
         return {"deliveries": deliveries / took, "CPU": (grid.cpu() - used) / deliveries}
     return run
 
 
 def detection(grid):
     """Returns the time until a server that no longer runs is missing in `alive`."""
-    everyone = ask(grid.masters[0], "alive")
-    grid.servers[-1].send_signal(signal.SIGSTOP)
+    everyone = grid.masters[0].ask("alive")
+    grid.processes[grid.count - 1].send_signal(signal.SIGSTOP)
     began = time.perf_counter()
-    while ask(grid.masters[0], "alive") == everyone:
+    while grid.masters[0].ask("alive") == everyone:
         time.sleep(0.001)
     took = time.perf_counter() - began
     restart(grid)
@@ -200,7 +129,7 @@ def service(request, at_once):
     """Returns a measurement of a replicated service: one request at a time, and `at_once` together.
     `request` returns the one of a number."""
     def run(grid):
-        master = grid.masters[0]
+        master = grid.masters[0].socket
 
         def complete(count):
             lines = []
@@ -303,21 +232,15 @@ def forget(binary):
         os.posix_fadvise(program.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def restart(grid):
-    grid.stop()
-    return {"time": grid.start()}
-
-
 def compare(grids, options):
     wanted = options.only.split(",")
     for grid in grids:
-        grid.sent = 0
-        grid.start()
+        restart(grid)
     if "start" in wanted:
         show("start", by_turns(grids, 5 * options.rounds, restart))
     if "rest" in wanted:
         show("at rest", {"CPU": [rest(grids) for _ in range(options.rounds)]})
-        show("at rest", {"memory": [grids[1].memory("Rss") / grids[0].memory("Rss")]})
+        show("at rest", {"memory": [grids[1].memory() / grids[0].memory()]})
     if "latency" in wanted:
         show("latency by get", by_turns(grids, options.rounds, latency))
     if "detect" in wanted:
@@ -326,7 +249,7 @@ def compare(grids, options):
         show("1,000 broadcasts a second", by_turns(grids, options.rounds, paced))
     if "bulk" in wanted:
         for size in (16, 64, 1024):
-            for speakers, name in ((1, "one speaks"), (grids[0].n, "all speak")):
+            for speakers, name in ((1, "one speaks"), (grids[0].count, "all speak")):
                 measure = burst(size, speakers)
                 show("%d B, %s" % (size, name), by_turns(grids, options.rounds, measure))
                 for grid in grids:
@@ -336,17 +259,11 @@ def compare(grids, options):
 def compare_services(options, runtime, n):
     for name in SERVICES.keys() & options.only.split(","):
         arguments, measure = SERVICES[name]
-        with tempfile.TemporaryDirectory(dir=".") as folder:
-            grids = [Grid(binary, runtime, n, arguments + ["--state", os.path.join(folder, str(number))])
-                     for number, binary in enumerate((options.base, options.new))]
-            try:
-                for grid in grids:
-                    grid.sent = 0
-                    grid.start()
-                show(name, by_turns(grids, options.rounds, measure))
-            finally:
-                for grid in grids:
-                    grid.end()
+        arguments = [*arguments, "--state", "."]
+        with Build(options.base, runtime, n, arguments) as base, Build(options.new, runtime, n, arguments) as new:
+            restart(base)
+            restart(new)
+            show(name, by_turns([base, new], options.rounds, measure))
 
 
 def main():
@@ -363,12 +280,8 @@ def main():
     for n in map(int, options.n.split(",")):
         for runtime in options.runtimes.split(","):
             print("%d servers, %s" % (n, runtime), flush=True)
-            grids = [Grid(binary, runtime, n) for binary in (options.base, options.new)]
-            try:
-                compare(grids, options)
-            finally:
-                for grid in grids:
-                    grid.end()
+            with Build(options.base, runtime, n) as base, Build(options.new, runtime, n) as new:
+                compare([base, new], options)
             compare_services(options, runtime, n)
 
 

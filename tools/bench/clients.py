@@ -9,17 +9,17 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import contextlib
 import socket
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "cli/python"))
+sys.path[:0] = [str(ROOT / "cli/python"), str(ROOT / "tools/kit")]
+
+from kit import PROGRAM, Servers
 
 import chatroom.aio
 
@@ -67,18 +67,13 @@ def main() -> None:
     """Starts the servers, and prints a table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--count", type=int, default=5000, help="puts of each kind")
-    parser.add_argument("--host", default="127.0.0.1", help="where the servers listen")
     parser.add_argument("--directory", default=ROOT / "target", help="a folder on the disk to use")
-    parser.add_argument("--server", default=ROOT / "target/release/chatroom")
+    parser.add_argument("--server", default=PROGRAM)
     parser.add_argument("--rust", default=ROOT / "target/release/chatroom-bench-client")
     options = parser.parse_args()
-    with contextlib.ExitStack() as stack:
-        state = stack.enter_context(tempfile.TemporaryDirectory(dir=options.directory))
-        for n in range(3):
-            words = f"serve {n} 3 2310{n} --base-port 23000 --protocol kv --host {options.host}"
-            command = [options.server, *words.split(), "--state", state]
-            stack.callback(stack.enter_context(subprocess.Popen(command)).kill)
-        with chatroom.Store([f"{options.host}:2310{n}" for n in range(3)]) as store:
+    with Servers(3, options.server, options.directory) as servers:
+        servers.start_all("--protocol", "kv", "--state", ".")
+        with chatroom.Store(servers.addresses) as store:
             store.put(b"key", VALUE)
             # Now there is a leader, which a new connection finds.
             store.close()

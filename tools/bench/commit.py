@@ -3,21 +3,23 @@
 
     python3 tools/bench/commit.py [--servers N] [--directory DIR] [--rounds N]
 
-Servers listen on 127.0.0.1, on ports from 23000 and from 23100. Their files are in a folder under DIR,
-which must be on the disk to be measured, and are removed afterwards. Run ./build first.
+The servers' files are in a folder under DIR, which must be on the disk to be measured, and are removed
+afterwards. Run ./build first.
 """
 import argparse
-import os
+import itertools
 import selectors
-import shutil
 import signal
-import socket
 import statistics
 import subprocess
-import tempfile
+import sys
 import time
+from pathlib import Path
 
-PROGRAM = os.path.join(os.path.dirname(__file__), "../../target/release/chatroom")
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+
+from kit import Servers, until
+
 EXCHANGE = ["cargo", "run", "--release", "--quiet", "-p", "chatroom-bench", "--bin",
             "chatroom-bench-exchange", "--"]
 # The steps of a transaction, in the words of that program.
@@ -31,29 +33,11 @@ def median_time(*arguments):
     return int(subprocess.check_output(EXCHANGE + ["--transactions", "300"] + list(arguments)))
 
 
-class Server:
-    """A server and its only client."""
-
-    started = []  # noqa: RUF012 (of all servers)
+class Client:
+    """The only client of a server."""
 
     def __init__(self, grid, number):
-        self.grid, self.number = grid, number
-        port = 23100 + number
-        arguments = ["serve", str(number), str(grid.servers), str(port), "--protocol", "commit",
-                     "--base-port", "23000", "--state", grid.state] + grid.options
-        self.process = subprocess.Popen([PROGRAM] + arguments)
-        self.started.append(self.process)
-        until = time.monotonic() + 10
-        while True:
-            try:
-                self.socket = socket.create_connection(("127.0.0.1", port))
-                break
-            except OSError:
-                if time.monotonic() > until or self.process.poll() is not None:
-                    raise SystemExit("server {} did not start: is ./build up to date?".format(number))
-                time.sleep(0.002)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.rest = b""
+        self.grid, self.number, self.socket, self.rest = grid, number, grid.connect(number), b""
 
     def answers(self):
         """Waits for data, and returns the complete lines, except those that name the
@@ -73,32 +57,23 @@ class Server:
             for answer in self.answers():
                 return answer
 
-    def end(self, how=signal.SIGKILL):
-        self.process.send_signal(how)
-        if how != signal.SIGSTOP:
-            self.process.wait()
-            self.socket.close()
 
-
-class Grid:
+class Playlist(Servers):
     """All servers. The one that announced itself last is the coordinator."""
 
-    def __init__(self, servers, state, options):
-        self.servers, self.state, self.options = servers, state, options
-        self.all, self.coordinator = {}, None
-        for number in range(servers):
-            self.all[number] = Server(self, number)
-        self.wait_for_all()
+    def __init__(self, options, *arguments):
+        super().__init__(options.servers, parent=options.directory)
+        self.arguments, self.all, self.coordinator = arguments, {}, None
+
+    def add(self, *numbers):
+        """Starts servers, and waits until all are connected."""
+        for number in numbers:
+            self.start(number, "--protocol", "commit", "--state", ".", *self.arguments)
+            self.all[number] = Client(self, number)
+        all_alive = b"alive " + ",".join(map(str, range(self.count))).encode()
+        until(lambda: all(it.ask(b"alive\n") == all_alive for it in self.all.values()), "all are connected")
         # Server 0 may have announced itself before its client was connected.
         self.coordinator = self.coordinator or self.all[0]
-
-    def wait_for_all(self):
-        all_alive = b"alive " + ",".join(map(str, range(self.servers))).encode()
-        until = time.monotonic() + 10
-        while any(server.ask(b"alive\n") != all_alive for server in self.all.values()):
-            if time.monotonic() > until:
-                raise SystemExit("the servers did not connect to each other")
-            time.sleep(0.01)
 
     def next_coordinator(self):
         """Waits for a server to announce itself."""
@@ -108,10 +83,6 @@ class Grid:
             while self.coordinator is None:
                 for key, _ in selector.select():
                     key.data.answers()
-
-    def stop(self):
-        for server in self.all.values():
-            server.end()
 
 
 def throughput(server, count):
@@ -141,22 +112,17 @@ def failover_time(grid, how, count):
         del grid.all[dead.number]
         grid.coordinator = None
         begin = time.perf_counter()
-        dead.end(how)
+        grid.processes[dead.number].send_signal(how)
         grid.next_coordinator()
         times.append((time.perf_counter() - begin) * 1e3)
-        if how == signal.SIGSTOP:
-            dead.end()
-        grid.all[dead.number] = Server(grid, dead.number)
-        grid.wait_for_all()
+        grid.kill(dead.number)
+        grid.add(dead.number)
     return max(times)
 
 
-def measure(options, folder, mode, runtime):
+def measure(options, grid, mode, runtime):
     """Prints a row of times, and returns a row on how long it takes to replace a coordinator."""
-    grid = Grid(options.servers, os.path.join(folder, mode + runtime),
-                ["--commit", mode, "--runtime", runtime])
-    coordinator = grid.coordinator
-    address = "127.0.0.1:{}".format(23100 + coordinator.number)
+    address = grid.addresses[grid.coordinator.number]
     alone, added = [], []
     for _ in range(options.rounds):
         alone.append(median_time(options.directory, "--servers", str(options.servers), "--steps", STEPS[mode]))
@@ -168,7 +134,6 @@ def measure(options, folder, mode, runtime):
     if mode != "2pc":
         row = "| {} {} | {:.0f} | {:.0f} |".format(
             mode, runtime, failover_time(grid, signal.SIGKILL, 5), failover_time(grid, signal.SIGSTOP, 2))
-    grid.stop()
     return row
 
 
@@ -178,30 +143,22 @@ def main():
     parser.add_argument("--directory", default=".")
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
-    folder = tempfile.mkdtemp(prefix="chatroom-bench-commit-", dir=options.directory)
-    try:
-        print("| one at a time | its messages and syncs, µs | a transaction, µs | ratio |")
-        print("| --- | ---: | ---: | ---: |")
-        ends = [measure(options, folder, mode, runtime)
-                for mode in STEPS for runtime in ("std", "smol")]
-        print("\n| time to a new coordinator after | SIGKILL, max ms | SIGSTOP, max ms |")
-        print("| --- | ---: | ---: |")
-        print("\n".join(filter(None, ends)))
-        print("\n| 64 in flight | transactions per second |")
-        print("| --- | ---: |")
-        for mode in STEPS:
-            for runtime in ("std", "smol"):
-                grid = Grid(options.servers, os.path.join(folder, "throughput" + mode + runtime),
-                            ["--commit", mode, "--runtime", runtime, "--pipeline", "64"])
-                throughput(grid.coordinator, 2000)
-                rates = [throughput(grid.coordinator, 5000) for _ in range(options.rounds)]
-                print("| {} {} | {:.0f} |".format(mode, runtime, statistics.median(rates)), flush=True)
-                grid.stop()
-    finally:
-        for process in Server.started:
-            process.kill()
-            process.wait()
-        shutil.rmtree(folder)
+    print("| one at a time | its messages and syncs, µs | a transaction, µs | ratio |")
+    print("| --- | ---: | ---: | ---: |")
+    ends, rates = [], []
+    for mode, runtime in itertools.product(STEPS, ("std", "smol")):
+        with Playlist(options, "--commit", mode, "--runtime", runtime) as grid:
+            grid.add(*range(grid.count))
+            ends.append(measure(options, grid, mode, runtime))
+        with Playlist(options, "--commit", mode, "--runtime", runtime, "--pipeline", "64") as grid:
+            grid.add(*range(grid.count))
+            throughput(grid.coordinator, 2000)
+            rate = statistics.median(throughput(grid.coordinator, 5000) for _ in range(options.rounds))
+            rates.append("| {} {} | {:.0f} |".format(mode, runtime, rate))
+    print("\n| time to a new coordinator after | SIGKILL, max ms | SIGSTOP, max ms |\n| --- | ---: | ---: |")
+    print("\n".join(filter(None, ends)))
+    print("\n| 64 in flight | transactions per second |\n| --- | ---: |")
+    print("\n".join(rates))
 
 
 if __name__ == "__main__":

@@ -17,14 +17,13 @@ import pathlib
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 
-import tls
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "kit"))
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
-PROGRAM = ROOT / "target/release/chatroom"
+from kit import PROGRAM, ROOT, Master, Servers
+
 ORDER = ROOT / "tools/bench/order.txt"
 # The least share of the functions that must be in the program.
 PRESENT = 0.95
@@ -32,12 +31,12 @@ SERVERS = 3
 # The options of the servers that are run, whether they use TLS, and what their clients send. The functions
 # of the first precede those that only others call, so they share no blocks with them.
 RUNS = [
-    (["--runtime", "std"], False, b"alive\nbroadcast a message\nget"),
-    (["--runtime", "smol"], False, b"alive\nbroadcast a message\nget"),
-    (["--runtime", "std"], True, b"alive\nbroadcast a message\nget"),
-    (["--protocol", "commit", "--state", "."], False, b"add song url\nget song"),
-    (["--protocol", "commit", "--commit", "paxos", "--state", "."], False, b"add song url\nget song"),
-    (["--protocol", "kv", "--state", "."], False, b"put key value\nget key"),
+    (["--runtime", "std"], False, "alive\nbroadcast a message\nget"),
+    (["--runtime", "smol"], False, "alive\nbroadcast a message\nget"),
+    (["--runtime", "std"], True, "alive\nbroadcast a message\nget"),
+    (["--protocol", "commit", "--state", "."], False, "add song url\nget song"),
+    (["--protocol", "commit", "--commit", "paxos", "--state", "."], False, "add song url\nget song"),
+    (["--protocol", "kv", "--state", "."], False, "put key value\nget key"),
 ]
 # How long a grid runs after its clients have been answered, and then idle, in seconds.
 RUN_SECONDS = 2
@@ -159,15 +158,13 @@ class Recorder:
 
 def record(program, options, is_secured, commands):
     """Runs a grid. Returns the names of the functions that its servers called, first those of an idle grid."""
-    with tempfile.TemporaryDirectory() as folder:
-        grid = tls.Grid(folder, "std", SERVERS, is_secured)
-        recorder = Recorder(program, [
-            [PROGRAM, "serve", "--grid", grid.file, "--id", str(number)] + options
-            for number in range(SERVERS)], folder)
+    with Servers(SERVERS) as grid:
+        (grid.secure if is_secured else grid.write)()
+        recorder = Recorder(program, [grid.command(number, *options) for number in range(SERVERS)], grid.folder)
 
         def call():
             for number in range(SERVERS):
-                tls.Client(grid, number).ask(commands)
+                Master(grid.connect(number)).ask(commands)
 
         client = threading.Thread(target=call)
         client.start()

@@ -7,51 +7,31 @@
 
     [--runtime std|smol] [--durability disk|memory] [--directory DIR]
 
-Servers listen on 127.0.0.1, on ports from 23000 and from 23100. Their files are in a folder under DIR,
-which must be on the disk to be measured, and are removed afterwards. Run ./build first.
+The servers' files are in a folder under DIR, which must be on the disk to be measured, and are removed
+afterwards. Run ./build first.
 """
 import argparse
 import os
 import shutil
-import socket
-import subprocess
-import tempfile
+import sys
 import threading
 import time
+from pathlib import Path
 
-PROGRAM = os.path.join(os.path.dirname(__file__), "../../target/release/chatroom")
-MASTERS = 23100
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+
+from kit import Master, Servers, until
+
 # How many commands a client sends together, once the previous ones are answered.
 BATCH = 500
 KEYS = 100000
 
 
-def connect(number):
-    until = time.monotonic() + 10
-    while True:
-        try:
-            return socket.create_connection(("127.0.0.1", MASTERS + number))
-        except OSError:
-            if time.monotonic() > until:
-                raise SystemExit("server {} did not start: is ./build up to date?".format(number))
-            time.sleep(0.002)
-
-
-def ask(number, line):
-    with connect(number) as server:
-        server.sendall(line + b"\n")
-        return server.makefile("rb").readline().decode()
-
-
-def status(number):
-    return dict(field.split("=", 1) for field in ask(number, b"status").split()[1:])
-
-
 class Flood:
     """Clients that put values as fast as their servers accept them."""
 
-    def __init__(self, servers, most):
-        self.done, self.stop = 0, False
+    def __init__(self, group, servers, most):
+        self.group, self.done, self.stop = group, 0, False
         self.clients = [threading.Thread(target=self.run, args=(server, most // len(servers))) for server in servers]
         for client in self.clients:
             client.start()
@@ -59,7 +39,7 @@ class Flood:
     def run(self, server, most):
         lines = [b"put k%06d %s\n" % (key, b"x" * 50) for key in range(server, KEYS, 3)]
         batches = [b"".join(lines[at:at + BATCH]) for at in range(0, len(lines) - BATCH, BATCH)]
-        with connect(server) as client:
+        with self.group.connect(server) as client:
             answers = client.makefile("rb")
             client.sendall(batches[0])
             sent = 1
@@ -75,59 +55,39 @@ class Flood:
             client.join()
 
 
-class Group:
+class Group(Servers):
     def __init__(self, options):
+        super().__init__(3, parent=options.directory)
         self.options = options
-        self.state = tempfile.mkdtemp(dir=options.directory)
-        self.all = [self.start(number) for number in range(3)]
-        while ask(0, b"put k 1") != "ok\n":
-            time.sleep(0.05)
 
     def start(self, number):
-        options = ["--protocol", "kv", "--base-port", "23000", "--runtime", self.options.runtime,
-                   "--durability", self.options.durability, "--log", "error"]
-        if self.options.durability == "disk":
-            options += ["--state", self.state]
-        return subprocess.Popen([PROGRAM, "serve", str(number), "3", str(MASTERS + number)] + options)
+        options = ["--runtime", self.options.runtime, "--durability", self.options.durability]
+        options += ["--state", "."] if self.options.durability == "disk" else []
+        super().start(number, "--protocol", "kv", "--log", "error", *options)
 
     def remove(self, number):
         """Kills a server and removes its files."""
-        self.all[number].kill()
-        self.all[number].wait()
-        for folder, _, _ in os.walk(self.state):
-            if folder.endswith("-{}".format(number)):
-                shutil.rmtree(folder)
+        self.kill(number)
+        for folder in self.folder.glob("*/*-{}".format(number)):
+            shutil.rmtree(folder)
 
     def use(self):
         """Returns the servers' resident memory, and the size of their files, in MiB."""
-        resident = 0
-        for server in self.all:
-            with open("/proc/{}/status".format(server.pid)) as lines:
-                resident += next(int(line.split()[1]) for line in lines if line.startswith("VmRSS"))
-        files = [os.path.join(folder, name) for folder, _, names in os.walk(self.state) for name in names]
-        return resident / 1024, sum(os.path.getsize(file) for file in files if os.path.exists(file)) / 2**20
-
-    def end(self):
-        for server in self.all:
-            server.kill()
-            server.wait()
-        shutil.rmtree(self.state)
+        files = [os.path.join(folder, name) for folder, _, names in os.walk(self.folder) for name in names]
+        return self.memory() / 1024, sum(os.path.getsize(file) for file in files if os.path.exists(file)) / 2**20
 
 
 def catch_up(group, commands):
     group.remove(2)
     begin = time.monotonic()
-    Flood([0, 1], commands).end()
+    Flood(group, [0, 1], commands).end()
     print("{} commands per second without it".format(int(commands / (time.monotonic() - begin))))
-    flood = Flood([0, 1], 1 << 40)
+    flood = Flood(group, [0, 1], 1 << 40)
     time.sleep(3)
     before, done, begin = flood.done / 3, flood.done, time.monotonic()
-    group.all[2] = group.start(2)
-    while True:
-        behind = int(status(0)["applied"]) - int(status(2)["applied"])
-        if behind < 100:
-            break
-        time.sleep(0.01)
+    group.start(2)
+    ahead, behind = (Master(group.connect(number)) for number in (0, 2))
+    until(lambda: int(ahead.status()["applied"]) - int(behind.status()["applied"]) < 100, "it catches up", 600)
     took = time.monotonic() - begin
     time.sleep(max(0, 2 - took))
     rate = (flood.done - done) / (time.monotonic() - begin) / before
@@ -137,7 +97,7 @@ def catch_up(group, commands):
 
 
 def steady(group, minutes):
-    flood = Flood([0, 1, 2], 1 << 40)
+    flood = Flood(group, [0, 1, 2], 1 << 40)
     for minute in range(minutes):
         before = flood.done
         time.sleep(60)
@@ -153,7 +113,7 @@ def snapshots(group: Group, seconds: int = 30) -> None:
     slowest, over = [0.0] * seconds, threading.Event()
 
     def probe(number: int) -> None:
-        with connect(number) as client:
+        with group.connect(number) as client:
             answers = client.makefile("rb")
             while not over.is_set():
                 sent = time.monotonic()
@@ -163,7 +123,7 @@ def snapshots(group: Group, seconds: int = 30) -> None:
                 slowest[second] = max(slowest[second], time.monotonic() - sent)
                 time.sleep(0.005)
 
-    with connect(0) as client:
+    with group.connect(0) as client:
         answers = client.makefile("rb")
 
         def put(first: int, count: int) -> None:
@@ -197,16 +157,15 @@ def main():
     parser.add_argument("--durability", choices=["disk", "memory"], default="disk")
     parser.add_argument("--directory", default=".")
     options = parser.parse_args()
-    group = Group(options)
-    try:
+    with Group(options) as group:
+        group.start_all()
+        until(lambda: group.ask(0, "put k 1") == "ok", "a write is decided")
         if options.what == "catch-up":
             catch_up(group, options.commands)
         elif options.what == "snapshots":
             snapshots(group)
         else:
             steady(group, options.minutes)
-    finally:
-        group.end()
 
 
 if __name__ == "__main__":

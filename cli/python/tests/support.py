@@ -2,88 +2,37 @@
 
 import asyncio
 import inspect
-import itertools
-import os
-import shutil
-import signal
-import socket
-import subprocess
-import tempfile
-import time
+import sys
 import unittest
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/kit"))
+
+from kit import ROOT, TIMEOUT, Servers, until
 
 import chatroom
 import chatroom.aio
 
-ROOT = Path(__file__).resolve().parents[3]
 PROGRAM = max(ROOT.glob("target/*/chatroom"), key=lambda path: path.stat().st_mtime)
-# The time limit of whatever must succeed, in seconds.
-TIMEOUT = 30
-HOSTS = (f"127.{64 | os.getpid() >> 8 & 63}.{os.getpid() & 255}.{n}" for n in itertools.count(1))
 
 
-def eventually(holds):
-    deadline = time.monotonic() + TIMEOUT
-    while not holds():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
-def status(address):
-    host, port = address.split(":")
-    try:
-        with socket.create_connection((host, port), TIMEOUT) as server:
-            server.sendall(b"status\n")
-            with server.makefile() as replies:
-                return replies.readline()
-    except ConnectionError:
-        return "unready"
-
-
-class Grid:
+class Service(Servers):
     """Three servers, which end with the test."""
 
     def __init__(self, test, head="", tail="", tls=False):
-        self.folder = Path(tempfile.mkdtemp())
-        test.addCleanup(shutil.rmtree, self.folder)
-        host = next(HOSTS)
-        self.addresses = [f"{host}:1000{n}" for n in range(3)]
-        file = f'name = "test"\n{head}\n'
-        if tls:
-            self.cert("ca", "test")
-            file += f'tls-ca = "{self.folder}/test-ca.pem"\n'
-        for n, masters in enumerate(self.addresses):
-            file += f'[[server]]\nid = {n}\nlisten = "{host}:300{n}"\nmasters = "{masters}"\n'
-            if tls:
-                self.cert("node", "test", str(n))
-                own = self.folder / f"test-node-{n}"
-                file += f'tls-cert = "{own}.pem"\ntls-key = "{own}.key"\n'
-        (self.folder / "grid.toml").write_text(file + tail)
-        options = ["--grid", self.folder / "grid.toml", "--log", "error"]
-        options += ["--state", self.folder] if head or tail else []
-        self.servers = {}
-        for n, address in enumerate(self.addresses):
-            self.servers[address] = subprocess.Popen([PROGRAM, "serve", str(n), *options], env={})
-            test.addCleanup(self.kill, address)
+        super().__init__(3, PROGRAM)
+        test.addCleanup(self.close)
+        self.write(head, tail, tls)
+        self.start_all("--log", "error", *(["--state", "."] if head or tail else []))
         if not tls:
-            eventually(self.is_ready)
+            until(self.is_ready, "all servers are ready")
 
     def is_ready(self):
-        return all("up=[0,1,2]" in it and "unready" not in it for it in map(status, self.addresses))
+        return all("up=[0,1,2]" in it and "unready" not in it for it in (self.ask(n, "status") for n in range(3)))
 
-    def cert(self, *words):
-        command = [PROGRAM, "cert", *words, "--dir", self.folder]
-        subprocess.run(command, check=True, capture_output=True, env={})
-
-    def stop(self, address):
-        self.servers[address].send_signal(signal.SIGSTOP)
-        # Until the signal has reached all its threads, a server may still answer.
-        os.waitpid(self.servers[address].pid, os.WUNTRACED)
-
-    def kill(self, address):
-        self.servers[address].kill()
-        self.servers[address].wait()
+    def at(self, address):
+        """Returns the id of a server."""
+        return self.addresses.index(address)
 
 
 class Awaited:

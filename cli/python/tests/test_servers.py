@@ -9,7 +9,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import support
-from support import Grid, eventually, status
+from support import Service, until
 
 import chatroom
 from chatroom import Event, Txn
@@ -19,7 +19,7 @@ KV = 'protocol = "kv"'
 
 class Services:
     def test_store_takes_any_bytes_and_splits_scans(self):
-        store = self.client("Store", Grid(self, KV).addresses)
+        store = self.client("Store", Service(self, KV).addresses)
         for word in [b"-", b"%-", b"3-a", b" a b ", b"\n", bytes(range(256))]:
             self.assertEqual([store.create(word, word), store.create(word, "")], [True, False])
             self.assertEqual([store.cas(word, word, ""), store.cas(word, word, "x")], [True, False])
@@ -39,7 +39,7 @@ class Services:
         self.assertTrue(store.delete("é b".encode()))
 
     def test_watch_sees_transactions_and_leases_across_servers(self):
-        grid = Grid(self, KV)
+        grid = Service(self, KV)
         store = self.client("Store", grid.addresses)
         watch, lease = self.closing(store.watch()), store.lease(300)
         txn = Txn().put("b", "").if_absent("a").hold(lease, "a", "1")
@@ -47,7 +47,7 @@ class Services:
         first = next(watch)
         self.assertLess(watch.revision, first.revision, "one change of it is left")
         self.assertEqual([next(watch).revision, watch.revision], [first.revision] * 2)
-        grid.kill(grid.addresses[0])
+        grid.kill(0)
         store.renew(lease)
         store.revoke(lease)
         self.assertRaises(chatroom.ExpiredError, store.hold, lease, "a", "2")
@@ -57,7 +57,7 @@ class Services:
         self.assertEqual(list(watch), [])
 
     def test_client_follows_the_leader_and_leaves_a_stopped_one(self):
-        grid = Grid(self, KV)
+        grid = Service(self, KV)
         all_ = grid.addresses
         for order in [all_, all_[1:] + all_[:1], all_[::-1]]:
 
@@ -65,19 +65,19 @@ class Services:
                 store = self.client("Store", order)
                 leader = store.server()
                 store.close()
-                return "role=leader" in status(leader)
+                return "role=leader" in grid.ask(grid.at(leader), "status")
 
-            eventually(finds_leader)
+            until(finds_leader, "the client is at the leader")
         store = self.client("Store", ",".join(all_))
         self.assertTrue(store.create("a", "1"))
         first = store.server()
-        grid.stop(first)
+        grid.stop(grid.at(first))
         self.assertTrue(store.cas("a", "1", "2"))
         self.assertNotEqual(store.server(), first)
 
     def test_chats_go_on_at_another_server(self):
         for head in ["", 'order = "total"']:
-            grid = Grid(self, head)
+            grid = Service(self, head)
             chat = self.client("Chat", grid.addresses, follow_leader=False)
             self.assertEqual(chat.alive(), [0, 1, 2])
             chat.say("one, two")
@@ -86,24 +86,24 @@ class Services:
             self.assertEqual(chat.log(), "one, two")
             events = (it for it in self.closing(chat.watch(100)) if it.kind not in {"up", "down"})
             self.assertEqual(next(events), Event("delivered", 0, "one, two"))
-            grid.kill(chat.server())
+            grid.kill(grid.at(chat.server()))
             self.assertEqual(next(events), Event("reconnected"))
             chat.say("three")
             self.assertEqual(next(events), Event("delivered", 1, "three"))
 
     def test_agents_answer_with_codes(self):
-        grid = Grid(self, tail='[agent.a]\ntype = "kv"\n[agent.b]\ntype = "kv"\nvoters = 3\n')
+        grid = Service(self, tail='[agent.a]\ntype = "kv"\n[agent.b]\ntype = "kv"\nvoters = 3\n')
         agent = self.client("Agent", grid.addresses, "b")
         self.assertEqual(agent.ask("put tea 3"), "ok")
         self.assertRaises(chatroom.RejectedError, agent.ask, "brew tea")
         self.assertRaises(chatroom.InvalidError, agent.ask, " agent a")
         self.assertRaises(chatroom.InvalidError, self.client("Agent", grid.addresses, "c").server)
         self.assertRaises(chatroom.InvalidError, self.client("Chat", grid.addresses).server)
-        grid.kill(agent.server())
+        grid.kill(grid.at(agent.server()))
         self.assertEqual(agent.ask("get tea"), "value 3")
 
     def test_tls_needs_a_role_and_the_same_grid(self):
-        grid = Grid(self, KV, tls=True)
+        grid = Service(self, KV, tls=True)
         at = grid.folder
         for end in ["pem", "key"]:
             shutil.copy(at / f"test-ca.{end}", at / f"other-ca.{end}")
@@ -133,7 +133,7 @@ class Services:
 
 class TestBlocking(Services, support.Blocking):
     def test_only_servers_of_the_grid_are_accepted(self):
-        grid = Grid(self, tls=True)
+        grid = Service(self, tls=True)
         grid.cert("client", "test", "read")
         files = ["test-client-read.pem", "test-client-read.key", "test-ca.pem"]
         tls = chatroom.Tls(*(grid.folder / name for name in files), names=["A.example", "b"])
@@ -145,14 +145,14 @@ class TestBlocking(Services, support.Blocking):
             self.assertRaises(chatroom.ForbiddenError, tls.check, {"subjectAltName": names})
 
     def test_watcher_of_a_chat_leaves_a_stopped_server(self):
-        grid = Grid(self)
+        grid = Service(self)
         events = self.closing(self.client("Chat", grid.addresses).watch())
         events.timeout = 4
-        grid.stop(grid.addresses[0])
+        grid.stop(0)
         self.assertIn(Event("reconnected"), events)
 
     def test_threads_and_forks_share_a_client(self):
-        store = self.client("Store", Grid(self, KV).addresses)
+        store = self.client("Store", Service(self, KV).addresses)
         with ThreadPoolExecutor(4) as pool:
             self.assertEqual(sum(pool.map(lambda n: store.create(str(n % 10), ""), range(40))), 10)
         child = os.fork()
@@ -166,7 +166,7 @@ class TestBlocking(Services, support.Blocking):
         self.assertEqual([store.get("child"), store.get("parent")], [b"1", b"2"])
 
     def test_documentation_shows_what_happens(self):
-        servers = ",".join(Grid(self, KV).addresses)
+        servers = ",".join(Service(self, KV).addresses)
         path = f"{support.PROGRAM.parent}:{os.environ['PATH']}"
 
         def printed(*command):
@@ -186,7 +186,7 @@ class TestBlocking(Services, support.Blocking):
 
 class TestAsyncio(Services, support.Asyncio):
     def test_tasks_share_a_client_and_may_be_cancelled(self):
-        store = self.client("Store", Grid(self, KV).addresses).inner
+        store = self.client("Store", Service(self, KV).addresses).inner
 
         async def share():
             created = await asyncio.gather(*(store.create(str(n % 9), str(n)) for n in range(27)))
@@ -200,7 +200,7 @@ class TestAsyncio(Services, support.Asyncio):
         self.loop.run_until_complete(share())
 
     def test_watcher_of_a_chat_loses_nothing_when_it_is_cancelled(self):
-        chat = self.client("Chat", Grid(self).addresses)
+        chat = self.client("Chat", Service(self).addresses)
         events = self.closing(chat.watch())
         with self.assertRaises(asyncio.TimeoutError):
             self.loop.run_until_complete(asyncio.wait_for(events.inner.__anext__(), 0.01))
