@@ -2,6 +2,7 @@
 //! into it once.
 
 mod agents;
+mod altered;
 mod chain;
 mod chat;
 mod commit;

@@ -3,8 +3,7 @@
 
 use chatroom_chat::{ChatServer, Config, Counters, Gauges, NodeEvent};
 use chatroom_machine::{
-    Action, ApiMisuse, Conn, Dialled, Disconnect, Incoming, Instant, ListenerId, Machine, Refused,
-    Timeout, Volume, VolumeId, VolumeKind,
+    Action, ApiMisuse, Conn, Instant, Machine, Volume, VolumeId, VolumeKind, forward,
 };
 use chatroom_sim::explore::{Reduction, Step};
 use chatroom_sim::trace::Record;
@@ -59,6 +58,10 @@ impl Chat for Durable {
 impl Machine for Durable {
     type Event = NodeEvent;
 
+    forward!(self, self.inner => handle_start, handle_accepted, handle_accept_failed,
+        handle_dialled, handle_sent, handle_disconnected, handle_timeout, handle_shutdown, pending,
+        poll_timeout);
+
     fn volumes(&self) -> &'static [Volume] {
         VOLUMES
     }
@@ -73,27 +76,6 @@ impl Machine for Durable {
         self.next = next;
     }
 
-    fn handle_start(&mut self, now: Instant) {
-        self.inner.handle_start(now);
-    }
-
-    fn handle_accepted(
-        &mut self,
-        now: Instant,
-        listener: ListenerId,
-        from: Incoming,
-    ) -> Result<Conn, Refused> {
-        self.inner.handle_accepted(now, listener, from)
-    }
-
-    fn handle_accept_failed(&mut self, now: Instant, listener: ListenerId) {
-        self.inner.handle_accept_failed(now, listener);
-    }
-
-    fn handle_dialled(&mut self, now: Instant, conn: Conn, how: Dialled) -> Result<(), ApiMisuse> {
-        self.inner.handle_dialled(now, conn, how)
-    }
-
     fn handle_bytes(&mut self, now: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse> {
         if bytes.starts_with(b"broadcast ") {
             if self.unsaved.is_empty() {
@@ -102,19 +84,6 @@ impl Machine for Durable {
             self.unsaved.push_back(bytes.to_vec());
         }
         self.inner.handle_bytes(now, conn, bytes)
-    }
-
-    fn handle_sent(&mut self, now: Instant, conn: Conn, count: usize) -> Result<(), ApiMisuse> {
-        self.inner.handle_sent(now, conn, count)
-    }
-
-    fn handle_disconnected(
-        &mut self,
-        now: Instant,
-        conn: Conn,
-        loss: Disconnect,
-    ) -> Result<(), ApiMisuse> {
-        self.inner.handle_disconnected(now, conn, loss)
     }
 
     fn handle_stored(
@@ -137,29 +106,13 @@ impl Machine for Durable {
         Ok(())
     }
 
-    fn handle_timeout(&mut self, now: Instant) {
-        self.inner.handle_timeout(now);
-    }
-
-    fn handle_shutdown(&mut self, now: Instant) {
-        self.inner.handle_shutdown(now);
-    }
-
     fn poll(&mut self) -> Option<Action<NodeEvent>> {
         self.actions.pop_front().or_else(|| self.inner.poll())
-    }
-
-    fn pending(&self, conn: Conn, skip: usize) -> &[u8] {
-        self.inner.pending(conn, skip)
     }
 
     fn unsaved(&self, volume: VolumeId, skip: usize) -> Option<&[u8]> {
         let records = (volume == LOG).then_some(&self.unsaved)?;
         records.get(skip).map(Vec::as_slice)
-    }
-
-    fn poll_timeout(&self) -> Option<Timeout> {
-        self.inner.poll_timeout()
     }
 }
 

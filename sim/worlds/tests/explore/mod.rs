@@ -2,8 +2,8 @@
 //! every state of a small grid, and broken servers are caught with a short path.
 
 mod durable;
-mod mutant;
 
+use crate::altered::{Altered, Fault};
 use crate::committed::compare;
 use chatroom_chat::Config;
 use chatroom_sim::explore::{
@@ -15,7 +15,6 @@ use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{MAX_NOTE, Plan};
 use chatroom_sim::trace::{Format, Lane, Record};
 use chatroom_worlds::chat::{Chat, Explored, delivery, judge, server};
-use mutant::{Fault, Mutant};
 use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::iter;
@@ -178,7 +177,7 @@ fn saved(bounds: &Bounds, steps: &[Step]) -> Path {
 /// Returns the path of the reduced search.
 fn caught(fault: Fault, bounds: &Bounds, property: &str, text: &str) -> Found {
     let [reduced, full] = [Reduction::SleepSets, Reduction::None].map(|reduction| {
-        let (report, found) = search(Mutant::make(fault), bounds, reduction);
+        let (report, found) = search(Altered::make(fault), bounds, reduction);
         assert!(!report.exhausted, "{fault:?} lives: {report:?}");
         found.expect("a search that did not end found something")
     });
@@ -187,7 +186,7 @@ fn caught(fault: Fault, bounds: &Bounds, property: &str, text: &str) -> Found {
     assert_eq!(full.violation.property, property, "{full:?}");
     assert_eq!(reduced.steps.len(), full.steps.len(), "{fault:?}");
     let path = saved(bounds, &reduced.steps);
-    let walked = walk(Mutant::make(fault), &path.bounds, &path.steps);
+    let walked = walk(Altered::make(fault), &path.bounds, &path.steps);
     // The violation names an event of the last step: the wrong delivery, if there is one.
     let mut step: Vec<&Record> = walked.recorder.records.iter().collect();
     let at = step.last().map(|record| record.at);
@@ -419,20 +418,20 @@ fn allowed_behaviour_is_accepted() {
     ] {
         for reduction in [Reduction::SleepSets, Reduction::None] {
             let bounds = bounds(2, 1, 1, 1, 1);
-            let (report, found) = search(Mutant::make(fault), &bounds, reduction);
+            let (report, found) = search(Altered::make(fault), &bounds, reduction);
             assert_eq!(found, None, "{fault:?}");
             assert!(report.exhausted && report.finals > 10, "{report:?}");
         }
     }
     let walked = walk(
-        Mutant::make(Fault::ClosesAtPartialLine),
+        Altered::make(Fault::ClosesAtPartialLine),
         &bounds(2, 1, 1, 0, 0),
         &[Step::Say(0), Step::Crash(0), Step::Tear(link(0), 0)],
     );
     let closed = |record: &&Record| record.lane == Lane::Host(Host(1)) && record.kind == "closed";
     assert_eq!(walked.recorder.records.iter().filter(closed).count(), 1);
     let walked = walk(
-        Mutant::make(Fault::RefusesOnce),
+        Altered::make(Fault::RefusesOnce),
         &bounds(2, 0, 0, 0, 0),
         &[],
     );
@@ -463,7 +462,7 @@ fn client_bytes_form_one_stream() {
 
 /// Finds the path to a log that is sent again, and walks it.
 fn resent() -> Walked {
-    let (bounds, make) = (bounds(2, 1, 1, 1, 0), Mutant::make(Fault::ResendsLog));
+    let (bounds, make) = (bounds(2, 1, 1, 1, 0), Altered::make(Fault::ResendsLog));
     let (_, found) = search(&make, &bounds, Reduction::SleepSets);
     walk(&make, &bounds, &found.expect("it is caught").steps)
 }

@@ -1,8 +1,8 @@
 //! The mutants: the defect of each, the profile on which it runs, and the checker that must catch
 //! it.
 
-use super::altered::Alteration;
 use super::broken::Fault;
+use crate::altered::Fault as Alteration;
 use chatroom_chat::Config;
 use chatroom_machine::Duration;
 use chatroom_sim::generate::Profile::{self, Chaos, Crash, Members};

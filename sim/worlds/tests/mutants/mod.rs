@@ -4,13 +4,12 @@
 //! The results are in `table.md`, and the reported violations in `violations.txt`. With
 //! `CHATROOM_GOLDEN=write` in the environment both are written; otherwise they must match.
 
-mod altered;
 mod broken;
 mod list;
 mod reports;
 
+use crate::altered::{self, Altered};
 use crate::committed::compare;
-use altered::{Alteration, Altered};
 use broken::{Broken, Fault};
 use chatroom_chat::Config;
 use chatroom_sim::generate::Profile;
@@ -75,7 +74,7 @@ fn violation(mutant: &Mutant, seed: u64) -> Option<Violation> {
             };
             run(make, &plan)
         }
-        ServerKind::Altered(alteration) => run(|config| Altered::new(config, alteration), &plan),
+        ServerKind::Altered(alteration) => run(Altered::make(alteration), &plan),
         ServerKind::Teaching(defect) => run(|config| Teaching::new(config, defect), &plan),
         ServerKind::Broken(fault) => run(|config| Broken::new(config, fault), &plan),
     };
@@ -217,7 +216,7 @@ fn each_mutant_is_caught_and_correct_servers_pass() {
                 run(server, &plan(seed))
             });
             assert_passes("the altered server without an alteration", seeds, |seed| {
-                run(|config| Altered::new(config, Alteration::None), &plan(seed))
+                run(Altered::make(altered::Fault::None), &plan(seed))
             });
             assert_passes("the broken server without a fault", seeds, |seed| {
                 run(|config| Broken::new(config, Fault::None), &plan(seed))

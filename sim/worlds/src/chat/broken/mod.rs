@@ -8,7 +8,7 @@ use super::{Chat, server};
 use chatroom_chat::{ChatServer, Config, Counters, Gauges, LINKS, NodeEvent};
 use chatroom_machine::{
     Action, ApiMisuse, Conn, Dialled, Disconnect, Duration, Incoming, Instant, ListenerId, Machine,
-    Refused, Timeout,
+    Refused, forward,
 };
 use chatroom_sim::generate::Profile;
 use links::Links;
@@ -153,9 +153,8 @@ impl Chat for Broken {
 impl Machine for Broken {
     type Event = NodeEvent;
 
-    fn handle_start(&mut self, now: Instant) {
-        self.server.handle_start(now);
-    }
+    forward!(self, self.server => handle_start, handle_accept_failed, handle_sent, handle_remotes,
+        handle_timeout, handle_shutdown, pending, poll_timeout);
 
     fn handle_accepted(
         &mut self,
@@ -168,10 +167,6 @@ impl Machine for Broken {
             self.links.insert(conn);
         }
         Ok(conn)
-    }
-
-    fn handle_accept_failed(&mut self, now: Instant, listener: ListenerId) {
-        self.server.handle_accept_failed(now, listener);
     }
 
     fn handle_dialled(
@@ -195,10 +190,6 @@ impl Machine for Broken {
         }
     }
 
-    fn handle_sent(&mut self, now: Instant, conn: Conn, count: usize) -> Result<(), ApiMisuse> {
-        self.server.handle_sent(now, conn, count)
-    }
-
     fn handle_disconnected(
         &mut self,
         now: Instant,
@@ -207,18 +198,6 @@ impl Machine for Broken {
     ) -> Result<(), ApiMisuse> {
         self.links.remove(conn);
         self.server.handle_disconnected(now, conn, loss)
-    }
-
-    fn handle_remotes(&mut self, now: Instant, count: u32) -> Result<(), Refused> {
-        self.server.handle_remotes(now, count)
-    }
-
-    fn handle_timeout(&mut self, now: Instant) {
-        self.server.handle_timeout(now);
-    }
-
-    fn handle_shutdown(&mut self, now: Instant) {
-        self.server.handle_shutdown(now);
     }
 
     fn poll(&mut self) -> Option<Action<NodeEvent>> {
@@ -247,13 +226,5 @@ impl Machine for Broken {
             }
             return Some(action);
         }
-    }
-
-    fn pending(&self, conn: Conn, skip: usize) -> &[u8] {
-        self.server.pending(conn, skip)
-    }
-
-    fn poll_timeout(&self) -> Option<Timeout> {
-        self.server.poll_timeout()
     }
 }

@@ -5,7 +5,7 @@ use chatroom_chat::{ChatEvent, ChatServer, Config, Counters, Gauges, LINKS, MAST
 use chatroom_machine::Instant;
 use chatroom_machine::{
     Action, ApiMisuse, Conn, Dialled, Disconnect, Halt, Incoming, ListenerId, Machine, Refused,
-    RemoteId, Timeout,
+    RemoteId, Timeout, forward,
 };
 use chatroom_worlds::chat::{Chat, server};
 use std::collections::VecDeque;
@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 /// A fault, or unusual behaviour that is allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Fault {
+    None,
     DeliversTwice,
     /// Sends all its broadcasts again whenever a peer comes up.
     ResendsLog,
@@ -57,13 +58,22 @@ pub(crate) enum Fault {
     ClosesAtPartialLine,
     /// Emits many superfluous actions and events, which is allowed.
     EmitsSuperfluous,
+    // The table of mutants describes the rest.
+    RoundedTimeout,
+    NoGeneration,
+    NeverClose,
+    NeverResume,
+    NeverPausesAccept,
+    SkipsOnResume,
+    RepeatsOnResume,
+    SilentLoss,
 }
 
 /// A handle that no server uses.
 const UNUSED: Conn = Conn::new(99, 0);
 
 #[derive(Clone, Hash)]
-pub(crate) struct Mutant {
+pub(crate) struct Altered {
     inner: ChatServer,
     fault: Fault,
     id: u32,
@@ -84,8 +94,8 @@ pub(crate) struct Mutant {
     old: Option<Conn>,
 }
 
-impl Mutant {
-    pub(crate) fn make(fault: Fault) -> impl Fn(Config) -> Self {
+impl Altered {
+    pub(crate) fn make(fault: Fault) -> impl Fn(Config) -> Self + Clone {
         move |config| Self {
             fault,
             id: config.id,
@@ -189,6 +199,18 @@ impl Mutant {
         if self.fault == Fault::RejectsBytes {
             return Err(ApiMisuse::WrongState);
         }
+        if self.fault == Fault::SkipsOnResume {
+            let bytes = in_hellos(bytes, |has| has[0] = b' ');
+            return self.inner.handle_bytes(now, conn, &bytes);
+        }
+        if self.fault == Fault::RepeatsOnResume {
+            let bytes = in_hellos(bytes, |has| {
+                let position = has.iter_mut().skip_while(|byte| **byte != b'.');
+                let digits = position.filter(|byte| byte.is_ascii_digit());
+                digits.for_each(|digit| *digit = b'0');
+            });
+            return self.inner.handle_bytes(now, conn, &bytes);
+        }
         if is_message && self.fault == Fault::InventsMessage {
             let next = String::from_utf8_lossy(bytes).replace("n0.", "n1.");
             return self.inner.handle_bytes(now, conn, next.as_bytes());
@@ -239,12 +261,25 @@ impl Mutant {
     }
 }
 
-impl Machine for Mutant {
+/// Changes the position in a peer's `hello`, from the `=` after `resume` to the end of the line.
+fn in_hellos(bytes: &[u8], change: impl Fn(&mut [u8])) -> Vec<u8> {
+    const RESUME: &[u8] = b" resume";
+    let mut bytes = bytes.to_vec();
+    let at: Vec<usize> = (bytes.windows(RESUME.len() + 1).enumerate())
+        .filter(|(_, bytes)| bytes.starts_with(RESUME) && bytes.ends_with(b"="))
+        .map(|(at, _)| at + RESUME.len())
+        .collect();
+    for at in at {
+        let length = bytes[at..].iter().position(|byte| *byte == b'\n');
+        change(&mut bytes[at..][..length.unwrap_or(1)]);
+    }
+    bytes
+}
+
+impl Machine for Altered {
     type Event = NodeEvent;
 
-    fn handle_start(&mut self, now: Instant) {
-        self.inner.handle_start(now);
-    }
+    forward!(self, self.inner => handle_start, handle_timeout, handle_shutdown, handle_remotes);
 
     fn handle_accepted(
         &mut self,
@@ -273,7 +308,9 @@ impl Machine for Mutant {
     }
 
     fn handle_accept_failed(&mut self, now: Instant, listener: ListenerId) {
-        self.inner.handle_accept_failed(now, listener);
+        if self.fault != Fault::NeverPausesAccept {
+            self.inner.handle_accept_failed(now, listener);
+        }
     }
 
     fn handle_dialled(
@@ -351,28 +388,20 @@ impl Machine for Mutant {
         self.inner.handle_disconnected(now, conn, loss)
     }
 
-    fn handle_timeout(&mut self, now: Instant) {
-        self.inner.handle_timeout(now);
-    }
-
-    fn handle_shutdown(&mut self, now: Instant) {
-        self.inner.handle_shutdown(now);
-    }
-
     fn poll(&mut self) -> Option<Action<NodeEvent>> {
         let mut action = self.inner.poll().or_else(|| self.queue.pop_front())?;
         if let Action::Event(event) = &action {
             self.handle_event(event);
         }
-        if let Action::Dial { to, .. } = &mut action
-            && self.fault == Fault::DialsItself
-        {
-            *to = RemoteId(self.id);
-        }
-        if let Action::Close(conn) = action
-            && self.fault == Fault::ClosesTwice
-        {
-            self.queue.push_back(Action::Close(conn));
+        match (self.fault, &mut action) {
+            (Fault::DialsItself, Action::Dial { to, .. }) => *to = RemoteId(self.id),
+            (Fault::ClosesTwice, Action::Close(conn)) => self.queue.push_back(Action::Close(*conn)),
+            (Fault::NeverClose, Action::Close(_)) | (Fault::NeverResume, Action::Resume(_)) => {
+                return self.poll();
+            }
+            (Fault::NoGeneration, Action::Send(conn)) => *conn = Conn::new(conn.slot() as u32, 0),
+            (Fault::SilentLoss, Action::Event(NodeEvent::StreamStarted { lost, .. })) => *lost = 0,
+            _ => {}
         }
         if let Action::Send(conn) = action
             && self.drops_messages_to(conn)
@@ -391,11 +420,15 @@ impl Machine for Mutant {
     }
 
     fn poll_timeout(&self) -> Option<Timeout> {
-        self.inner.poll_timeout()
+        let mut timeout = self.inner.poll_timeout()?;
+        if self.fault == Fault::RoundedTimeout {
+            timeout.at = Instant::from_micros(timeout.at.as_micros() / 1000 * 1000);
+        }
+        Some(timeout)
     }
 }
 
-impl Chat for Mutant {
+impl Chat for Altered {
     fn gauges(&self) -> Gauges {
         self.inner.gauges()
     }
