@@ -1,5 +1,4 @@
-//! The hot paths of the core as functions, counted by `benches/instructions.rs` and timed by
-//! `benches/wall.rs`.
+//! The hot paths of the core as functions, counted by `benches/instructions.rs`.
 
 use chatroom_chat::{ChatServer, Config, LINKS, MASTERS};
 use chatroom_machine::{Action, Conn, Duration, Incoming, Instant, Machine};
