@@ -116,7 +116,7 @@ impl Shard {
 
 /// The result of a sweep, passed from `sweep` to `merge` as a line of JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Report {
+struct ShardReport {
     /// The command that runs a seed of this sweep.
     run: String,
     /// All seeds of the sweep, and those of this shard.
@@ -140,7 +140,7 @@ struct FailedSeed {
     text: String,
 }
 
-impl Report {
+impl ShardReport {
     /// Prints the amount of work and how often the interesting cases occurred.
     fn print_summary(&self, of: impl std::fmt::Display, by: &str) -> Result<(), Failure> {
         print_line(format_args!(
@@ -210,7 +210,7 @@ impl SweepSeeds {
             ));
         }
         let cases = swept.sometimes.iter();
-        let report = Report {
+        let report = ShardReport {
             run: format!(
                 "{program} run{} --profile {}",
                 subject.options(),
@@ -267,7 +267,7 @@ impl SweepSeeds {
 }
 
 /// Parses a line of `sweep --json`.
-fn parse_report(place: &Path, number: usize, line: &str) -> Result<Report, Failure> {
+fn parse_report(place: &Path, number: usize, line: &str) -> Result<ShardReport, Failure> {
     serde_json::from_str(line).map_err(|error| {
         Failure::denied(
             format!(
@@ -314,7 +314,7 @@ impl Merge {
 }
 
 /// Returns the seeds of the sweep that no report covers, as ranges.
-fn missing(sweep: &Range<u64>, reports: &[Report]) -> Vec<Range<u64>> {
+fn missing(sweep: &Range<u64>, reports: &[ShardReport]) -> Vec<Range<u64>> {
     let mut next = sweep.start;
     let mut missing = Vec::new();
     for report in reports {
@@ -329,7 +329,7 @@ fn missing(sweep: &Range<u64>, reports: &[Report]) -> Vec<Range<u64>> {
     missing
 }
 
-fn verdict(mut reports: Vec<Report>) -> Result<ExitCode, Failure> {
+fn verdict(mut reports: Vec<ShardReport>) -> Result<ExitCode, Failure> {
     // Of a shard that was run twice, only the run that got furthest counts.
     reports.sort_by_key(|report| (report.shard.start, u64::MAX - report.seeds));
     reports.dedup_by(|later, first| later.shard == first.shard);
@@ -341,7 +341,7 @@ fn verdict(mut reports: Vec<Report>) -> Result<ExitCode, Failure> {
     };
     for report in &reports {
         if (&report.run, &report.sweep) != (&first.run, &first.sweep) {
-            let what = |report: &Report| format!("`{}` over {:?}", report.run, report.sweep);
+            let what = |report: &ShardReport| format!("`{}` over {:?}", report.run, report.sweep);
             return Err(Failure::denied(
                 format!(
                     "the reports are from different sweeps: {} and {}",
@@ -447,8 +447,8 @@ mod tests {
         assert!(error.starts_with("the variable JOB_COMPLETION_INDEX is \"x\""));
     }
 
-    fn part(shard: Range<u64>, seeds: u64) -> Report {
-        Report {
+    fn part(shard: Range<u64>, seeds: u64) -> ShardReport {
+        ShardReport {
             run: "counter sim run --profile calm".to_owned(),
             sweep: 0..30,
             shard,
@@ -470,7 +470,7 @@ mod tests {
 
     #[test]
     fn mismatched_reports_are_rejected() {
-        let other = Report {
+        let other = ShardReport {
             run: "counter sim run --profile chaos".to_owned(),
             ..part(10..20, 10)
         };

@@ -4,7 +4,7 @@ use super::connection::{Dialler, Stream, Tls};
 use super::servers::{address, connect_by};
 use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
-use chatroom_serve::{ClientAddresses, GridFile};
+use chatroom_serve::{ClientAddresses, GridCommand, GridFile};
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ EXIT STATUS
 
 #[derive(Debug)]
 pub(crate) enum Grid {
-    File(chatroom_serve::Grid),
+    File(GridCommand),
     Running(Box<Change>),
 }
 
@@ -79,7 +79,7 @@ impl FromArgMatches for Grid {
             .is_some_and(Change::has_subcommand)
         {
             true => Change::from_arg_matches(matches).map(|it| Self::Running(it.into())),
-            false => chatroom_serve::Grid::from_arg_matches(matches).map(Self::File),
+            false => GridCommand::from_arg_matches(matches).map(Self::File),
         }
     }
 
@@ -90,7 +90,7 @@ impl FromArgMatches for Grid {
 
 impl Args for Grid {
     fn augment_args(command: Command) -> Command {
-        let command = Change::augment_subcommands(chatroom_serve::Grid::augment_args(command));
+        let command = Change::augment_subcommands(GridCommand::augment_args(command));
         command.about("Check a grid's file, print an example, or change a running grid's agents")
     }
 

@@ -88,7 +88,7 @@ impl Event for GatewayEvent {
 
 /// The connection to the grid.
 #[derive(Debug)]
-struct Grid {
+struct Upstream {
     conn: Conn,
     to: RemoteId,
     is_connected: bool,
@@ -113,7 +113,7 @@ pub struct Gateway {
     pub(crate) times: Times,
     /// The number of batches opened so far.
     pub(crate) batches: u64,
-    grid: Option<Grid>,
+    grid: Option<Upstream>,
     next_server: RemoteId,
     dial_timeout: Duration,
     dial_at: Option<Instant>,
@@ -172,7 +172,7 @@ impl Gateway {
         self.next_server = RemoteId((to.0 + 1) % self.config.servers.max(1));
         self.dial_at = None;
         self.conns.actions.push_back(Action::Dial { conn, to });
-        self.grid = Some(Grid {
+        self.grid = Some(Upstream {
             conn,
             to,
             is_connected: false,
@@ -471,7 +471,7 @@ impl Machine for Gateway {
         if self.dial_at.is_some_and(|at| at <= self.now) {
             self.dial();
         }
-        let late = |grid: &Grid| !grid.is_connected && grid.dial_deadline <= now;
+        let late = |grid: &Upstream| !grid.is_connected && grid.dial_deadline <= now;
         if self.grid.as_ref().is_some_and(late) {
             self.dial_timeout = self.dial_timeout.times(2).min(MAX_DIAL);
             self.disconnect_grid();

@@ -28,13 +28,13 @@ const fn at(second: u64) -> Time {
 
 /// A grid that delivers at once. Holds the lines that each running server sent to its watchers.
 #[derive(Default)]
-struct Grid {
+struct InstantGrid {
     lines: [Option<Vec<String>>; SERVERS],
     /// How often each server has started.
     incarnations: [usize; SERVERS],
 }
 
-impl Grid {
+impl InstantGrid {
     fn send(&mut self, server: usize, line: String) {
         if let Some(lines) = &mut self.lines[server] {
             lines.push(line);
@@ -95,7 +95,7 @@ impl Client {
 
     /// Exchanges data with the server, after connecting to another one if it is down. A server that
     /// dies may accept a command without forwarding it.
-    fn sync(&mut self, now: Time, grid: &mut Grid) {
+    fn sync(&mut self, now: Time, grid: &mut InstantGrid) {
         let is_up = |server: &usize| grid.lines[*server].is_some();
         let same = |server: usize| is_up(&server) && grid.incarnations[server] == self.incarnation;
         if self.server.is_some_and(|(server, _)| !same(server)) {
@@ -132,7 +132,7 @@ impl Client {
         self.server = Some((server, read));
     }
 
-    fn read_lines(&mut self, now: Time, grid: &Grid, server: usize, read: &mut usize) {
+    fn read_lines(&mut self, now: Time, grid: &InstantGrid, server: usize, read: &mut usize) {
         let told = grid.lines[server].as_ref().expect("it is up");
         told[*read..]
             .iter()
@@ -173,7 +173,7 @@ proptest! {
 
     #[test]
     fn texts_are_delivered_once_in_fifo_order(steps in prop::collection::vec(step(), 0..80)) {
-        let mut grid = Grid::default();
+        let mut grid = InstantGrid::default();
         (0..SERVERS).for_each(|server| grid.up(server));
         let mut clients = ["ann", "bob", "cyd"].map(Client::new);
         let mut said = 0;

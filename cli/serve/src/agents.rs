@@ -3,7 +3,7 @@
 use crate::command_line;
 use crate::environment::check_environment;
 use crate::failure::Failure;
-use crate::grid_command::Grid;
+use crate::grid_command::GridCommand;
 use crate::grid_file::GridFile;
 use crate::output;
 use crate::own;
@@ -78,7 +78,7 @@ pub fn commands() -> Vec<Command> {
         "replay" => command.args([&grid, &zone]),
         _ => command,
     });
-    own.chain([Grid::augment_args(Command::new("grid")).after_long_help(None)])
+    own.chain([GridCommand::augment_args(Command::new("grid")).after_long_help(None)])
         .collect()
 }
 
@@ -94,7 +94,7 @@ pub fn run(
     let types = types.into_iter().chain(chatroom_agents::types());
     let types: Vec<_> = types.collect();
     if let ("grid", given) = given {
-        let grid = Grid::from_arg_matches(given);
+        let grid = GridCommand::from_arg_matches(given);
         let mut grid = grid.unwrap_or_else(|error| output::exit_with(&error));
         grid.types = types;
         return grid.run();

@@ -13,7 +13,7 @@ const MAX_WARNINGS: usize = 16;
 
 /// The configuration that a server starts with.
 #[derive(Clone, Debug)]
-pub(crate) struct Grid {
+pub(crate) struct StartConfig {
     pub(crate) server: u32,
     /// The address on which it accepts links.
     pub(crate) links: SocketAddr,
@@ -33,14 +33,14 @@ pub(crate) struct Grid {
 /// Tracks which peers have been up.
 #[derive(Debug)]
 pub(crate) struct PeerTracker {
-    grid: Grid,
+    grid: StartConfig,
     seen: Vec<bool>,
     began: Option<Instant>,
     warned: bool,
 }
 
 impl PeerTracker {
-    pub(crate) fn new(grid: Grid) -> Self {
+    pub(crate) fn new(grid: StartConfig) -> Self {
         let seen = (0..).zip(&grid.remotes).map(|(id, _)| id == grid.server);
         Self {
             seen: seen.collect(),
@@ -71,7 +71,7 @@ impl PeerTracker {
     }
 
     fn log_config(&self) {
-        let Grid {
+        let StartConfig {
             server,
             links,
             remotes,

@@ -29,7 +29,7 @@ EXIT STATUS
     0  the file is valid, or was printed
     1  the file or standard output could not be used
     2  the file or the command line is wrong")]
-pub struct Grid {
+pub struct GridCommand {
     #[command(subcommand)]
     what: What,
     /// The types of agents that the program knows.
@@ -92,7 +92,7 @@ fn compare(file: &GridFile, id: u32, own: &ArgMatches, first: &ArgMatches) -> Re
     Ok(())
 }
 
-impl Grid {
+impl GridCommand {
     /// Lets `check --simulate` use this simulator.
     #[must_use]
     pub fn with_simulator(mut self, simulator: Simulator) -> Self {

@@ -79,7 +79,7 @@ pub use environment::check_environment;
 #[cfg(unix)]
 pub use grid::format_ids;
 #[cfg(unix)]
-pub use grid_command::{Grid, Simulator};
+pub use grid_command::{GridCommand, GridCommand as Grid, Simulator};
 #[cfg(unix)]
 pub use grid_file::{GridFile, parse_grid_name};
 pub use own::main;

@@ -1,6 +1,6 @@
 //! Turns the events of a server into log lines and metrics.
 
-use crate::grid::{Grid, PeerTracker};
+use crate::grid::{PeerTracker, StartConfig};
 use crate::hints::{self, ServerInfo};
 use crate::metrics::Metrics;
 use crate::server::{AnyServer, TextEvent};
@@ -63,7 +63,11 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     /// Creates the reporter for the server that `server_info` and `grid` describe.
-    pub(crate) fn new(server_info: ServerInfo, grid: Grid, metrics: Option<Arc<Metrics>>) -> Self {
+    pub(crate) fn new(
+        server_info: ServerInfo,
+        grid: StartConfig,
+        metrics: Option<Arc<Metrics>>,
+    ) -> Self {
         Self {
             server: server_info.id,
             server_info,

@@ -5,7 +5,7 @@ use crate::output::print_line;
 use crate::settings;
 use chatroom_chat::Options;
 use chatroom_core::{Node, Protocol};
-use chatroom_record::{Failure as Broken, Report};
+use chatroom_record::{Failure as Broken, ReplayReport};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -41,7 +41,7 @@ pub fn replay<P: Protocol>(
 fn replay_one<P: Protocol>(
     path: &Path,
     options: impl Fn(Options) -> P::Options,
-) -> Result<Result<Report, String>, String> {
+) -> Result<Result<ReplayReport, String>, String> {
     let file = File::open(path).map_err(|error| error.to_string())?;
     let mut recorded_by = String::new();
     let mut unknown = Vec::new();

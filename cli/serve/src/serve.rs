@@ -5,7 +5,7 @@ use crate::client_addresses;
 use crate::commit_by::CommitBy;
 use crate::environment::check_environment;
 use crate::failure::Failure;
-use crate::grid::Grid;
+use crate::grid::StartConfig;
 use crate::grid_file::GridFile;
 use crate::hints::ServerInfo;
 use crate::logging::{self, LogFormat, Verbosity};
@@ -534,7 +534,7 @@ impl Serve {
             servers: site.servers(),
             times,
         };
-        let grid = Grid {
+        let grid = StartConfig {
             server: site.id,
             links: site.links,
             remotes: site.remotes.clone(),

@@ -22,7 +22,7 @@
 //! `sum` is a 32-bit FNV-1a hash over the version (except in version 2) and all header bytes and
 //! bodies so far, with its halves folded together by exclusive or. A record that was changed, lost
 //! or moved is detected at the next sum. If a file ends within a record, or its very last record
-//! has a wrong sum, the recorder was interrupted there: that record is ignored, and the [`Report`]
+//! has a wrong sum, the recorder was interrupted there: that record is ignored, and the [`ReplayReport`]
 //! says so.
 //!
 //! A body is a tag and its fields. `conn` is two varints, slot and generation; `time` is the number
@@ -89,4 +89,4 @@ pub use format::{
 pub use reader::FormatError;
 pub use recorder::{FlushHandle, Recorder};
 pub use records::Records;
-pub use replay::{Failure, Report, replay};
+pub use replay::{Failure, ReplayReport, ReplayReport as Report, replay};

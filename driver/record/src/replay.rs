@@ -14,7 +14,7 @@ use std::io::Read;
 /// The result of a replay that found no difference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Report {
+pub struct ReplayReport {
     /// The number of calls made.
     pub calls: u64,
     /// The number of outputs compared.
@@ -26,7 +26,7 @@ pub struct Report {
     pub torn: u64,
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for ReplayReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -77,14 +77,14 @@ impl From<FormatError> for Failure {
 /// Holds one record at a time, so the memory needed does not grow with the file.
 ///
 /// # Errors
-/// The first difference, or the damage in the file. A torn end is neither: see [`Report::torn`].
+/// The first difference, or the damage in the file. A torn end is neither: see [`ReplayReport::torn`].
 ///
 /// # Panics
 /// If the machine panics; never because of the file's contents.
 pub fn replay<M: Machine>(
     input: impl Read,
     build: impl FnOnce(&[u8]) -> Result<M, String>,
-) -> Result<Report, Failure> {
+) -> Result<ReplayReport, Failure> {
     let mut records = Records::open(input)?;
     let machine = build(records.header()).map_err(FormatError::Header)?;
     let mut replayer = Replayer::new(machine);
@@ -94,7 +94,7 @@ pub fn replay<M: Machine>(
             None => replayer.play(records.record()?)?,
         }
     }
-    Ok(Report {
+    Ok(ReplayReport {
         torn: records.torn(),
         ..replayer.report
     })
@@ -111,7 +111,7 @@ struct Replayer<M> {
     first: Option<Instant>,
     now: Instant,
     text: String,
-    report: Report,
+    report: ReplayReport,
 }
 
 impl<M: Machine> Replayer<M> {
@@ -124,7 +124,7 @@ impl<M: Machine> Replayer<M> {
             first: None,
             now: Instant::ZERO,
             text: String::new(),
-            report: Report {
+            report: ReplayReport {
                 calls: 0,
                 outputs: 0,
                 span: Duration::ZERO,

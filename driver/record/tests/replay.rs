@@ -6,7 +6,7 @@ use chatroom_machine::Instant;
 use chatroom_machine::{
     ApiMisuse, Conn, Dialled, Disconnect, Incoming, ListenerId, Machine, Refused, Rights, Role,
 };
-use chatroom_record::{Failure, FormatError, Record, Recorder, Records, Report, replay};
+use chatroom_record::{Failure, FormatError, Record, Recorder, Records, ReplayReport, replay};
 use echo::Echo;
 use proptest::prelude::*;
 use std::io::{self, Write};
@@ -113,7 +113,7 @@ fn sample() -> Vec<u8> {
     disk.bytes()
 }
 
-fn replay_echo(bytes: &[u8]) -> Result<Report, Failure> {
+fn replay_echo(bytes: &[u8]) -> Result<ReplayReport, Failure> {
     replay(bytes, Echo::build)
 }
 

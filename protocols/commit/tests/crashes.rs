@@ -2,7 +2,7 @@
 //! servers decide differently, nothing acknowledged is lost, and in the end all have the same
 //! playlist and continue.
 
-use crate::grid::Grid;
+use crate::grid::SteppedGrid;
 use chatroom_commit::{CommitEvent, Options, Txn};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ struct Counts {
 }
 
 struct Run {
-    grid: Grid,
+    grid: SteppedGrid,
     servers: usize,
     seed: u64,
     /// The current master of each server.
@@ -55,7 +55,7 @@ impl Run {
             ..Options::default()
         };
         Self {
-            grid: Grid::with_options(servers, options, Some(seed)),
+            grid: SteppedGrid::with_options(servers, options, Some(seed)),
             servers,
             seed,
             masters: vec![None; servers],

@@ -55,7 +55,7 @@ enum Step {
     Store(usize),
 }
 
-pub struct Grid {
+pub struct SteppedGrid {
     pub now: Instant,
     options: Options,
     hosts: Vec<Host>,
@@ -65,7 +65,7 @@ pub struct Grid {
     seed: Option<u64>,
 }
 
-impl Grid {
+impl SteppedGrid {
     pub fn new(servers: usize) -> Self {
         Self::with_options(servers, Options::default(), None)
     }

@@ -1,15 +1,15 @@
 //! Transactions of three-phase commit that run together.
 
-use crate::grid::Grid;
+use crate::grid::SteppedGrid;
 use chatroom_commit::{CommitEvent, Options};
 
 /// Starts three servers with a pipeline, and a master at each.
-fn started(seed: Option<u64>) -> (Grid, Vec<usize>) {
+fn started(seed: Option<u64>) -> (SteppedGrid, Vec<usize>) {
     let options = Options {
         pipeline: 8,
         ..Options::default()
     };
-    let mut grid = Grid::with_options(3, options, seed);
+    let mut grid = SteppedGrid::with_options(3, options, seed);
     let mut masters = vec![];
     for at in 0..3 {
         grid.start(at);
@@ -20,13 +20,13 @@ fn started(seed: Option<u64>) -> (Grid, Vec<usize>) {
     (grid, masters)
 }
 
-fn songs(grid: &Grid, at: usize) -> Vec<(&str, &str)> {
+fn songs(grid: &SteppedGrid, at: usize) -> Vec<(&str, &str)> {
     let server = grid.server(at).expect("it is running");
     server.protocol().songs().collect()
 }
 
 /// Counts the records that a server stored for transactions.
-fn recorded(grid: &Grid, at: usize) -> usize {
+fn recorded(grid: &SteppedGrid, at: usize) -> usize {
     let events = grid.events(at).iter();
     events
         .filter(|event| matches!(event, CommitEvent::Recorded { .. }))
@@ -54,7 +54,7 @@ fn concurrent_requests_share_a_round() {
 }
 
 /// Runs until a server has recorded `count` YES votes or pre-commits.
-fn until_recorded(grid: &mut Grid, at: usize, count: usize) {
+fn until_recorded(grid: &mut SteppedGrid, at: usize, count: usize) {
     while recorded(grid, at) < count {
         assert!(grid.step());
     }

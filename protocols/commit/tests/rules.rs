@@ -1,16 +1,16 @@
 //! The rules of the protocol, one at a time, on servers that the test drives step by step.
 
-use crate::grid::Grid;
+use crate::grid::SteppedGrid;
 use chatroom_commit::{Framing, Mode, Options, Vote};
 
 /// Starts a grid with all its servers, and a master at each.
-fn started(servers: usize) -> (Grid, Vec<usize>) {
-    let mut grid = Grid::new(servers);
+fn started(servers: usize) -> (SteppedGrid, Vec<usize>) {
+    let mut grid = SteppedGrid::new(servers);
     let masters = start_all(&mut grid, servers);
     (grid, masters)
 }
 
-fn start_all(grid: &mut Grid, servers: usize) -> Vec<usize> {
+fn start_all(grid: &mut SteppedGrid, servers: usize) -> Vec<usize> {
     let mut masters = vec![];
     for at in 0..servers {
         grid.start(at);
@@ -25,7 +25,7 @@ fn start_all(grid: &mut Grid, servers: usize) -> Vec<usize> {
 }
 
 /// Checks the playlist of every running server.
-fn assert_playlists(grid: &Grid, expected: &[(&str, &str)]) {
+fn assert_playlists(grid: &SteppedGrid, expected: &[(&str, &str)]) {
     let mut any = false;
     for at in 0..grid.servers() {
         if let Some(server) = grid.server(at) {
@@ -39,7 +39,7 @@ fn assert_playlists(grid: &Grid, expected: &[(&str, &str)]) {
 
 #[test]
 fn single_server_accepts_commands() {
-    let mut grid = Grid::new(3);
+    let mut grid = SteppedGrid::new(3);
     grid.start(1);
     let master = grid.master(1);
     grid.send(master, "alive");
@@ -64,7 +64,7 @@ fn many_aborted_requests_use_little_stack() {
             vote: Vote::Length,
             ..Options::default()
         };
-        let mut grid = Grid::with_options(1, options, None);
+        let mut grid = SteppedGrid::with_options(1, options, None);
         let master = start_all(&mut grid, 1)[0];
         let lines = "add s u".to_owned() + &"\nadd s too-long".repeat(1000);
         let replies = "ack commit\n".to_owned() + &"ack abort\n".repeat(1000);
@@ -78,7 +78,7 @@ fn many_aborted_requests_use_little_stack() {
 
 #[test]
 fn late_servers_catch_up_with_committed_songs() {
-    let mut grid = Grid::new(3);
+    let mut grid = SteppedGrid::new(3);
     grid.start(1);
     let one = grid.master(1);
     grid.run(1000);
@@ -118,7 +118,7 @@ fn length_votes_and_length_framing_work() {
         framing: Framing::Length,
         ..Options::default()
     };
-    let mut grid = Grid::with_options(2, options, None);
+    let mut grid = SteppedGrid::with_options(2, options, None);
     grid.start(1);
     let one = grid.master(1);
     grid.run(1000);
@@ -297,7 +297,7 @@ fn total_failure_recovery_waits_for_the_last_to_fail() {
 
 #[test]
 fn late_member_can_be_the_last_to_fail() {
-    let mut grid = Grid::new(3);
+    let mut grid = SteppedGrid::new(3);
     grid.start(0);
     grid.start(2);
     grid.run(1000);
@@ -369,7 +369,7 @@ fn total_failure_recovery_works_in_any_order() {
 #[test]
 fn messages_of_a_dead_coordinator_still_count() {
     for seed in 0..60 {
-        let mut grid = Grid::with_options(3, Options::default(), Some(seed));
+        let mut grid = SteppedGrid::with_options(3, Options::default(), Some(seed));
         let masters = start_all(&mut grid, 3);
         grid.send(masters[0], "crashPartialPreCommit 2");
         grid.run(100);

@@ -54,7 +54,7 @@ fn parse(log: &[u8]) -> Vec<Text> {
         .collect()
 }
 
-struct Grid {
+struct RandomGrid {
     net: Net<ChatServer>,
     size: usize,
     incarnations: Vec<u32>,
@@ -69,7 +69,7 @@ struct Grid {
     step: usize,
 }
 
-impl Grid {
+impl RandomGrid {
     fn new(size: usize) -> Self {
         Self {
             net: Net::new(size),
@@ -219,7 +219,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
     #[test]
     fn any_interleaving_keeps_the_ordering_properties(size in 2..6usize, steps in steps()) {
-        let mut grid = Grid::new(size);
+        let mut grid = RandomGrid::new(size);
         for at in 0..size {
             grid.start(at);
         }

@@ -38,7 +38,7 @@ pub struct AgentServers<P: Protocol = Agents> {
 
 /// The servers of one plan.
 #[derive(Clone, Debug)]
-pub struct Grid<P: Protocol> {
+pub struct AgentWorld<P: Protocol> {
     options: P::Options,
     is_ephemeral: bool,
     times: Times,
@@ -76,7 +76,7 @@ pub fn broken_servers(flaw: Flaw) -> AgentServers<Flawed> {
     }
 }
 
-impl<P: Protocol<Event = AgentsEvent> + 'static> World for Grid<P> {
+impl<P: Protocol<Event = AgentsEvent> + 'static> World for AgentWorld<P> {
     type Machine = Node<P>;
 
     fn spawn(&self, args: &Spawn) -> Node<P> {
@@ -94,7 +94,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> World for Grid<P> {
 }
 
 impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
-    type World = Grid<P>;
+    type World = AgentWorld<P>;
     type Judge = ByLine<Judge>;
 
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
@@ -117,7 +117,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
         })
     }
 
-    fn prepare(&self, plan: &Plan) -> Result<(Grid<P>, Self::Judge), PlanError> {
+    fn prepare(&self, plan: &Plan) -> Result<(AgentWorld<P>, Self::Judge), PlanError> {
         let composition = match &self.given {
             Some((composition, ..)) => composition.clone(),
             None => {
@@ -138,7 +138,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             Err(mistake) => return fault(0, mistake.to_string()),
         };
         let judge = Judge::new(plan, reference);
-        let grid = Grid {
+        let grid = AgentWorld {
             options: (self.options)(composition, self.flaw),
             is_ephemeral,
             times: slow::times(plan),
