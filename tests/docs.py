@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Checks that the documentation shows what the simulator prints.
+"""Checks that the documentation shows what its commands print, has no broken link, and repeats no sentence.
 
-    python3 tests/docs.py [--write] [--long]
+    python3 tests/docs.py [--write] [--long] [PAGE...]
 
-Runs every `chatroom sim` and `./counter sim` command in the code blocks of README.md and docs/, and
+Runs every `chatroom sim` and `./counter sim` command in the code blocks of the manual, and
 compares its output with the lines below it. A line `…` stands for any lines. Commands can read the plans on their page
 whose first comment begins with a file name, and what earlier commands wrote. --write updates the
 documentation instead, --long includes explorations, which take minutes. The drawings in docs/ are
@@ -21,6 +21,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 
 ROOT = os.path.normpath(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
 BLOCK = re.compile(r"^```\n(\$ .*?)^```$", re.DOTALL | re.MULTILINE)
@@ -36,6 +37,39 @@ NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
 MARK = "-- the output of a command ends --"
 # How long a sweep or an exploration takes differs from run to run, and so may how often a command is sent.
 SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)")
+LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)")
+# Shorter sentences, such as "The server ends.", may be needed twice.
+SHORTEST_SENTENCE = 6
+
+
+def prose(name: str) -> str:
+    """Returns a page without its code blocks."""
+    with open(name, encoding="utf-8") as file:
+        return ANY.sub("", file.read())
+
+
+def broken_links(name: str) -> Iterator[str]:
+    """Describes each link of a page whose file or heading does not exist."""
+    for path, anchor in LINK.findall(prose(name)):
+        target = os.path.normpath(os.path.join(os.path.dirname(name), path)) if path else name
+        if not os.path.exists(target):
+            yield "%s: there is no %s" % (name, target)
+        elif anchor:
+            headings = re.findall(r"^#+ (.*)", prose(target), re.MULTILINE)
+            if anchor not in [re.sub(r"[^\w -]", "", it).lower().replace(" ", "-") for it in headings]:
+                yield "%s: %s has no heading #%s" % (name, target, anchor)
+
+
+def repeated_sentences(names: list[str]) -> Iterator[str]:
+    """Describes each sentence that these pages have more than once."""
+    first: dict[str, str] = {}
+    for name in names:
+        for sentence in re.split(r"[.?!]\s|\n| \| ", LINK.sub("", prose(name))):
+            words = re.findall(r"[a-z]\w*", sentence.lower())
+            key = " ".join(words)
+            if len(words) >= SHORTEST_SENTENCE and key in first:
+                yield "%s repeats from %s: %s" % (name, first[key], sentence)
+            first.setdefault(key, name)
 
 
 def run(command):
@@ -104,9 +138,12 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--long", action="store_true")
+    parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in docs/PLANS.md")
     options = parser.parse_args()
+    pages = sorted(glob.glob("*.md") + glob.glob("docs/**/*.md", recursive=True))
+    faults = [fault for name in pages for fault in broken_links(name)] + list(repeated_sentences(pages))
     outdated = False
-    for name in ["README.md"] + sorted(glob.glob("docs/**/*.md", recursive=True)):
+    for name in options.pages or pages:
         with open(name, encoding="utf-8") as file:
             old = file.read()
         for text, plan in PLAN.findall(old):
@@ -138,7 +175,9 @@ def main():
             print("%s is not what `chatroom sim trace %s` draws" % (name, arguments))
             outdated = True
     if outdated:
-        sys.exit("the documentation is out of date: --write updates it")
+        faults.append("the documentation is out of date: --write updates it")
+    if faults:
+        sys.exit("\n".join(faults))
 
 
 if __name__ == "__main__":

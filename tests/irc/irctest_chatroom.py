@@ -3,6 +3,9 @@
 From a checkout of irctest, with this folder in PYTHONPATH and the program in PATH:
 
     pytest --controller irctest_chatroom
+
+With its commit b00c039, 198 cases pass, 306 are skipped, and 154 fail, nearly all because rooms have no
+operators, modes, keys, invitations, topics or private messages, and past users are not remembered.
 """
 
 from irctest.basecontrollers import BaseServerController, DirectoryBasedController

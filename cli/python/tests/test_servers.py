@@ -173,12 +173,11 @@ class TestBlocking(Services, support.Blocking):
             variables = {"PATH": path, "CHATROOM_SERVERS": servers}
             return subprocess.check_output(command, env=variables, text=True).splitlines()
 
-        page = (support.ROOT / "README.md").read_text()
+        page = (support.ROOT / "docs/CLIENTS.md").read_text()
         example = re.search(r"```python\n(import chatroom\n.*?)```", page, re.DOTALL)[1]
         example = example.replace("10000,10001,10002", servers)
         shown = re.findall(r"print\(.*# (.*)", example)
         self.assertEqual(printed(sys.executable, "-c", example), shown)
-        page = (support.ROOT / "docs/CLIENTS.md").read_text()
         lines = re.search(r"```\n(\$ .*?)```", page, re.DOTALL)[1].splitlines()
         script = "\n".join(line[2:] for line in lines if line.startswith("$ "))
         self.assertEqual(printed("sh", "-c", script), [it for it in lines if it[:2] != "$ "])
