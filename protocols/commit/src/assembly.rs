@@ -178,8 +178,8 @@ impl<R: Rules> Commit<R> {
         }
         let (rank, servers) = (work.rank, work.servers.clone());
         (work.step, work.waiting) = (Step::Install, servers.clone());
-        // This server stores them first: see `last_to_fail`. No later incarnation of it may use the
-        // same rank for other members.
+        // This server stores the members first: see `last_to_fail`. None of its later incarnations
+        // may use the same rank for other members.
         self.ledger.store_up(cx, rank, servers.clone());
         let grid = self.ledger.grid.unwrap_or(rank);
         for server in servers.without(self.id).iter() {

@@ -281,8 +281,8 @@ pub struct Commit<R = Sound> {
     masters: Masters,
     /// The last status of each linked peer.
     statuses: BTreeMap<u32, Status>,
-    /// Until when it waits for links with others: after its start, and before it confirms new
-    /// members.
+    /// Until when this server waits for links with others: after its start, and before it confirms
+    /// new members.
     grace: Option<Instant>,
     /// How long that is.
     grace_time: Duration,
@@ -305,8 +305,8 @@ pub struct Commit<R = Sound> {
     held_state_req: Option<(u32, Rank)>,
     /// The members that take effect once all servers have stored them.
     installing: Option<(Rank, Servers)>,
-    /// The members that a coordinator elsewhere asked it to join while it had others: the coordinator,
-    /// its rank and that of its grid, and the members.
+    /// The request of another grid's coordinator, which came while this server was a member here:
+    /// that coordinator, its rank and that of its grid, and the members to join.
     early_install: Option<(u32, (Rank, Rank), Servers)>,
     /// Actions that wait for a record to be durable, in order.
     deferred: VecDeque<(u64, Deferred)>,
@@ -579,7 +579,7 @@ impl<R: Rules> Protocol for Commit<R> {
                 self.reply(cx, client, &reply);
             }
             Command::VoteNo => self.vote_no = true,
-            // If it is idle, what it last committed is in its log afterwards.
+            // An idle server stores its last decision before it ends.
             Command::Crash if self.deferred.is_empty() && self.ledger.journal.is_durable() => {
                 self.when_durable(cx, Deferred::Crash);
             }

@@ -172,8 +172,8 @@ impl<R: Rules> Commit<R> {
         }
         let task = self.work.as_ref();
         let task = task.filter(|work| work.servers.contains(from));
-        // Whether it was a member elsewhere since this server began to admit it, and ignored that. With a
-        // slow disk it may have left them again before it could say so.
+        // Whether the sender ignored its admission because it was a member elsewhere meanwhile.
+        // With a slow disk, the sender may have left those members before its status said so.
         let before = self.statuses.get(&from);
         let was_member = before.is_some_and(|before| {
             before.mode == Mode::Member
@@ -195,8 +195,8 @@ impl<R: Rules> Commit<R> {
             self.ledger.rank = self.ledger.rank.max(elected);
             self.when_durable(cx, Deferred::SendStatus(None));
         }
-        // Since this server began to form a grid with it, it has decided more, or obeys or leads at
-        // a higher rank and refuses this server's messages.
+        // Since this server began to form a grid with the sender, the sender has decided more, or
+        // obeys or leads at a higher rank and refuses this server's messages.
         let forms = self.work.as_ref().is_some_and(|it| it.kind == Kind::Form);
         let ahead = forms && status.mode == Mode::Member
             || task == Some(Kind::Form)
@@ -355,8 +355,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Hands the role over to a member whose masters take it for the coordinator: it came back first
-    /// after a total failure, and waited. Returns whether there is one.
+    /// Hands the role over to the member that came back first after a total failure, and told its
+    /// masters that it is the coordinator. Returns whether there is such a member.
     pub(crate) fn resign(&mut self, cx: &mut Cx<'_>) -> bool {
         if !self.announced && !self.statuses.values().any(|status| status.announced) {
             // The server that waited died before it got the role.
@@ -404,8 +404,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Leaves its members because they take it for failed. It then waits like a server that restarts:
-    /// until it is linked again, it decides nothing and believes nobody dead.
+    /// Leaves the members, because they take this server for failed. As after a restart, this
+    /// server then decides nothing and believes nobody dead until it is linked again.
     pub(crate) fn leave_as_failed(&mut self, cx: &mut Cx<'_>) {
         if self.mode == Mode::Member {
             cx.emit(CommitEvent::Left);
@@ -414,7 +414,8 @@ impl<R: Rules> Commit<R> {
         (self.mode, self.members) = (Mode::Out, Servers::default());
         (self.announced, self.grace) = (false, None);
         (self.installing, self.incoming, self.held_state_req) = (None, None, None);
-        // What it has decided takes effect once it is durable. Nobody waits for its answers.
+        // This server's decisions still take effect once they are durable. Nobody waits for its
+        // answers.
         let lasts = |action: &Deferred| {
             matches!(
                 action,
@@ -544,8 +545,7 @@ impl<R: Rules> Commit<R> {
         ranks.chain([self.ledger.rank]).max().flatten()
     }
 
-    /// Takes the lead of the servers that came back, if it is this server's turn: always if it is
-    /// `next`.
+    /// Takes the lead of the servers that came back, if this server has the next turn or is `next`.
     fn take_lead(&mut self, cx: &mut Cx<'_>, next: Option<u32>) -> bool {
         let back: Servers = match next {
             Some(next) => Servers::from_iter([next]),

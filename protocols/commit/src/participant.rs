@@ -176,7 +176,7 @@ impl<R: Rules> Commit<R> {
         };
         let leads = |id: u32| self.members.contains(id) && !follows(id);
         if Some(rank) > self.ledger.rank && present.is_some_and(leads) {
-            // One of a candidate that died since may arrive later than its successor's.
+            // The request of a candidate that has died may arrive after that of its successor.
             if self.held_state_req.is_none_or(|(_, held)| held < rank) {
                 self.held_state_req = Some((from, rank));
             }
@@ -222,8 +222,8 @@ impl<R: Rules> Commit<R> {
     }
 
     /// Tells the coordinator that the members are stored, once this server is linked with all of
-    /// them. Otherwise it would begin without some that count on it. After [`GRACE`](crate::GRACE) it no longer
-    /// waits: the network is partitioned.
+    /// them. Otherwise this server would begin without members that count on it. The wait ends
+    /// after [`GRACE`](crate::GRACE): the network is partitioned then.
     pub(crate) fn confirm_install(&mut self, cx: &mut Cx<'_>) {
         let alive: Servers = cx.alive().into_iter().collect();
         if let Some((rank, servers)) = &self.installing

@@ -117,9 +117,9 @@ impl fmt::Display for PendingRound {
 /// The state of a server's rounds, from which termination and recovery decide.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Report {
-    /// The last round whose decision it knows. It knows all earlier ones too.
+    /// The last round whose decision the server knows, like that of all earlier ones.
     pub last: Option<Round>,
-    /// The round after that, if it has recorded it.
+    /// The round after that, if the server has a record of it.
     pub pending: Option<PendingRound>,
 }
 

@@ -109,7 +109,7 @@ impl<R: Rules> PaxosCommit<R> {
         let own = self.server_of(status.ballot) == self.id;
         let is_higher = status.ballot > self.ballot;
         if !matches!(self.role, Role::Follower) && !status.follows && is_higher {
-            // Its ballot belongs to a server that it can't reach, and it follows no lower one.
+            // The sender can't reach the owner of its ballot, and follows no lower ballot.
             self.observe_ballot(status.ballot);
             self.campaign(cx);
         } else if own || status.follows && self.server_of(status.ballot) == from {
@@ -130,7 +130,7 @@ impl<R: Rules> PaxosCommit<R> {
     /// Handles the start of a session with a peer.
     pub(super) fn handle_peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.linked.insert(peer);
-        // It may lack what is already committed.
+        // The peer may lack what is already committed.
         for client_txn in self.unanswered.values_mut() {
             if client_txn.committed == Some(true) {
                 client_txn.waiting.insert(peer);

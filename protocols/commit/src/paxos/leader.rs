@@ -58,8 +58,8 @@ pub(crate) struct ClientTxn {
 }
 
 impl<R: Rules> PaxosCommit<R> {
-    /// Starts a ballot above all that it knows. Does nothing if it may not lead or reaches too few
-    /// acceptors.
+    /// Starts a ballot above all known ones. Does nothing if this server may not lead, or reaches
+    /// too few acceptors.
     pub(super) fn campaign(&mut self, cx: &mut Cx<'_>) {
         if self.id >= self.acceptors() || !self.has_quorum() {
             return;
@@ -298,8 +298,8 @@ impl<R: Rules> PaxosCommit<R> {
                     if leader != self.id && self.has_leader() && self.unanswered.is_empty() => {}
                 Role::Leader { .. } | Role::Candidate { .. } | Role::Follower => return,
             }
-            // If another server led since, the server that passed it on has given it up, and its
-            // client may have changed the song again.
+            // If another server led since, the peer that passed the request on has given it up, and
+            // the client may have changed the song again.
             let given_up = self.requests.front().is_some_and(|(ballot, request)| {
                 matches!(request.origin, Origin::Peer(..)) && *ballot != self.ballot
             });

@@ -67,7 +67,7 @@ impl<R: Rules> PaxosCommit<R> {
             && first.key().seq < self.next
         {
             let (txn, votes) = first.remove_entry();
-            // It got no slot, so it is aborted.
+            // A transaction that got no slot is aborted.
             if let Some(op) = votes.op().filter(|_| Some(txn) != decided) {
                 let commit = false;
                 let decision = Decision { txn, op, commit };
@@ -90,7 +90,7 @@ impl<R: Rules> PaxosCommit<R> {
                 client_txn.waiting = others.iter().filter(behind).collect();
             }
         }
-        // The server that began it answers the client, even if it no longer leads.
+        // The server that began the transaction answers the client, even after losing the lead.
         if let Some(txn) = decided {
             let began = self.server_of(txn.term);
             if began != self.id {
