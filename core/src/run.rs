@@ -1,4 +1,7 @@
 //! Messages of one peer that follow each other in a read: the usual case while much is sent.
+//!
+//! A run ends before any line that needs a decision, such as the one after which an `ack` is due.
+//! So it changes nothing but the speed.
 
 use memchr::memchr;
 

@@ -4,6 +4,9 @@
 //! connection: unsent data is discarded, and the peer may lose what it had not read yet. So a
 //! closed socket is shut down for writing and kept for a while, and its input is discarded, until
 //! the peer finishes too.
+//!
+//! The end of a run takes at most 1.75 s from the request to stop, because `./stopall` kills after
+//! 2 s. What has not arrived by then makes the run unfinished.
 
 use crate::{Attempt, System};
 use chatroom_machine::{Duration, Instant};

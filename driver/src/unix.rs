@@ -4,6 +4,9 @@
 //!
 //! It cannot tell what the peer's host has acknowledged, so the end of a run depends on time alone
 //! ([`Unacknowledged`]). It does not limit the amount of unsent data in the system.
+//!
+//! Each wait checks every socket, and a client's departure may be noticed only after its input is
+//! read. The crate `polling` is not used because its `add` is `unsafe`, as is rustix's `kevent`.
 
 use crate::poller::{AT_ONCE, DAY, Interest, PollMode, Readiness, Source};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

@@ -1,4 +1,6 @@
 //! Makes the machine's records durable on a thread of its own.
+//!
+//! The only other thread must send heartbeats while a disk is slow.
 
 use chatroom_driver::{Driver, Error, Files, Observer};
 use chatroom_machine::Machine;

@@ -8,6 +8,13 @@
 //! modes or private messages), and the IRCv3 capabilities `message-tags`, `server-time`,
 //! `echo-message`, `batch`, `cap-notify` and `draft/chathistory`.
 //!
+//! A client with `server-time` that can't request the history gets a room's last 20 messages when
+//! it joins. Tags of clients are not forwarded.
+//!
+//! The gateway is a process of its own, so servers stay small and do not fail with it. It parses
+//! IRC itself: the crates for IRC tell commands apart by their number of parameters, so a server
+//! could not detect a wrong number.
+//!
 //! ```
 //! use chatroom_irc::{Config, Gateway};
 //! use chatroom_rooms::Time;

@@ -1,4 +1,7 @@
 //! The grid as configured at a server's start, and warnings about peers that never came up.
+//!
+//! A peer that is not up 10 s after the start gets one warning that says who should dial whom. From
+//! the 17th on, they share a line.
 
 use chatroom_driver::Remote;
 use chatroom_machine::{Duration, Instant};

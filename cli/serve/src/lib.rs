@@ -2,6 +2,9 @@
 //! server of anybody's own [protocol](chatroom_core::Protocol). For one called `Counter` with the options
 //! `()`, the `main` of a whole program is `chatroom_serve::main::<Counter>("counter", ())`. A program with
 //! own [agents](chatroom_agents::Agent) calls [`agents::main`].
+//!
+//! This crate does not depend on the simulator. It reaches protocols through a `dyn` trait, so it
+//! is compiled once.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 // These macros panic if the stream is closed. Use `output` to print.

@@ -1,4 +1,8 @@
 //! Turns the events of a server into log lines and metrics.
+//!
+//! - Events of the same kind, reason and peer are logged five times in 10 s, then only counted, so
+//!   nobody can fill the disk.
+//! - A probable mistake, such as another N or an id that is used twice, is explained once a minute.
 
 use crate::grid::{Grid, PeerTracker};
 use crate::hints::{self, ServerInfo};

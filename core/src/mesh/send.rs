@@ -1,5 +1,11 @@
 //! Sends broadcasts and messages to peers, tracks how far each has read them, and decides how long
 //! clients wait for peers that lag.
+//!
+//! Slow readers delay the clients that broadcast, never other readers. A peer that takes nothing
+//! for 50 ms delays nobody. Beyond three quarters of its lag limit it gets 2.5 s, as long as its
+//! heartbeats arrive: a kernel opens a reader's window in jumps, so a steady reader of 0.1 MB/s
+//! takes nothing for 1.3 s at a time, and only time tells it from a stopped server. With a receive
+//! buffer of 200 kB, such a reader is dropped all the same.
 
 use super::Mesh;
 use crate::counters::Session;

@@ -1,5 +1,9 @@
 //! What happens after this process was suspended: links have a grace period, and a server that the
 //! others may take for failed behaves as if it had, if its protocol requires that.
+//!
+//! With three-phase commit, the others go on without a server that they suspect. So a server that
+//! sent or stored nothing for the suspicion timeout ends its links, and comes back like one that
+//! restarts. A slow disk gets twice as long each time, up to a minute.
 
 use super::Mesh;
 use crate::config::WAKEUP_SLACK;

@@ -4,6 +4,9 @@
 //! Each record begins with its service, volume and number. The log can only be shortened at its start,
 //! where the records of a service that seldom stores anything may still be needed. These are then
 //! written again at the end, so everything that is needed is also kept in memory.
+//!
+//! The start is freed once more than half of the log, and 1 MiB (`high-water`) besides, is not
+//! needed.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;

@@ -1,6 +1,10 @@
 //! Many services on one node. Each one is a [`Node`] of its own with any protocol, for which this module
 //! is the driver: what it sends to a peer goes over the node's link with that peer, in turn with the
 //! others, and what it stores into the node's log. Its clients are connections of the node.
+//!
+//! So a protocol can't tell whether it is alone, limits need no second implementation, and a single
+//! protocol pays nothing. The price is a second header for each message, and a copy of the needed
+//! records in memory.
 
 mod channels;
 mod clients;

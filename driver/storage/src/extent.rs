@@ -3,6 +3,8 @@
 //!
 //! Most commits write into the zeros at the end of a log's last file, whose length stays the same. So the
 //! length shows a missing end, and this file changes only when files do.
+//!
+//! Releases that don't know this file remove it when they start.
 
 use crate::format::{Scan, encode_batch, encode_header, encode_record};
 use alloc::format;

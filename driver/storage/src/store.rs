@@ -1,4 +1,14 @@
 //! A machine's volumes on a disk: their recovery, and how records become durable.
+//!
+//! - At the start, the last file of each log is written again: after a failed sync, Linux marks
+//!   pages as clean and shows what is not on the disk. That is why files end at about 12 MiB.
+//! - A torn end is removed by writing a copy, since a failed sync can lose a truncation while the
+//!   file goes on growing.
+//! - The directory is synced after a file was created or renamed, and between two removals. The
+//!   last removed file may reappear, which machines expect. A file system that loses a rename after
+//!   a failed sync is not handled: it stops accepting writes.
+//! - Zeros that are written ahead save a fifth of a sync's time. With several servers on one disk,
+//!   its 99th percentile falls from 11 ms to 1.4 ms.
 
 use crate::batch::{Batch, Part, Piece};
 use crate::disk::Disk;

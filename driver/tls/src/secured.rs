@@ -1,4 +1,9 @@
 //! A machine whose connections are TLS sessions.
+//!
+//! Identity is checked twice: the certificate must belong to the node that was dialled, or to any
+//! node on the link port, and the first line must name the same node. Certificates of open
+//! connections are checked again every half second; a link that this closes resumes with the new
+//! ones.
 
 use crate::credentials::{self, Current};
 use crate::session::{Peer, Session, Side};

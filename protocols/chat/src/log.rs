@@ -1,5 +1,12 @@
 //! The log of one incarnation: every text received, in order, stored in the format of a `get`
 //! reply, so that a reply is a range of the log and needs no copy.
+//!
+//! Beyond 2 MiB its blocks are huge pages: a fault for each small page would take a third of a busy
+//! server's time.
+//!
+//! A full log refuses messages and announces the gap. If the server left instead, one peer could
+//! shut down a whole grid. All later messages of that peer are dropped too, so no gap is in the
+//! middle.
 
 mod block;
 

@@ -1,4 +1,8 @@
 //! The learner: requests decided slots that a server missed from peers, and sends them to others.
+//!
+//! The leader sends each decision to all. A server that finds a gap, or a peer that is ahead when
+//! their session begins, requests ranges of slots until it has all. Without a session with the
+//! leader it asks its peers in turn. Slots that were discarded come as a snapshot.
 
 use crate::attempt::doubled;
 use crate::log::Log;

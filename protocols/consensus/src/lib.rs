@@ -29,10 +29,23 @@
 //! arrive, so slow links and disks only delay an election. A ballot ends if a higher one is promised,
 //! if its server loses the majority, or if it learns that it needs a snapshot.
 //!
+//! A server that has promised a ballot supports no other candidate while the disks may still be
+//! busy with it. All other waits grow with the suspicion timeout, and double with every failed
+//! attempt.
+//!
+//! # A new leader
+//! A server stores its ballot before it asks for promises: otherwise two of its incarnations could
+//! use one ballot for two values. For each open slot it adopts the value with the highest ballot
+//! that its majority reports, and it fills gaps with no-ops. An acceptor that knows a slot's
+//! decision replies with that. When a session begins, unanswered requests of both phases are sent
+//! again.
+//!
 //! # Sources
 //! - Lamport, "The Part-Time Parliament", TOCS 1998, and "Paxos Made Simple", 2001: the protocol.
 //! - van Renesse and Altinbuken, "Paxos Made Moderately Complex", ACM Computing Surveys 2015: the
 //!   roles.
+//! - Lamport, Malkhi and Zhou, "Reconfiguring a State Machine", 2010: changes of the members.
+//! - Chandra, Griesemer and Redstone, "Paxos Made Live", 2007: lost disks.
 //! - Ng, Haridi and Carbone, "Omni-Paxos: Breaking the Barriers of Partial Connectivity", EuroSys
 //!   2023: a leader has a majority or steps down.
 #![no_std]

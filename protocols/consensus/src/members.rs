@@ -11,6 +11,17 @@
 //! decided. So all servers know the same members for each slot (Lamport, "Paxos Made Simple",
 //! section 3). A leader needs promises from a majority of exactly the members to which it proposes;
 //! promises of former members do not count.
+//!
+//! Old and new majorities therefore need not overlap. The leader fills the slots up to a change
+//! with no-ops, and there is one change at a time. For each slot, only one disk of a server may use
+//! that server's ballots.
+//!
+//! This is safe if the log has all disks before any can be lost. So in a new group all members must
+//! promise and accept until it has; from then on, every majority includes a server that knows them.
+//!
+//! A server without a disk forgets its promises when it ends, so its next incarnation counts as a
+//! lost disk. It asks to be replaced once it has caught up, as in the recovery of Viewstamped
+//! Replication (Liskov and Cowling 2012, section 4.3).
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

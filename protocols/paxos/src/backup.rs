@@ -1,4 +1,8 @@
 //! Backups: a client reads a snapshot of one moment in parts, while the log is applied further.
+//!
+//! A client sends `backup` or `backup alone`, then `backup more` until the reply begins with `last`
+//! instead of `part`. What follows these words is the snapshot, as text. A server serves one backup
+//! at a time, and drops it after 30 s of silence.
 
 use crate::escape::to_text;
 use crate::rules::Rules;

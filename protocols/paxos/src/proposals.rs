@@ -1,4 +1,7 @@
 //! What a leader has been asked to have decided, until it is proposed.
+//!
+//! The commands of one read reach the leader in one message, and share a slot. Four slots may be
+//! open; commands that arrive meanwhile share the next.
 
 use crate::requests::MAX_PENDING;
 use crate::state::Streams;

@@ -1,5 +1,9 @@
 //! The replica: carries out what the protocol that decides slots asks for, and applies the log to the
 //! state.
+//!
+//! The store answers a single command before it announces the decision. The lab's chat room
+//! announces first, like atomic commit: their `get` is local, and would miss what another server
+//! has just acknowledged.
 
 use crate::event::PaxosEvent;
 use crate::message::{Message, PaxosMessage};

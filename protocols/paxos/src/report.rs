@@ -1,4 +1,6 @@
 //! The status of a server: the answer to `status`, the source of metrics, and whether it is ready.
+//!
+//! A new group fills its first 32 slots with no-ops, and so does each change of the members.
 
 use crate::Paxos;
 use crate::rules::Rules;

@@ -1,5 +1,13 @@
 //! Pending commands of this server's clients. They are sent to the leader in order, with retries,
 //! until they are applied here.
+//!
+//! A server numbers its commands, and sends with each the number of the previous one. A command
+//! takes effect only if the previous one has, and no later one has: so once and in order, with one
+//! entry of state for each server. A restarted server first stores a higher epoch, which voids the
+//! commands of earlier ones.
+//!
+//! Commands are sent again when the leader changes, and after 300 ms, or up to 1.5 s if many wait;
+//! then the pauses double. If the leader is out of reach, a peer forwards them.
 
 use crate::message::Message;
 use crate::record::Record;

@@ -1,6 +1,11 @@
 //! Snapshots of the state, which keep the log short in memory and on disk, and their transfer to
 //! servers that need slots which no peer keeps any more. A large one is written in parts, while the log is
 //! applied further, so that it delays nobody.
+//!
+//! A snapshot is due once as many bytes were applied as the last one has, and at least 4 MiB. With
+//! it, the promise, the epoch and the values accepted in open slots are stored again; once all that
+//! is durable, older records are discarded. A server can't lead while it lacks slots that a peer
+//! has only in a snapshot.
 
 use crate::escape::to_text;
 use crate::event::PaxosEvent;

@@ -7,6 +7,10 @@
 //! the machine, such as how fast a death was noticed or whether a live server was suspected, is
 //! measured, and is a violation only with [`Settings::strict`]. The harness uses bounded memory: it
 //! checks logs while it reads them, and never keeps them.
+//!
+//! At checkpoints the faults pause. All servers must then connect, every text must be everywhere,
+//! and every `get` must equal what was watched. Servers that lived throughout must have released
+//! every descriptor, and have at most 32 MiB more memory than at first, besides their log.
 
 mod adversary;
 mod grid;

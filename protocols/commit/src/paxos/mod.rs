@@ -32,6 +32,11 @@
 //! # Concurrent transactions
 //! Up to [`Options::pipeline`] transactions run together, but never two on the same song: the
 //! second is aborted at once. Decisions are applied in the order of slots.
+//!
+//! # Why it has its own acceptors
+//! In `chatroom-consensus` a leader proposes values for slots. Here the first proposal consists of
+//! all participants' votes, an acceptor combines them, and a slot may end without a transaction.
+//! The two could share no more than the comparison of ballots.
 
 mod acceptor;
 mod election;
@@ -509,7 +514,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
                 self.reply(cx, client, &reply);
             }
             Command::VoteNo => self.vote_no = true,
-            // If it is idle, what it last committed is in its log afterwards.
+            // An idle server stores its last decision before it ends.
             Command::Crash if self.journal.is_durable() => {
                 self.record_decisions(cx);
                 self.when_durable(cx, Deferred::Crash);
@@ -521,7 +526,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
             Command::ArmCrash(point) => {
                 let first = match self.role {
                     Role::Leader { next_free, .. } => next_free,
-                    // It may take over what runs.
+                    // This server may yet take over a running transaction.
                     Role::Follower | Role::Candidate { .. } => 0,
                 };
                 self.armed.arm(point, first);

@@ -1,4 +1,8 @@
 //! Atomic commit of a playlist on the simulator: its plans and its judge.
+//!
+//! The judge checks AC1 to AC5 of Bernstein, Hadzilacos and Goodman (section 7.3), durability, that
+//! no two concurrent transactions change the same song, and that after a total failure nothing is
+//! decided without the server that failed last.
 
 mod explored;
 mod generate;

@@ -1,4 +1,7 @@
 //! The replicated key-value store on the simulator: its plans and its judge.
+//!
+//! The history must be linearizable, with commands that a session repeats counted once. All
+//! watchers must see the same revisions without a gap, and no lease may end early.
 
 mod changes;
 mod generate;

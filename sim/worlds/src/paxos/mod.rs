@@ -1,5 +1,10 @@
 //! Services on the replicated log, on the simulator. Here are the plans and the judge of its two
 //! chats: the lab's chat room, and the chat in total order.
+//!
+//! Plans have power cuts, slow and lost disks, flipped bits, failing links and changes of the
+//! members. Snapshots are frequent, so that servers that were away need them. In one plan of four,
+//! links of up to 300 ms or syncs of up to 3 s last to the end; the time limit for progress then
+//! grows by twenty times the latency and ten times the sync.
 
 mod availability;
 mod chat;

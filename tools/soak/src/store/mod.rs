@@ -1,5 +1,8 @@
 //! The replicated key-value store under kills, stops, cuts of links and rolling restarts, while clients
 //! record a history that is checked for linearizability, and watchers see each write once.
+//!
+//! Its clients are those of Rust, Python and asyncio, and plain lines; no call may outlast its
+//! limit. Every ten seconds the faults pause, and every server must decide something within 15 s.
 
 mod client;
 mod grid;

@@ -5,6 +5,13 @@
 //! first number is the count so far. A link delivers bytes in order, so the r-th message that the
 //! other side takes from it must be number first + r. This tells equal texts apart, and detects
 //! each gap, repetition, reordering, late copy and truncated text at the message where it happens.
+//!
+//! If both sides send `hello`, the broadcasts must continue right after the last one received,
+//! unless the sender has broadcast more than the lag limit since the last acknowledgement. With
+//! servers that send none, gaps between sessions are allowed if anything besides crashes happens.
+//!
+//! Damaged bytes may change identities and texts, so with the profile `bytes`, properties 1 to 4
+//! and 6 to 8, and the reasons for lost links, are not judged.
 
 mod faults;
 mod master;
