@@ -167,6 +167,17 @@ def run(grid: Agents, rate: int, values: int, agents: int) -> None:
         grid.apply(store=store([0, 1, 2]))
         grid.start(4)
 
+    def shorten_chain() -> None:
+        grid.apply(chain=store([3, 4, STAYS]) + '\nby = "chain"')
+        # Only a complete replica can do without the others.
+        grid.await_ready()
+        for count, server in enumerate([3, 4]):
+            assert grid.answers(["agent chain", f"put key {count}"]) == ["ok"]
+            grid.kill(server)
+        assert grid.answers(["agent chain", "cas key 1 2"]) == ["ok"]
+        grid.start(3)
+        grid.start(4)
+
     def ask_all() -> None:
         lines = [line for it in range(agents) for line in (f"agent a{it}", "get key")]
         assert grid.answers(lines) == ["none"] * agents
@@ -193,6 +204,8 @@ def run(grid: Agents, rate: int, values: int, agents: int) -> None:
     grid.await_ready()
     load.during("take back a move to a dead server", take_back)
     grid.await_ready()
+    load.during("a chain goes on with one replica", shorten_chain)
+    grid.await_ready()
     many = {f"a{it}": store([0, 1, 2]) for it in range(agents)}
     load.during(f"add {agents} agents", lambda: grid.apply(**many))
     load.during("ask each of them", ask_all)
@@ -212,6 +225,23 @@ def run(grid: Agents, rate: int, values: int, agents: int) -> None:
     assert sum(int(answer.split()[1]) for answer in counters) == load.answered // 2
 
 
+def groups(program: str) -> None:
+    """The chat is a group agent on two of three servers, beside a store."""
+    with Servers(3, program) as grid:
+        store = '[agent.store]\ntype = "kv"\nvoters = 3\n'
+        grid.write(tail=store + '[agent.room]\ntype = "fifo"\nservers = [0, 1]\n')
+        grid.start_all("--state", "state", "--log", "error")
+        until(lambda: grid.ask(2, "agent store\nput key 1") == "ok", "the store answers")
+        until(lambda: grid.ask(0, "agent room\nalive") == "alive 0,1", "the chat is linked")
+        assert grid.ask(0, "agent room\nbroadcast hello\nget") == "messages hello"
+        until(lambda: grid.ask(1, "agent room\nget") == "messages hello", "the text arrives")
+        grid.kill(0)
+        grid.write(tail=store)
+        grid.start(0, "--state", "state", stderr=subprocess.PIPE)
+        _, printed = grid.processes[0].communicate(timeout=PATIENCE)
+        assert b"was written with group agents" in printed, printed
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", default=PROGRAM)
@@ -219,6 +249,7 @@ def main() -> int:
     options = parser.parse_args()
     with Agents(options.program) as grid:
         run(grid, *((5_000, 1_248, 1_000) if options.full else (1_000, 256, 20)))
+    groups(options.program)
     return 0
 
 

@@ -57,3 +57,26 @@ fn store_is_linearizable_under_faults() {
         );
     }
 }
+
+#[test]
+fn agents_do_what_their_code_says_under_faults_and_changes() {
+    for runtime in ["std", "smol"] {
+        let report = store::run_agents(&store::Settings {
+            binary: PathBuf::from(env!("CARGO_BIN_EXE_chatroom")),
+            servers: 4,
+            runtime: runtime.into(),
+            clients: 4,
+            pause: Duration::from_millis(5),
+            python: PathBuf::new(),
+            time: Duration::from_secs(4),
+            seed: 3,
+        })
+        .unwrap();
+        assert!(report.violations.is_empty(), "{runtime}: {report}");
+        assert!(
+            report.answered > 20 && report.changes > 0,
+            "{runtime}: {report}"
+        );
+        assert!(report.kills > 0 && report.cuts > 0, "{runtime}: {report}");
+    }
+}

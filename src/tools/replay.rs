@@ -66,7 +66,7 @@ impl Replay {
         }
         #[cfg(unix)]
         if let Some(grid) = &self.grid {
-            let (zone, types) = (self.zone.clone(), chatroom_agents::types());
+            let (zone, types) = (self.zone.clone(), chatroom_serve::agents::types());
             return chatroom_serve::agents::replay_agents(&self.files, grid, zone, &types);
         }
         chatroom_serve::replay::<Chat>(&self.files, |options| options)

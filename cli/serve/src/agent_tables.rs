@@ -9,7 +9,7 @@ use toml::Spanned;
 use toml::de::DeValue;
 
 /// The settings of an agent, each with what is expected of it.
-pub(crate) const SETTINGS: [(&str, &str); 9] = [
+pub(crate) const SETTINGS: [(&str, &str); 10] = [
     ("type", "the name of a type, such as \"kv\""),
     ("attrs", "names with a text, a number, true or false"),
     (
@@ -17,6 +17,7 @@ pub(crate) const SETTINGS: [(&str, &str); 9] = [
         "names, each with \"AGENT\", \"AGENT.PORT\" or a list of them",
     ),
     ("voters", "a number of servers"),
+    ("by", "\"paxos\" or \"chain\""),
     ("shards", "a number"),
     ("without", "the first words of messages, such as [\"scan\"]"),
     (
@@ -197,6 +198,13 @@ fn set(agent: &mut AgentSpec, zones: &[String], setting: &str, value: &DeValue<'
             "shards" => agent.shards = Some(number(value)?),
             "without" => agent.without = texts(value)?.into_iter().collect(),
             "durable" => agent.durable = value.as_bool()?,
+            "by" => {
+                agent.by_chain = match value.as_str()? {
+                    "chain" => true,
+                    "paxos" => false,
+                    _ => return None,
+                }
+            }
             "reads" => {
                 agent.local_reads = match value.as_str()? {
                     "local" => true,
@@ -271,7 +279,7 @@ servers = [0, "east"]
             Ok(file) => file,
             Err(failure) => return failure.message().to_owned(),
         };
-        match file.agents(&chatroom_agents::types()) {
+        match file.agents(&crate::agents::types()) {
             Ok(_) => "valid".to_owned(),
             Err(failure) => failure.message().to_owned(),
         }
@@ -311,6 +319,18 @@ servers = [0, "east"]
                 "type = \"kv\"\n",
                 "",
                 "grid.toml:33: agent.stock has no `type`: expected a line such as type = \"kv\"",
+            ),
+            (
+                "voters = 3",
+                "by = \"chain\"\ndurable = false",
+                "grid.toml:35: agent.stock: by = \"chain\": a chain needs stored replicas and a table: \
+                 expected \"paxos\"",
+            ),
+            (
+                "\"kv\"",
+                "\"fifo\"",
+                "grid.toml:34: agent.stock: type = \"fifo\": a group agent replicates in its own way: \
+                 expected a name in ASCII, and no other setting than servers",
             ),
             (
                 "\"east\"",

@@ -11,13 +11,15 @@ use crate::process;
 use crate::protocols;
 use crate::replay::replay;
 use chatroom_agents::{AgentType, Agents};
+use chatroom_chat::Chat;
+use chatroom_commit::Commit;
 use chatroom_core::MAX_NAME;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Runs the whole command line of a program that knows these types of agents, besides those of
-/// [`chatroom_agents::types`]: `serve` runs one server of a grid whose file has the agents, `grid` checks that
+/// [`types`]: `serve` runs one server of a grid whose file has the agents, `grid` checks that
 /// file, and `replay` repeats what a server recorded.
 ///
 /// ```no_run
@@ -47,24 +49,18 @@ use std::process::ExitCode;
 /// ```
 #[must_use]
 pub fn main(program: &'static str, types: impl IntoIterator<Item = AgentType>) -> ExitCode {
-    main_with(program, types, |grid| grid)
-}
-
-/// Does the same as [`main`], and lets `equip` give the command `grid` a [simulator](Grid::with_simulator).
-#[must_use]
-pub fn main_with(
-    program: &'static str,
-    types: impl IntoIterator<Item = AgentType>,
-    equip: fn(Grid) -> Grid,
-) -> ExitCode {
-    let command = || {
-        let program = Command::new(program).subcommand_required(true);
-        program.arg_required_else_help(true).subcommands(commands())
-    };
+    let command = || command(program);
     let matches = command().try_get_matches();
     let matches = matches.unwrap_or_else(|error| output::exit_with(&error));
     let given = matches.subcommand().expect("clap requires a command");
-    run_with(command, given, types, equip).unwrap_or_else(|failure| failure.report())
+    run(command, given, types).unwrap_or_else(|failure| failure.report())
+}
+
+/// Returns the command line of [`main`], to which a program may add commands.
+#[must_use]
+pub fn command(program: &'static str) -> Command {
+    let program = Command::new(program).subcommand_required(true);
+    program.arg_required_else_help(true).subcommands(commands())
 }
 
 /// Replays recordings of servers that had the agents of a grid's file, and this `--zone`.
@@ -77,9 +73,25 @@ pub fn replay_agents(
     zone: Option<String>,
     types: &[AgentType],
 ) -> Result<ExitCode, Failure> {
-    let mut composition = GridFile::read(grid)?.agents(types)?;
+    let mut composition = GridFile::read(grid)?.agents(&guarded(types))?;
     composition.own_zone = zone.unwrap_or_default();
     replay::<Agents>(files, |_| composition.clone())
+}
+
+/// Returns the types that every program knows: [those of agents](chatroom_agents::types), and the group agents
+/// `fifo`, the chat, and `commit`, the playlist of three-phase commit.
+#[must_use]
+pub fn types() -> Vec<AgentType> {
+    let groups = [
+        AgentType::group::<Chat>("fifo"),
+        AgentType::group::<Commit>("commit"),
+    ];
+    chatroom_agents::types().into_iter().chain(groups).collect()
+}
+
+/// Returns the types as servers run them: a panic of an agent ends none.
+pub(crate) fn guarded(types: &[AgentType]) -> Vec<AgentType> {
+    types.iter().map(|it| it.guarded(process::guard)).collect()
 }
 
 /// Parses the name of a zone.
@@ -119,13 +131,17 @@ pub fn run(
     run_with(program, given, types, |grid| grid)
 }
 
-fn run_with(
+/// Does the same as [`run`], and lets `equip` give the command `grid` a [simulator](GridCommand::with_simulator).
+///
+/// # Errors
+/// As `run`.
+pub fn run_with(
     program: impl Fn() -> Command,
     given: (&str, &ArgMatches),
     types: impl IntoIterator<Item = AgentType>,
-    equip: fn(Grid) -> Grid,
+    equip: fn(GridCommand) -> GridCommand,
 ) -> Result<ExitCode, Failure> {
-    let types = types.into_iter().chain(chatroom_agents::types());
+    let types = types.into_iter().chain(self::types());
     let types: Vec<_> = types.collect();
     if let ("grid", given) = given {
         let grid = GridCommand::from_arg_matches(given);

@@ -34,7 +34,7 @@ pub struct GridCommand {
     #[command(subcommand)]
     what: What,
     /// The types of agents that the program knows.
-    #[arg(skip = chatroom_agents::types())]
+    #[arg(skip = crate::agents::types())]
     pub(crate) types: Vec<AgentType>,
     /// What `check --simulate` and `what-if` call, if the program has a simulator.
     #[arg(skip)]
@@ -141,7 +141,7 @@ impl GridCommand {
                     compare(&file, id, &options, &first_options)?;
                 }
                 let (name, servers) = (file.name(), file.servers());
-                let agents = file.agents(&self.types)?;
+                let agents = file.all_agents(&self.types)?;
                 match agents.agents.len() {
                     0 => output::print_line(format_args!("{name}: a grid of {servers}"))?,
                     1 => output::print_line(format_args!(
@@ -153,7 +153,7 @@ impl GridCommand {
                 }
                 if let Some(time) = simulate {
                     let (simulator, _) = self.simulator()?;
-                    return simulator(path, (agents, servers), *time);
+                    return simulator(path, (agents.without_groups(), servers), *time);
                 }
             }
             What::WhatIf(given) => {
@@ -193,7 +193,12 @@ fn describe(kind: &AgentType) -> String {
     ];
     let parts = parts.iter().filter(|(_, names)| !names.is_empty());
     let lines = parts.map(|(what, names)| format!("\n    {what:<10}{}", names.join(", ")));
-    format!("{}{}", kind.name, lines.collect::<String>())
+    let group = if kind.is_group() {
+        "\n    a group agent"
+    } else {
+        ""
+    };
+    format!("{}{group}{}", kind.name, lines.collect::<String>())
 }
 
 /// Returns the options of server `id` as set in the file, without the environment.

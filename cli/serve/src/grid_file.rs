@@ -215,11 +215,15 @@ impl GridFile {
         self.agents.equals(&other.agents)
     }
 
-    /// Returns the agents of a program that knows these types.
+    /// Returns the agents of a program that knows these types, but for group agents.
     ///
     /// # Errors
     /// Names all mistakes in the agents' tables, with their lines.
     pub fn agents(&self, types: &[AgentType]) -> Result<Composition, Failure> {
+        Ok(self.all_agents(types)?.without_groups())
+    }
+
+    pub(crate) fn all_agents(&self, types: &[AgentType]) -> Result<Composition, Failure> {
         let hint = "`grid types` lists the types that this program has, docs/COMPOSING.md describes all settings";
         let composition = self.agents.compose(&self.path, types);
         composition.map_err(|mistakes| Failure::usage(mistakes, hint))
@@ -830,7 +834,7 @@ mod tests {
                 "attrs" | "routes" => json!("object"),
                 "voters" | "shards" => json!("integer"),
                 "durable" => json!("boolean"),
-                "type" | "reads" => json!("string"),
+                "type" | "by" | "reads" => json!("string"),
                 _ => json!(["string", "integer", "array"]),
             };
             let about = format!("Expected: {expected}");

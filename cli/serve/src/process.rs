@@ -5,6 +5,7 @@ use crate::signals;
 use chatroom_driver::{Addresses, Error, Observer, Outcome, Stop};
 use chatroom_machine::Machine;
 use clap::ValueEnum;
+use std::cell::Cell;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::os::unix::net::UnixStream;
@@ -59,13 +60,27 @@ impl Runtime {
 }
 
 /// Makes a panic in any thread abort the process: peers should detect a dead server instead of
-/// keeping one that lacks a thread.
+/// keeping one that lacks a thread. Only an agent's panic is caught.
 pub fn abort_on_panic() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         default_hook(info);
-        std::process::abort();
+        if !IS_GUARDED.get() {
+            std::process::abort();
+        }
     }));
+}
+
+thread_local! {
+    static IS_GUARDED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A [`Guard`](chatroom_agents::Guard).
+pub(crate) fn guard(call: &mut dyn FnMut()) -> bool {
+    IS_GUARDED.set(true);
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(call));
+    IS_GUARDED.set(false);
+    result.is_ok()
 }
 
 /// Returns a [`Stop`] that SIGINT, SIGTERM and SIGHUP trigger.

@@ -11,7 +11,7 @@ use chatroom_agents::Agents;
 use chatroom_chain::Chain;
 use chatroom_chat::Chat;
 use chatroom_commit::{Commit, Framing, Options, PaxosCommit, Vote};
-use chatroom_core::{Limits, Protocol};
+use chatroom_core::{Limits, Protocol, Services};
 use chatroom_machine::Role;
 use chatroom_paxos::{
     ChatRoom, InitialQuorum, KeyValue, OrderedChat, Paxos, Sessions, StateMachine,
@@ -239,11 +239,28 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
             "use --grid with a file that has some, as in docs/COMPOSING.md",
         ));
     };
-    let mut composition = file.agents(&serve.types)?;
+    let mut composition = file.all_agents(&crate::agents::guarded(&serve.types))?;
     composition.own_zone = serve.zone.clone().unwrap_or_default();
-    let service = Service::<Agents> {
-        fixed: Some("the replicas of its agents are on the servers that it started with"),
-        ..Service::new(composition)
+    let fixed = Some("the replicas of its agents are on the servers that it started with");
+    let has_groups = composition.services(0).is_some();
+    let id = if has_groups { serve.site()?.id } else { 0 };
+    let Some(services) = composition.services(id) else {
+        let service = Service::<Agents> {
+            fixed,
+            ..Service::new(composition)
+        };
+        return serve.serve(service, only_check);
+    };
+    if serve.record.is_some() {
+        return Err(Failure::usage(
+            "--record: a server with group agents can't be recorded",
+            "leave the option out, or those agents",
+        ));
+    }
+    let service = Service::<Services> {
+        fixed,
+        folder: Some(Agents::WORD),
+        ..Service::new(services)
     };
     serve.serve(service, only_check)
 }

@@ -178,7 +178,7 @@ pub struct Serve {
     #[arg(skip)]
     pub(crate) file: Option<GridFile>,
     /// The types of the agents that the file may have.
-    #[arg(skip = chatroom_agents::types())]
+    #[arg(skip = crate::agents::types())]
     pub(crate) types: Vec<AgentType>,
     /// Whether the routes come from the command line or the environment, not from the file.
     #[arg(skip)]
@@ -435,7 +435,9 @@ impl Serve {
     where
         Node<P>: Send,
     {
-        if self.file.as_ref().is_some_and(GridFile::has_agents) && P::WORD != Agents::WORD {
+        if self.file.as_ref().is_some_and(GridFile::has_agents)
+            && service.folder != Some(Agents::WORD)
+        {
             return Err(Failure::usage(
                 "the grid's file has agents, which only --protocol agents runs",
                 "remove them, or the option",
@@ -462,6 +464,12 @@ impl Serve {
             }
             Some(protocol) => Some(state::directory(self, &site, protocol)?),
         };
+        if let Some(folder) = state
+            .as_ref()
+            .filter(|_| service.folder == Some(Agents::WORD))
+        {
+            state::check_groups(folder, P::WORD != Agents::WORD)?;
+        }
         let server = Node::<P>::new(config.clone()).map_err(config_failure)?;
         let server = server.with_memory(chatroom_driver::huge_pages);
         let server = match &self.record {
@@ -670,7 +678,7 @@ impl Serve {
 
     /// Determines the server's id and addresses, and rejects addresses that the options do not
     /// allow.
-    fn site(&self) -> Result<Site, Failure> {
+    pub(crate) fn site(&self) -> Result<Site, Failure> {
         let site = Site::of(self)?;
         let mut ports = vec![site.links, site.masters];
         ports.extend(self.metrics);

@@ -63,6 +63,29 @@ pub(crate) fn directory(serve: &Serve, site: &Site, protocol: &str) -> Result<Pa
     }
 }
 
+/// Checks that a server of agents has stored nothing with group agents if it has none now, or the other way
+/// round: its log has another name and format then, and it would begin without its data.
+pub(crate) fn check_groups(folder: &Path, has_groups: bool) -> Result<(), Failure> {
+    let (log, how) = match has_groups {
+        true => (
+            "agents-",
+            "without group agents, and the grid's file has one",
+        ),
+        false => (
+            "services-",
+            "with group agents, and the grid's file has none",
+        ),
+    };
+    let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
+    match files.any(|it| it.file_name().to_string_lossy().starts_with(log)) {
+        false => Ok(()),
+        true => Err(Failure::refused(
+            format!("{} was written {how}", folder.display()),
+            "undo that change of the file: a grid has group agents from its first start, or never",
+        )),
+    }
+}
+
 /// Returns `target/state` if the program lies in a `target` directory.
 #[must_use]
 pub fn default_state_directory() -> Option<PathBuf> {

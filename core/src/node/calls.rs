@@ -329,7 +329,7 @@ impl<P: Protocol> Machine for Node<P> {
         if self.out.timers.fired(Timer::Shutdown, now) {
             match self.phase {
                 Phase::Running => self.begin_shutdown(),
-                _ => self.halt(Halt::Unfinished),
+                Phase::Ending | Phase::Halted => self.halt(Halt::Unfinished),
             }
         }
         if self.out.timers.fired(Timer::ResumeAccept, now) {

@@ -7,6 +7,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_core::{Node, Protocol, ServiceList};
 use chatroom_machine::Duration;
 use core::any::Any;
 use core::fmt;
@@ -355,6 +356,8 @@ pub struct AgentType {
     /// See [`Agent::ATTRIBUTES`].
     pub attributes: &'static [&'static str],
     pub(crate) guard: Option<Guard>,
+    /// Adds the service of a group agent with a name.
+    pub(crate) service: Option<fn(ServiceList, &str) -> ServiceList>,
     pub(crate) key: fn(&[u8]) -> Key<'_>,
     pub(crate) changes: fn(&[u8]) -> bool,
     pub(crate) new: fn() -> Box<dyn AnyAgent>,
@@ -373,6 +376,7 @@ impl AgentType {
             routes: A::ROUTES,
             attributes: A::ATTRIBUTES,
             guard: None,
+            service: None,
             key: A::key,
             changes: A::changes,
             new: || Box::new(A::default()),
@@ -392,6 +396,28 @@ impl AgentType {
             convert: |old| Some(Box::new(A::from(old.downcast_ref::<Old>()?.clone()))),
             ..Self::of::<A>(name)
         }
+    }
+
+    /// Describes a *group agent*: the protocol `P` with its default options, which runs on each of the
+    /// agent's servers and replicates in its own way. It is a [service](crate::Composition::services) beside
+    /// the other agents, so only clients reach it, by their first line.
+    #[must_use]
+    pub const fn group<P: Protocol + 'static>(name: &'static str) -> Self
+    where
+        Node<P>: Send,
+        P::Event: Send + Sync,
+        P::Options: Send + Sync,
+    {
+        Self {
+            service: Some(|list, name| list.with::<P>(name, P::Options::default())),
+            ..Self::of::<Elsewhere>(name)
+        }
+    }
+
+    /// Returns whether it is that of [group agents](Self::group).
+    #[must_use]
+    pub const fn is_group(&self) -> bool {
+        self.service.is_some()
     }
 
     /// Lets servers survive a message on which the agent panics, as each replica would in turn, and again
@@ -439,6 +465,24 @@ impl AgentType {
     pub fn unsharded(&self) -> impl Iterator<Item = &'static str> {
         let concerns_all = |message: &&str| (self.key)(message.as_bytes()) == Key::All;
         self.messages.iter().copied().filter(concerns_all)
+    }
+}
+
+/// The state of a group agent, which has none here.
+#[derive(Clone, Debug, Default, Hash)]
+struct Elsewhere;
+
+impl Agent for Elsewhere {
+    const MESSAGES: &'static [&'static str] = &[];
+
+    fn handle(&mut self, turn: &mut Turn<'_>, _: &[u8]) {
+        turn.reply("error this is a group agent, which runs only on a node of services");
+    }
+
+    fn snapshot(&self, _: &mut Vec<u8>) {}
+
+    fn restore(_: &[u8]) -> Option<Self> {
+        Some(Self)
     }
 }
 

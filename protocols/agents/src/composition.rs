@@ -1,10 +1,12 @@
 //! The agents as the grid's file has them, and every mistake that it can contain.
 
 use crate::agent::AgentType;
+use crate::server::Agents;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use chatroom_core::ServiceList;
 use core::fmt;
 
 /// The maximum number of shards of an agent, and the number of its buckets if it has any: each key
@@ -175,6 +177,36 @@ impl Composition {
         self.types.iter().find(|kind| kind.name == name)
     }
 
+    fn is_group(&self, agent: &AgentSpec) -> bool {
+        self.kind(&agent.kind).is_some_and(AgentType::is_group)
+    }
+
+    /// Returns it without its [group agents](AgentType::group), as [`Agents`] runs it.
+    #[must_use]
+    pub fn without_groups(&self) -> Self {
+        let others = self.agents.iter().filter(|it| !self.is_group(it));
+        Self {
+            agents: others.cloned().collect(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the services of a server, if any server has a [group agent](AgentType::group): all other
+    /// agents as one, then those groups that this server is in.
+    #[must_use]
+    pub fn services(&self, server: u32) -> Option<ServiceList> {
+        self.agents.iter().find(|it| self.is_group(it))?;
+        let mut list = ServiceList::new()
+            .with::<Agents>(".agents", self.without_groups())
+            .essential();
+        for agent in self.agents.iter().filter(|it| it.may_use(server)) {
+            if let Some(add) = self.kind(&agent.kind).and_then(|it| it.service) {
+                list = add(list, &agent.name);
+            }
+        }
+        Some(list)
+    }
+
     /// Returns the failure domain of a server.
     pub(crate) fn zone(&self, server: u32) -> String {
         match self.zones.get(server as usize) {
@@ -186,7 +218,9 @@ impl Composition {
     /// Returns every mistake, for a grid of this many servers.
     #[must_use]
     pub fn mistakes(&self, servers: u32) -> Vec<Mistake> {
-        let names: BTreeSet<_> = self.agents.iter().map(|agent| &*agent.name).collect();
+        // No route leads to a group agent.
+        let reached = self.agents.iter().filter(|it| !self.is_group(it));
+        let names: BTreeSet<_> = reached.map(|agent| &*agent.name).collect();
         let zones: Vec<_> = (0..servers).map(|id| self.zone(id)).collect();
         let all: BTreeSet<_> = zones.iter().map(|zone| &**zone).collect();
         let mut seen = BTreeSet::new();
@@ -232,6 +266,15 @@ impl Composition {
             let value = format!("{:?}", agent.kind);
             return check.name("type", value, &agent.kind, "type", &types);
         };
+        if kind.is_group() {
+            let mut plain = AgentSpec::new(&agent.name, &agent.kind);
+            plain.servers.clone_from(&agent.servers);
+            if *agent != plain || !agent.name.is_ascii() {
+                let problem = "a group agent replicates in its own way: expected a name in ASCII, and no other setting than servers";
+                check.add("type", format!("{:?}", agent.kind), problem.into());
+            }
+            return;
+        }
         let attributes = kind.attributes.iter().copied().collect();
         for (name, value) in &agent.attributes {
             let (setting, value) = (format!("attrs.{name}"), format!("{value:?}"));

@@ -173,6 +173,7 @@ impl AgentsEvent {
             Self::Leading { .. }
             | Self::Lost { .. }
             | Self::Outdated
+            | Self::Panicked { .. }
             | Self::Differs { .. }
             | Self::Restored { .. } => return None,
         }

@@ -1,18 +1,23 @@
 //! Simulates the agents of a grid's file.
 
-use crate::PROGRAM;
+use crate::{Sim, program};
 use chatroom_agents::{AgentType, Composition};
 use chatroom_cli::failure::Failure;
-use chatroom_cli::output::print_line;
-use chatroom_cli::sim::report_failure;
-use chatroom_serve::GridFile;
+use chatroom_cli::output::{exit_with, print_line};
+use chatroom_cli::output_format::OutputFormat;
+use chatroom_cli::sim::{read_plan, report_failure};
+use chatroom_serve::{GridFile, agents};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::MAX_HOSTS;
-use chatroom_sim::subject::sweep_seed;
+use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{Sweep, SweepReport};
+use chatroom_sim::view::Page;
 use chatroom_worlds::agents::AgentServers;
+use clap::{Args, Command, FromArgMatches};
+use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// What may go wrong in the simulated grids, in turn.
@@ -23,19 +28,38 @@ const PROFILES: [Profile; 4] = [
     Profile::Calm,
 ];
 
+/// The types of a program with own agents.
+static OWN_TYPES: OnceLock<Vec<AgentType>> = OnceLock::new();
+
 /// Reads the agents of a grid's file, as servers that can be simulated.
-pub(crate) fn read(path: &Path, types: &[AgentType]) -> Result<AgentServers, Failure> {
+pub(crate) fn read(path: &Path) -> Result<AgentServers, Failure> {
+    let own = OWN_TYPES.get().into_iter().flatten().copied();
+    let types: Vec<_> = own.chain(agents::types()).collect();
     let file = GridFile::read(path)?;
-    servers(path, file.agents(types)?, file.servers())
+    servers(path, file.agents(&types)?, file.servers())
 }
 
 /// Runs the whole command line of a program that knows these types of agents, as
-/// [`chatroom_serve::agents::main`] does, with a simulator for `grid check --simulate` and `grid what-if`.
+/// [`chatroom_serve::agents::main`] does, with the simulator: `sim`, `grid check --simulate` and
+/// `grid what-if`.
 #[must_use]
 pub fn main(program: &'static str, types: impl IntoIterator<Item = AgentType>) -> ExitCode {
-    chatroom_serve::agents::main_with(program, types, |grid| {
-        grid.with_simulator(simulate, crate::what_if)
-    })
+    let types: Vec<_> = types.into_iter().collect();
+    let _ = crate::OWN_PROGRAM.set(format!("{program} sim"));
+    let _ = OWN_TYPES.set(types.clone());
+    let sim = || Sim::augment_args(Command::new("sim")).after_long_help(None);
+    let command = || agents::command(program).subcommand(sim());
+    let matches = command().try_get_matches();
+    let matches = matches.unwrap_or_else(|error| exit_with(&error));
+    let result = match matches.subcommand().expect("clap requires a command") {
+        ("sim", given) => Sim::from_arg_matches(given)
+            .unwrap_or_else(|error| exit_with(&error))
+            .run(),
+        given => agents::run_with(command, given, types, |grid| {
+            grid.with_simulator(simulate, crate::what_if)
+        }),
+    };
+    result.unwrap_or_else(|failure| failure.report())
 }
 
 /// Returns the number of hosts for the servers of a grid's file, if it can be simulated.
@@ -68,7 +92,7 @@ fn servers(path: &Path, mut agents: Composition, servers: u32) -> Result<AgentSe
 
 /// Simulates the agents of a grid's file for some time, while servers, disks and links fail, and compares
 /// everything that clients and agents receive with what the agents' code says. Prints that this holds, or a
-/// small plan that shows what does not, with the commands that repeat and draw it.
+/// small plan that shows what does not, with a page that draws it.
 ///
 /// # Errors
 /// The grid is too large, or the result can't be written.
@@ -86,9 +110,14 @@ pub fn simulate(
     };
     let run = |seed| sweep_seed(&subject, seed, profile(seed));
     let report = sweep.run(run, &mut |_: &SweepReport| {});
-    if let Some((seed, _)) = report.first {
+    if let Some((seed, violation)) = report.first {
         let folder = Path::new("sim-failures");
-        return report_failure(&subject, PROGRAM, seed, profile(seed), folder);
+        let status = report_failure(&subject, program(), seed, profile(seed), folder)?;
+        draw(
+            &subject,
+            &folder.join(format!("{}-seed-{seed}.plan", violation.property)),
+        )?;
+        return Ok(status);
     }
     print_line(format_args!(
         "{}: the agents did what their code says in {} simulated grids, for {} s of their time in all",
@@ -97,4 +126,26 @@ pub fn simulate(
         report.simulated / 1_000_000
     ))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Writes the page of a plan beside it.
+fn draw(subject: &dyn AnySubject, path: &Path) -> Result<(), Failure> {
+    let plan = read_plan(subject, path, program())?;
+    let (recorder, violation) = subject.record(&plan).expect("the plan has run before");
+    let page = Page {
+        title: &format!("A run of {}", path.display()),
+        plan: Some(&plan),
+        recorder: &recorder,
+        violation: violation.as_ref(),
+        log: &|record| subject.log(record),
+        notes: &[],
+    };
+    let path = path.with_extension("html");
+    fs::write(&path, OutputFormat::Html.write(&page)).map_err(|error| {
+        Failure::denied(
+            format!("cannot write {}: {error}", path.display()),
+            "run it in another folder",
+        )
+    })?;
+    print_line(format_args!("page: {}", path.display()))
 }

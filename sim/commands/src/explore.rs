@@ -1,6 +1,6 @@
 //! `chatroom sim explore`: tries every order of a few events on a small grid.
 
-use super::{PROGRAM, ServerOptions};
+use super::{ServerOptions, program};
 use chatroom_cli::failure::Failure;
 use chatroom_cli::output::print_line;
 use chatroom_cli::sim::{Failures, duration, write_error};
@@ -148,9 +148,10 @@ impl Explore {
         print_walk(&model.walk(&bounds, &path.steps))?;
         let (plan, options) = (plan.display(), self.options.subject()?.options());
         print_line(format_args!("plan: {plan}"))?;
-        print_line(format_args!("replay: {PROGRAM} replay{options} {plan}"))?;
+        let program = program();
+        print_line(format_args!("replay: {program} replay{options} {plan}"))?;
         print_line(format_args!(
-            "draw: {PROGRAM} trace{options} {plan} --format html"
+            "draw: {program} trace{options} {plan} --format html"
         ))?;
         Ok(ExitCode::FAILURE)
     }

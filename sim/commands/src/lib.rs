@@ -39,6 +39,7 @@ use std::path::Path;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::str::FromStr;
+use std::sync::OnceLock;
 
 /// Simulate grids: many seeds, one plan, or the lab's scripts.
 #[derive(Debug, Args)]
@@ -366,7 +367,7 @@ impl ServerOptions {
     fn subject(&self) -> Result<Box<dyn AnySubject + Sync>, Failure> {
         #[cfg(unix)]
         if let Some(path) = &self.grid {
-            let servers = composition::read(path, &chatroom_agents::types())?;
+            let servers = composition::read(path)?;
             if self.driver == Driver::Real {
                 return Ok(Box::new(chatroom_process::Driven::new(servers)));
             }
@@ -381,15 +382,20 @@ impl ServerOptions {
     }
 }
 
-/// The text before the name of a command.
-const PROGRAM: &str = "chatroom sim";
+/// What [`program`] returns in a program with own agents.
+static OWN_PROGRAM: OnceLock<String> = OnceLock::new();
+
+/// Returns the text before the name of a command.
+fn program() -> &'static str {
+    OWN_PROGRAM.get().map_or("chatroom sim", String::as_str)
+}
 
 /// Reads a plan, and the path in it if the explorer made the plan.
 fn explored(
     subject: &dyn AnySubject,
     path: &Path,
 ) -> Result<(Plan, Option<explorer::Path>), Failure> {
-    let plan = read_plan(subject, path, PROGRAM)?;
+    let plan = read_plan(subject, path, program())?;
     let explored = explorer::Path::of(&plan).map_err(|e| {
         Failure::denied(
             format!("{}: {e}", path.display()),
@@ -406,8 +412,8 @@ impl Sim {
     /// The reason why the command failed.
     pub fn run(self) -> Result<ExitCode, Failure> {
         match self.command {
-            Command::Run(with) => with.command.run(&*with.servers.subject()?, PROGRAM),
-            Command::Sweep(with) => with.command.run(&*with.servers.subject()?, PROGRAM),
+            Command::Run(with) => with.command.run(&*with.servers.subject()?, program()),
+            Command::Sweep(with) => with.command.run(&*with.servers.subject()?, program()),
             Command::Merge(merge) => merge.run(),
             Command::Replay(replay) => replay.run(),
             Command::Shrink(shrink) => shrink.run(),
@@ -430,10 +436,10 @@ impl With<Replay> {
         let servers = self.servers.or_of_plan(&self.command.plan)?;
         let subject = servers.subject()?;
         let Some(model) = servers.model()? else {
-            return self.command.run(&*subject, PROGRAM);
+            return self.command.run(&*subject, program());
         };
         match explored(&*subject, &self.command.plan)? {
-            (plan, None) => self.command.run_plan(&*subject, PROGRAM, &plan),
+            (plan, None) => self.command.run_plan(&*subject, program(), &plan),
             (_, Some(path)) => explore::replay(&*model, &path),
         }
     }
@@ -450,7 +456,7 @@ impl With<Shrink> {
                 "it is one of the shortest already",
             ));
         }
-        self.command.run(&*subject, PROGRAM)
+        self.command.run(&*subject, program())
     }
 }
 
@@ -459,11 +465,11 @@ impl With<Trace> {
         let servers = self.servers.or_of_plan(&self.command.plan)?;
         let subject = servers.subject()?;
         let Some(model) = servers.model()? else {
-            return self.command.run(&*subject, PROGRAM);
+            return self.command.run(&*subject, program());
         };
         let (plan, explored) = explored(&*subject, &self.command.plan)?;
         let Some(path) = explored else {
-            return self.command.run_plan(&*subject, PROGRAM, &plan);
+            return self.command.run_plan(&*subject, program(), &plan);
         };
         let walked = model.walk(&path.bounds, &path.steps);
         let lines = walked.lines.iter().enumerate();
@@ -473,6 +479,6 @@ impl With<Trace> {
         let recorded = (walked.recorder, walked.violation);
         let notes = vec![("path", steps.join("; "))];
         self.command
-            .print_run(&*subject, PROGRAM, &plan, recorded, notes)
+            .print_run(&*subject, program(), &plan, recorded, notes)
     }
 }

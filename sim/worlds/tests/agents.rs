@@ -24,7 +24,7 @@ fn agents_do_what_their_own_code_says() {
 }
 
 /// Each flaw with the property that it breaks on its shrunk plan.
-const FLAWS: [(Flaw, &str); 39] = [
+const FLAWS: [(Flaw, &str); 40] = [
     (Flaw::GapAdmitted, Reference::DELIVERY),
     (Flaw::InboxForgotten, Reference::AGREEMENT),
     (Flaw::OutboxForgotten, Reference::DELIVERY),
@@ -64,6 +64,7 @@ const FLAWS: [(Flaw, &str); 39] = [
     (Flaw::UpgradedLocally, Reference::TIMERS),
     (Flaw::UpgradedEmpty, Reference::ANSWERS),
     (Flaw::TableKeptSecret, PROGRESS),
+    (Flaw::JoinedEarly, Reference::AGREEMENT),
 ];
 
 /// Returns the properties that the broken servers and those that ship violate.

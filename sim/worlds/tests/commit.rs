@@ -57,6 +57,15 @@ fn members_that_a_server_heard_of_are_waited_for() {
 }
 
 #[test]
+fn disks_that_take_seconds_cause_aborts_and_delays() {
+    for name in ["abort-on-slow-disks.plan", "queued-on-slow-disks.plan"] {
+        let plan = fs::read(folder().join("found").join(name)).unwrap();
+        let judged = judge(&servers(), &Plan::parse(&plan).unwrap()).unwrap();
+        assert_eq!(judged.verdict.violation, None, "{name}");
+    }
+}
+
+#[test]
 fn paxos_commit_survives_all_faults() {
     let mut sometimes = Sometimes::new();
     for profile in Profile::ALL {

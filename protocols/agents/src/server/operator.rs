@@ -182,6 +182,8 @@ impl Agents {
             };
             *zone = name;
         }
+        // The servers have their group agents from their files.
+        let mut goal = goal.without_groups();
         if goal.agents.is_empty() {
             return Err("there are no agents: expected at least one".into());
         }

@@ -38,7 +38,7 @@ impl Agents {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AgentSpec, Composition, types};
+    use crate::{Agent, AgentSpec, AgentType, Composition, Turn, types};
     use alloc::string::String;
     use chatroom_core::{Config, MASTERS, Node, Protocol};
     use chatroom_machine::{Action, Incoming, Instant, Machine, gather};
@@ -46,10 +46,14 @@ mod tests {
 
     /// Returns what a server of its own answers, and how many messages were in the agent's log.
     fn ask(local_reads: bool, lines: &[&str]) -> (String, u64) {
+        ask_of(types(), local_reads, lines)
+    }
+
+    fn ask_of(types: Vec<AgentType>, local_reads: bool, lines: &[&str]) -> (String, u64) {
         let mut config = Config::new(0, 1);
         (config.ephemeral, config.incarnation) = (true, 1);
         config.protocol = Composition {
-            types: types(),
+            types,
             agents: [AgentSpec {
                 local_reads,
                 ..AgentSpec::new("store", "kv")
@@ -77,6 +81,39 @@ mod tests {
         let gauges = node.protocol().named_gauges();
         let handled = gauges.iter().find(|it| it.name == "agent_messages");
         (read, handled.map_or(0, |it| it.values[0].1))
+    }
+
+    #[derive(Clone, Debug, Default, Hash)]
+    struct Fragile(u8);
+
+    impl Agent for Fragile {
+        const MESSAGES: &'static [&'static str] = &["count"];
+
+        fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+            self.0 += 1;
+            turn.reply([b'0' + self.0]);
+            assert_eq!(message, b"count");
+        }
+
+        fn snapshot(&self, out: &mut Vec<u8>) {
+            out.push(self.0);
+        }
+
+        fn restore(snapshot: &[u8]) -> Option<Self> {
+            snapshot.first().copied().map(Self)
+        }
+    }
+
+    #[test]
+    fn a_guarded_agent_goes_on_after_a_panic() {
+        let kind = AgentType::of::<Fragile>("kv")
+            .guarded(|call| std::panic::catch_unwind(core::panic::AssertUnwindSafe(call)).is_ok());
+        let (answers, handled) = ask_of([kind].into(), false, &["count\n", "poison\n", "count\n"]);
+        assert_eq!(
+            answers,
+            "1\nerror the agent has failed on this message\n3\n"
+        );
+        assert_eq!(handled, 3);
     }
 
     #[test]

@@ -227,6 +227,11 @@ impl Judge {
                     | Change::Heal
             )
         });
+        // In three-phase commit a server has failed whose records are not stored within the suspicion time.
+        let suspicion = slow::times(plan).suspicion;
+        let mut changes = plan.events.iter().map(|event| &event.change);
+        let fails = changes
+            .any(|it| matches!(it, Change::Disk(_, DiskFault::Slow(by)) if *by >= suspicion));
         Self {
             hosts: plan.hosts,
             heal: plan.phases.heal,
@@ -263,7 +268,7 @@ impl Judge {
             last_change: Instant::ZERO,
             last_to_fail: None,
             failures: 0,
-            may_abort: !crashes_only,
+            may_abort: !crashes_only || faults.is_none() && fails,
             unsettled: false,
             last_decision: Instant::ZERO,
             sometimes,
@@ -390,7 +395,8 @@ impl Judge {
 
     /// Checks everything that must hold at the end.
     fn check_end<P: Replica>(&mut self, context: &Context<'_, Node<P>>) -> Result<(), Violation> {
-        let quiet = QUIET_PERIOD + Duration::from_micros(self.slow.as_micros() / 4);
+        // A transaction may wait for four syncs in a row.
+        let quiet = QUIET_PERIOD + Duration::from_micros(self.slow.as_micros() * 2 / 5);
         self.unsettled |= context.now.since(self.last_decision) < quiet
             || context.now <= self.heal + Duration::from_micros(LAST_REQUEST) + self.slow;
         let hosts = (0..self.hosts).map(Host);

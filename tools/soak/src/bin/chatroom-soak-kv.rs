@@ -1,7 +1,7 @@
 //! `chatroom-soak-kv`: the command line of a soak of the replicated key-value store.
 
 use chatroom_soak::duration;
-use chatroom_soak::store::{Settings, run};
+use chatroom_soak::store::{Settings, run, run_agents};
 use clap::Parser;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -25,6 +25,9 @@ struct Arguments {
     /// The program whose `up` command runs the store.
     #[arg(long, default_value = "target/release/chatroom")]
     binary: PathBuf,
+    /// Run the simulator's shop of agents instead, change them all the time, and let its judge check them.
+    #[arg(long)]
+    agents: bool,
     /// The number of servers.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=9))]
     servers: u16,
@@ -60,6 +63,7 @@ fn main() -> ExitCode {
         time: arguments.time,
         seed: arguments.seed,
     };
+    let run = if arguments.agents { run_agents } else { run };
     match run(&settings) {
         Ok(report) => {
             print!("{report}");

@@ -80,14 +80,14 @@ impl<'a> Shared<'a> {
     }
 }
 
-fn connect(address: SocketAddr) -> Option<BufReader<TcpStream>> {
+pub(super) fn connect(address: SocketAddr) -> Option<BufReader<TcpStream>> {
     let socket = TcpStream::connect_timeout(&address, DIAL).ok()?;
     socket.set_read_timeout(Some(ANSWER)).ok()?;
     Some(BufReader::new(socket))
 }
 
 /// Sends a line and returns the answer, if there is one.
-fn ask(connection: &mut BufReader<TcpStream>, line: &str) -> Option<String> {
+pub(super) fn ask(connection: &mut BufReader<TcpStream>, line: &str) -> Option<String> {
     let line = format!("{line}\n");
     connection.get_mut().write_all(line.as_bytes()).ok()?;
     let mut answer = String::new();

@@ -20,10 +20,10 @@ fn unexpected(what: &str) -> io::Error {
 }
 
 impl UpGrid {
-    pub(super) fn start(settings: &Settings) -> io::Result<Self> {
+    pub(super) fn start(settings: &Settings, protocol: &str) -> io::Result<Self> {
         let mut up = command(&settings.binary);
         up.args(["up", &settings.servers.to_string()]);
-        up.args(["--protocol", "kv", "--runtime", &settings.runtime]);
+        up.args(["--protocol", protocol, "--runtime", &settings.runtime]);
         let mut child = Process::start(up.stdout(Stdio::piped()))?;
         let stdout = child.stdout.take().ok_or_else(|| unexpected("address"))?;
         let address = BufReader::new(stdout)
@@ -40,12 +40,7 @@ impl UpGrid {
         let (page, token) = address.split_once('/').ok_or_else(|| unexpected("token"))?;
         grid.page = page.parse().map_err(|_| unexpected("address"))?;
         grid.token = token.trim_end_matches('/').into();
-        let frames = BufReader::new(grid.request("GET", "frames", "")?);
-        let about = frames
-            .lines()
-            .map_while(Result::ok)
-            .find_map(|line| Some(line.strip_prefix("data: ")?.to_owned()));
-        let about: serde_json::Value = serde_json::from_str(&about.unwrap_or_default())?;
+        let about = grid.frames()?.next().unwrap_or_default();
         let addresses = about["addresses"].as_array().into_iter().flatten();
         grid.addresses = addresses
             .filter_map(|address| address.as_str()?.parse().ok())
@@ -65,6 +60,13 @@ impl UpGrid {
             "{method} /{token}/{path} HTTP/1.1\r\nHost: {page}\r\nContent-Length: {length}\r\n\r\n{body}"
         )?;
         Ok(socket)
+    }
+
+    /// Returns the frames of the page: recent ones, then each new one.
+    pub(super) fn frames(&self) -> io::Result<impl Iterator<Item = serde_json::Value> + use<>> {
+        let lines = BufReader::new(self.request("GET", "frames", "")?).lines();
+        let lines = lines.map_while(Result::ok);
+        Ok(lines.filter_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok()))
     }
 
     /// Performs an action of the page. Actions that are not possible now, such as stopping a dead

@@ -4,12 +4,15 @@
 //! Its clients are those of Rust, Python and asyncio, and plain lines; no call may outlast its
 //! limit. Every ten seconds the faults pause, and every server must decide something within 15 s.
 
+mod agents;
 mod client;
 mod grid;
 mod history;
 mod python;
 mod watcher;
 mod writes;
+
+pub use agents::run as run_agents;
 
 use crate::incarnation::lock;
 use client::{Kind, LIMIT, Shared};
@@ -83,6 +86,8 @@ pub struct Report {
     pub stops: u64,
     /// Directions of links that were cut or slowed.
     pub cuts: u64,
+    /// Changes of running agents that were asked for.
+    pub changes: u64,
     /// The number of checkpoints.
     pub checkpoints: u64,
     /// The longest time after a heal until every server had decided something.
@@ -108,17 +113,34 @@ impl fmt::Display for Report {
             ("rolling restarts", self.rolling),
             ("servers stopped", self.stops),
             ("directions of links cut or slowed", self.cuts),
+            ("changes of agents", self.changes),
             ("checkpoints", self.checkpoints),
-        ] {
+        ]
+        .into_iter()
+        .filter(|(_, count)| *count > 0)
+        {
             writeln!(f, "| {name} | {count} |")?;
         }
-        writeln!(
+        let (slowest, longest) = (self.slowest, self.longest);
+        write!(
             f,
-            "\nAfter each checkpoint began, every server decided something within {:.1?}. The longest call \
-             took {:.3?}; its limit was {LIMIT:?}.",
-            self.slowest, self.longest
-        )
+            "\nAfter each checkpoint began, every server decided something within {slowest:.1?}."
+        )?;
+        if !longest.is_zero() {
+            write!(
+                f,
+                " The longest call took {longest:.3?}; its limit was {LIMIT:?}."
+            )?;
+        }
+        writeln!(f)
     }
+}
+
+/// Returns whether a server has something decided.
+type Probe = fn(SocketAddr) -> bool;
+
+fn stores(address: SocketAddr) -> bool {
+    client::ask_once(address, "put progress 1").as_deref() == Some("ok")
 }
 
 /// A later repair: its time, and the page's command for it.
@@ -129,9 +151,9 @@ type Repair = (Instant, String);
 /// # Errors
 /// If processes cannot be started or reached. Violations are in the report.
 pub fn run(settings: &Settings) -> io::Result<Report> {
-    let grid = UpGrid::start(settings)?;
+    let grid = UpGrid::start(settings, "kv")?;
     let mut report = Report::default();
-    check_progress(&grid.addresses, &mut report);
+    check_progress((&grid.addresses, stores), &mut report);
     if let Some(violation) = report.violations.pop() {
         let found = format!("{violation}: does `chatroom up --protocol kv` work?");
         return Err(io::Error::other(found));
@@ -141,7 +163,7 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
     let kinds = libraries.into_iter().chain([Kind::Staying, Kind::Lines]);
     let clients: Vec<_> = kinds.cycle().take(settings.clients).collect();
     let shared = Shared::new(&grid.addresses, settings.pause, settings.seed);
-    let act = |report: &mut Report| inject_faults(settings, &grid, report);
+    let act = |report: &mut Report| inject_faults(settings, (&grid, stores), report);
     with_clients(&shared, &clients, &libraries, &mut report, act)?;
     Ok(report)
 }
@@ -155,7 +177,7 @@ pub fn judge(addresses: &[SocketAddr], clients: usize, time: Duration, seed: u64
     let shared = Shared::new(addresses, Duration::ZERO, seed);
     with_clients(&shared, &clients, &[], &mut report, |report| {
         sleep(time);
-        check_progress(addresses, report);
+        check_progress((addresses, stores), report);
     });
     report
 }
@@ -201,7 +223,11 @@ fn with_clients<T>(
     result
 }
 
-fn inject_faults(settings: &Settings, grid: &UpGrid, report: &mut Report) -> io::Result<()> {
+fn inject_faults(
+    settings: &Settings,
+    (grid, decides): (&UpGrid, Probe),
+    report: &mut Report,
+) -> io::Result<()> {
     let mut rng = Rng::with_seed(settings.seed);
     let (mut end, mut rounds) = (Instant::now() + settings.time, 0);
     let mut repairs: Vec<Repair> = Vec::new();
@@ -211,12 +237,12 @@ fn inject_faults(settings: &Settings, grid: &UpGrid, report: &mut Report) -> io:
         if now >= next_checkpoint || now >= end {
             repairs.clear();
             grid.perform("heal")?;
-            check_progress(&grid.addresses, report);
+            check_progress((&grid.addresses, decides), report);
             if now >= end {
                 return Ok(());
             }
             if rounds % ROLLING == 0 {
-                restart_in_turn(grid, report)?;
+                restart_in_turn(grid, decides, report)?;
                 // The time is that of the other faults, however slowly servers start.
                 end += now.elapsed();
             }
@@ -237,10 +263,10 @@ fn inject_faults(settings: &Settings, grid: &UpGrid, report: &mut Report) -> io:
 }
 
 /// Restarts one server after the other, each once the one before serves again.
-fn restart_in_turn(grid: &UpGrid, report: &mut Report) -> io::Result<()> {
+fn restart_in_turn(grid: &UpGrid, decides: Probe, report: &mut Report) -> io::Result<()> {
     for id in 0..grid.addresses.len() {
         grid.perform(&format!("restart {id}"))?;
-        wait_for_progress(&grid.addresses, report);
+        wait_for_progress((&grid.addresses, decides), report);
     }
     report.rolling += 1;
     Ok(())
@@ -295,20 +321,21 @@ fn perform_random_action(
 }
 
 /// Passes a checkpoint.
-fn check_progress(addresses: &[SocketAddr], report: &mut Report) {
-    if let Some(time) = wait_for_progress(addresses, report) {
+fn check_progress(servers: (&[SocketAddr], Probe), report: &mut Report) {
+    if let Some(time) = wait_for_progress(servers, report) {
         report.checkpoints += 1;
         report.slowest = report.slowest.max(time);
     }
 }
 
 /// Waits until every server has decided something, and returns how long that took.
-fn wait_for_progress(addresses: &[SocketAddr], report: &mut Report) -> Option<Duration> {
+fn wait_for_progress(
+    (addresses, decides): (&[SocketAddr], Probe),
+    report: &mut Report,
+) -> Option<Duration> {
     let began = Instant::now();
     for (id, address) in addresses.iter().enumerate() {
-        while client::ask_once(*address, "put progress 1").as_deref() != Some("ok")
-            && began.elapsed() <= PROGRESS
-        {
+        while !decides(*address) && began.elapsed() <= PROGRESS {
             sleep(TICK);
         }
         if began.elapsed() > PROGRESS {

@@ -1,0 +1,83 @@
+#!/usr/bin/env python3
+"""Measures what many agents cost: at rest beside a grid without any, in throughput beside one agent, and
+in `grid check`. The files of the servers are in the working directory, which must be on a disk."""
+
+import argparse
+import statistics
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
+
+from kit import PROGRAM, Master, Servers, until
+
+MANY = 1_000
+GROUPS = 100
+# Requests at a time.
+BURST = 10_000
+
+
+def start(grid: Servers, agents: int, runtime: str) -> None:
+    """Starts three servers with so many stores of three voters, or with the chat if there are none."""
+    grid.write(tail="".join(f'[agent.a{it}]\ntype = "kv"\nvoters = 3\n' for it in range(agents)))
+    grid.start_all("--runtime", runtime, "--log", "error", *(["--state", "state"] if agents else []))
+    until(lambda: all("unready" not in grid.ask(it, "status") for it in range(3)), "the grid is ready")
+
+
+def puts(grid: Servers, agents: int, count: int) -> float:
+    """Writes to the agents in turn, and returns the puts a second."""
+    master = Master(grid.connect(0))
+    lines = "".join(f"agent a{it % agents}\nput key {'v' * 64}\n" for it in range(count)).encode()
+    begin = time.perf_counter()
+    master.socket.sendall(lines)
+    answers = master.replies.read(3 * count)
+    took = time.perf_counter() - begin
+    assert answers == b"ok\n" * count, answers[:200]
+    master.close()
+    return count / took
+
+
+def rest(program: str, runtime: str, seconds: float) -> None:
+    with Servers(3, program, ".") as empty, Servers(3, program, ".") as full:
+        start(empty, 0, runtime)
+        start(full, MANY, runtime)
+        puts(full, MANY, MANY)
+        # The last decisions are stored and announced.
+        time.sleep(1)
+        before = empty.cpu(), full.cpu()
+        time.sleep(seconds)
+        ratio = (full.cpu() - before[1]) / (empty.cpu() - before[0])
+        size = (full.memory() - empty.memory()) / MANY
+        print(f"{runtime}: {MANY} agents at rest: {ratio:.2f} × the processor time, {size:.1f} KiB for the replicas of each")
+        times = []
+        for _ in range(5):
+            begin = time.perf_counter()
+            subprocess.run([full.program, "grid", "check", full.file], check=True, stdout=subprocess.DEVNULL)
+            times.append(time.perf_counter() - begin)
+        print(f"{runtime}: their file is checked in {1e3 * statistics.median(times):.0f} ms")
+
+
+def throughput(program: str, runtime: str, rounds: int) -> None:
+    with Servers(3, program, ".") as one, Servers(3, program, ".") as many:
+        start(one, 1, runtime)
+        start(many, GROUPS, runtime)
+        rates = [(puts(one, 1, BURST), puts(many, GROUPS, BURST)) for _ in range(rounds)]
+        ratio = statistics.median(many / one for one, many in rates)
+        print(f"{runtime}: {GROUPS} agents have {ratio:.2f} × the puts a second of one")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--program", default=PROGRAM)
+    parser.add_argument("--seconds", type=float, default=10, help="at rest (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=30, help="of puts (default: %(default)s)")
+    options = parser.parse_args()
+    for runtime in ("std", "smol"):
+        rest(options.program, runtime, options.seconds)
+        throughput(options.program, runtime, options.rounds)
+
+
+if __name__ == "__main__":
+    main()

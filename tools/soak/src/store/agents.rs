@@ -1,0 +1,127 @@
+//! The same faults for the simulator's shop of agents, while their replicas, shards and kind of replication
+//! change. `chatroom up` runs the simulator's judge on all events of the servers.
+
+use super::client::{ask, ask_once, connect};
+use super::grid::UpGrid;
+use super::{Report, Settings, TICK, inject_faults};
+use crate::incarnation::lock;
+use chatroom_agents::examples::fill;
+use chatroom_agents::{AgentSpec, Composition};
+use chatroom_worlds::agents::shop;
+use fastrand::Rng;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, sleep};
+use std::time::Duration;
+
+/// The time between two changes, which need not be finished by then.
+const CHANGE: Duration = Duration::from_secs(1);
+
+/// Returns whether each agent of the shop answers through a server.
+fn all_answer(address: SocketAddr) -> bool {
+    let questions = [
+        "till\nsales",
+        "stock\ncount a",
+        "ledger\npages",
+        "locks\nlock probe 0",
+    ];
+    questions.iter().all(|question| {
+        let answer = ask_once(address, &format!("agent {question}"));
+        answer.is_some_and(|it| !it.starts_with("error"))
+    })
+}
+
+/// Runs the shop with its clients, changes and faults.
+///
+/// # Errors
+/// If processes cannot be started or reached. Violations are in the report.
+pub fn run(settings: &Settings) -> io::Result<Report> {
+    let grid = UpGrid::start(settings, "agents")?;
+    let (shop, frames) = (shop(settings.servers as u16), grid.frames()?);
+    let (is_over, unanswered) = (AtomicBool::new(false), AtomicU64::new(0));
+    let goes_on = || !is_over.load(Ordering::Acquire);
+    let (mut report, verdict) = (Report::default(), Mutex::new(serde_json::Value::Null));
+    let rng = |number: usize| Rng::with_seed(settings.seed ^ (number as u64 + 1) << 32);
+    let changes = thread::scope(|scope| {
+        scope.spawn(|| {
+            for mut frame in frames.take_while(|_| goes_on()) {
+                if let Some(judged) = frame.get_mut("j") {
+                    *lock(&verdict) = judged.take();
+                }
+            }
+        });
+        for number in 0..settings.clients {
+            let (address, mut rng) = (grid.addresses[number % settings.servers], rng(number));
+            let (shop, unanswered) = (&shop, &unanswered);
+            scope.spawn(move || {
+                let mut connection = None;
+                while goes_on() {
+                    connection = connection.or_else(|| connect(address));
+                    let answer = connection
+                        .as_mut()
+                        .map(|it| ask(it, &example(shop, &mut rng)));
+                    if !matches!(answer, Some(Some(_))) {
+                        unanswered.fetch_add(answer.is_some().into(), Ordering::Relaxed);
+                        connection = None;
+                        sleep(TICK);
+                    }
+                    sleep(settings.pause);
+                }
+            });
+        }
+        let operator = scope.spawn(|| {
+            let (mut rng, mut count) = (rng(settings.clients), 0);
+            while goes_on() {
+                let orders = changed(&shop, settings.servers, &mut rng).to_orders() + "@grid apply";
+                let answer = ask_once(grid.addresses[rng.usize(..settings.servers)], &orders);
+                count += u64::from(answer.is_some_and(|it| it.starts_with("applied ")));
+                sleep(CHANGE);
+            }
+            count
+        });
+        let result = inject_faults(settings, (&grid, all_answer), &mut report);
+        is_over.store(true, Ordering::Release);
+        result.map(|()| operator.join().unwrap_or_default())
+    })?;
+    let verdict = lock(&verdict);
+    (report.changes, report.unanswered) = (changes, unanswered.into_inner());
+    report.answered = verdict["explained"].as_u64().unwrap_or_default();
+    if report.answered == 0 || !verdict["violation"].is_null() {
+        report.violations.push(format!("the judge says {verdict}"));
+    }
+    Ok(report)
+}
+
+/// Returns any message to any agent, after the line that chooses it. `copy` may not exist at the time.
+fn example(shop: &Composition, rng: &mut Rng) -> String {
+    let agent = &shop.agents[rng.usize(..shop.agents.len())];
+    let kind = shop.types.iter().find(|it| it.name == agent.kind);
+    let messages = kind.map_or(&[""][..], |it| it.messages);
+    let message = messages[rng.usize(..messages.len())];
+    let name = if agent.name == "ledger" && rng.bool() {
+        "copy"
+    } else {
+        &agent.name
+    };
+    format!(
+        "agent {name}\n{}",
+        fill(message, |limit| rng.u64(..limit), "0")
+    )
+}
+
+/// Returns the shop with other replicas and shards, and a second ledger that is a chain.
+fn changed(shop: &Composition, servers: usize, rng: &mut Rng) -> Composition {
+    let mut shop = shop.clone();
+    shop.agents.push(AgentSpec {
+        by_chain: true,
+        ..AgentSpec::new("copy", "ledger")
+    });
+    for agent in &mut shop.agents {
+        agent.voters = [1, 3, 3][rng.usize(..3)];
+        agent.servers = { rng.choose_multiple(0..servers as u32, 3).into_iter() }.collect();
+        agent.shards = agent.shards.map(|_| rng.u32(1..=4));
+    }
+    shop
+}
