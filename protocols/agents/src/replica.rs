@@ -210,10 +210,7 @@ impl Replica {
                 id: here.own(),
                 servers: here.servers,
                 members: here.founders(),
-                quorums: Rule {
-                    is_chain: here.chain.is_some(),
-                    ..Rule::default()
-                },
+                quorums: Rule::of(here),
                 pause,
             }))),
         };
@@ -321,6 +318,7 @@ impl Replica {
         if core::mem::replace(&mut self.chain, version) != version
             && let Some(consensus) = self.consensus()
         {
+            *consensus.quorums_mut() = Rule::of(here);
             consensus.set_members(here.now, here.founders());
         }
     }

@@ -353,12 +353,6 @@ impl Agents {
             return;
         };
         replica.run(here, &mut self.wishes);
-        if replica.has_work()
-            && let Some(owner) = owner(&directory, group, self.id)
-            && *self.working.entry(owner).or_default() <= self.journal.durable
-        {
-            self.works_at.get_or_insert(cx.now() + BREAK);
-        }
         if replica.needs_ticks() {
             self.ticking.insert(group);
             self.ticks_at.get_or_insert(cx.now() + TICK);
@@ -367,6 +361,7 @@ impl Agents {
         }
         // What is due and can't be proposed yet waits for an event, such as a decision.
         let (size, due) = (replica.size, replica.due());
+        self.note_work(cx, group);
         let due = due.filter(|at| *at > here.now);
         let before = match due {
             Some(at) => self.alarm_of.insert(group, at),
@@ -572,9 +567,19 @@ impl Agents {
         let here = self.here(cx, &directory, group);
         if let Some(replica) = &mut self.replicas[group] {
             replica.checkpoint(here, &mut self.wishes);
-            self.dirty.extend(replica.has_work().then_some(group));
         }
         self.grant(cx);
+        self.note_work(cx, group);
+    }
+
+    /// Lets a replica go on with its snapshots soon, if it has any.
+    fn note_work(&mut self, cx: &Cx<'_>, group: usize) {
+        if self.replicas[group].as_ref().is_some_and(Replica::has_work)
+            && let Some(owner) = owner(&self.directory, group, self.id)
+            && *self.working.entry(owner).or_default() <= self.journal.durable
+        {
+            self.works_at.get_or_insert(cx.now() + BREAK);
+        }
     }
 
     /// Returns the identity of the disk, or 0 until that is durable.

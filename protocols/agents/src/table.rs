@@ -254,7 +254,13 @@ impl Listed {
             version: group.version,
             drops_replicas: group.hosts().count() > voters.len(),
             voters,
-            steady: group.steady.clone(),
+            // Outside of a chain a replica may fall behind and skip answers.
+            steady: match &group.chain {
+                Some(chain) => { group.steady.iter().copied() }
+                    .filter(|id| chain.member(*id).is_some())
+                    .collect(),
+                None => group.steady.clone(),
+            },
             owners: self.owners.clone(),
             shards: match self.owners.is_empty() {
                 true => Vec::new(),

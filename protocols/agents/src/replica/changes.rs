@@ -6,7 +6,7 @@ use crate::codec::PIECE;
 use crate::letter::{Entry, Part, Party};
 use crate::parcel::{Content, Parcel};
 use crate::state::ALL;
-use crate::table::{Chain, Stage};
+use crate::table::Stage;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use chatroom_consensus::{ALPHA, Attempt, Change, Members, Message};
@@ -69,8 +69,7 @@ impl Replica {
     /// Returns whether it can take the next step into its chain.
     pub(crate) fn has_caught_up(&self, here: Here<'_>) -> bool {
         // The head proposes orders of this version after everything that earlier members may have decided.
-        let has_orders = |chain: &Chain| self.state.orders.version >= chain.version;
-        self.state.has_begun() && here.chain.is_some_and(has_orders)
+        self.state.has_begun() && self.state.orders.version >= here.scope.group.version
     }
 
     /// Proposes the voters of the orders, once the new ones have caught up: so the group is no slower with

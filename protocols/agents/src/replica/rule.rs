@@ -1,13 +1,26 @@
 //! Which votes a group needs.
 
+use super::Here;
 use chatroom_consensus::{InitialQuorum, Members, Quorums};
 
-#[derive(Clone, Copy, Debug, Default, Hash)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Rule {
     /// Whether the replicas are a [chain](crate::table::Chain), which needs all of its members.
     pub(super) is_chain: bool,
+    /// Whether this replica is in a chain, but not its head.
+    pub(super) follows: bool,
     /// Whether the server is about to end.
     pub(super) is_retiring: bool,
+}
+
+impl Rule {
+    pub(super) fn of(here: Here<'_>) -> Self {
+        Self {
+            is_chain: here.chain.is_some(),
+            follows: here.chain.is_some_and(|it| it.head() != Some(here.server)),
+            is_retiring: false,
+        }
+    }
 }
 
 impl Quorums for Rule {
@@ -23,6 +36,6 @@ impl Quorums for Rule {
     }
 
     fn may_lead(&self) -> bool {
-        !self.is_retiring
+        !self.follows && !self.is_retiring
     }
 }

@@ -30,7 +30,9 @@ impl Agents {
             &mut self.replicas[group].as_mut()?.state,
         );
         // During a change, clients are also told what this replica has not applied yet.
-        let is_steady = !scope.group.is_changing && state.orders.version == scope.group.version;
+        let is_steady = !scope.group.is_changing
+            && state.orders.version == scope.group.version
+            && state.orders.steady.contains(&self.id);
         is_steady.then(|| state.peek(scope, place.bucket, message))?
     }
 }

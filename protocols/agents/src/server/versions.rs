@@ -249,6 +249,10 @@ impl Agents {
         self.reply(cx, replies);
         self.gateway.doubt();
         self.arrange(cx);
+        if !self.directory.open_chains.is_empty() {
+            // What was reported counts for one version only.
+            self.look_for_done(cx);
+        }
         Some(())
     }
 

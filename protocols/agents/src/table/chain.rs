@@ -46,6 +46,11 @@ impl Chain {
         self.members.iter().find(|it| it.server == server)
     }
 
+    /// Returns the server that proposes. Complete members come before the others.
+    pub(crate) fn head(&self) -> Option<u32> {
+        self.members.first().map(|it| it.server)
+    }
+
     pub(crate) fn is_complete_at(&self, server: u32) -> bool {
         self.member(server).is_some_and(|it| it.is_complete)
     }
@@ -74,22 +79,28 @@ impl Chain {
         if !members.iter().any(|it| it.is_complete) {
             return self.members.clone();
         }
-        for it in &mut members {
-            it.is_complete |= servers.has_caught_up(it.server, group);
+        // Replicas take each step together: every change of the members makes all report again.
+        let has_caught_up = |server: u32| servers.has_caught_up(server, group);
+        if members
+            .iter()
+            .all(|it| it.is_complete || has_caught_up(it.server))
+        {
+            members.iter_mut().for_each(|it| it.is_complete = true);
         }
         let is_wanted = |it: &Member| group.voters.contains(&it.server);
         let wanted = members.iter().filter(|it| it.is_complete && is_wanted(it));
-        // Those that should leave stay until most of the others can replace them.
-        let are_replaced = 2 * wanted.count() > group.voters.len();
-        members.retain(|it| is_wanted(it) || it.is_complete && !are_replaced);
-        let joins = |id: &&u32| self.member(**id).is_none() && servers.has_caught_up(**id, group);
-        members.extend(
-            group
-                .voters
+        // Those that should leave stay until most of the others can replace them, and until they have applied
+        // the orders by which their clients' answers are sent to them.
+        let are_replaced = 2 * wanted.count() > group.voters.len()
+            && members
                 .iter()
-                .filter(joins)
-                .filter_map(|it| member(it, false)),
-        );
+                .all(|it| is_wanted(it) || has_caught_up(it.server));
+        members.retain(|it| is_wanted(it) || !are_replaced);
+        let outside = group.voters.iter().filter(|id| self.member(**id).is_none());
+        let joining: Vec<_> = outside.filter_map(|id| member(id, false)).collect();
+        if joining.iter().all(|it| has_caught_up(it.server)) {
+            members.extend(joining);
+        }
         members
     }
 
@@ -143,10 +154,16 @@ impl Table {
                     && let members = chain.mended(group, servers)
                     && members != chain.members
                 {
-                    let (next, version) =
-                        (next.get_or_insert_with(|| self.clone()), self.version + 1);
-                    let group = &mut next.agents[agent].groups[shard];
-                    (next.version, group.version) = (version, version);
+                    let next = next.get_or_insert_with(|| self.clone());
+                    next.version = self.version + 1;
+                    let (group, mut version) =
+                        (&mut next.agents[agent].groups[shard], chain.version);
+                    // Members that become complete decide as before.
+                    if !{ members.iter().map(|it| it.server) }
+                        .eq(chain.members.iter().map(|it| it.server))
+                    {
+                        (group.version, version) = (next.version, next.version);
+                    }
                     group.chain = Some(Chain { version, members });
                 }
             }
