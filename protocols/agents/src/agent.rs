@@ -82,6 +82,15 @@ pub trait Agent: Clone + fmt::Debug + Default + Hash + Send + Sync + 'static {
     /// Restores the output of [`snapshot`](Self::snapshot), or returns `None` if it is invalid.
     fn restore(snapshot: &[u8]) -> Option<Self>;
 
+    /// Restores about `size` bytes of a snapshot from the offset `at`, which is 0 for a new state. Returns the
+    /// next offset, the length of the snapshot at its end, or `None` if it is invalid. By default all is one
+    /// [part](Self::snapshot_part).
+    fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
+        let _ = (at, size);
+        *self = Self::restore(snapshot)?;
+        Some(snapshot.len())
+    }
+
     /// Returns which part of the state a message concerns. Only an agent for which this is a single key
     /// can be sharded: each shard has a state of its own.
     #[must_use]
@@ -317,6 +326,7 @@ pub(crate) trait AnyAgent: Any + fmt::Debug + Send + Sync {
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]);
     fn snapshot(&self, out: &mut Vec<u8>);
     fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool;
+    fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize>;
     fn duplicate(&self) -> Arc<dyn AnyAgent>;
 }
 
@@ -331,6 +341,10 @@ impl<A: Agent> AnyAgent for A {
 
     fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
         Agent::snapshot_part(self, from, size, out)
+    }
+
+    fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
+        Agent::restore_part(self, snapshot, at, size)
     }
 
     fn duplicate(&self) -> Arc<dyn AnyAgent> {
@@ -361,7 +375,6 @@ pub struct AgentType {
     pub(crate) key: fn(&[u8]) -> Key<'_>,
     pub(crate) changes: fn(&[u8]) -> bool,
     pub(crate) new: fn() -> Box<dyn AnyAgent>,
-    pub(crate) restore: fn(&[u8]) -> Option<Box<dyn AnyAgent>>,
     /// Returns `None` for the state of any other type than the one that this can follow.
     pub(crate) convert: fn(&dyn Any) -> Option<Box<dyn AnyAgent>>,
 }
@@ -380,7 +393,6 @@ impl AgentType {
             key: A::key,
             changes: A::changes,
             new: || Box::new(A::default()),
-            restore: |snapshot| Some(Box::new(A::restore(snapshot)?)),
             convert: |_| None,
         }
     }

@@ -142,6 +142,17 @@ pub fn check<A: Agent>(messages: u64) {
             );
             let restored = A::restore(&snapshot);
             other.agent = restored.unwrap_or_else(|| panic!("it can't restore {snapshot:?}"));
+            let (mut agent, mut at) = (A::default(), None);
+            while at != Some(snapshot.len()) {
+                let next = agent.restore_part(&snapshot, at.unwrap_or(0), 16);
+                assert!(next > at, "it can't restore {snapshot:?} in parts");
+                at = next;
+            }
+            assert_eq!(
+                sum(&agent),
+                sum(&other.agent),
+                "restored in parts, it has another state"
+            );
         }
         let before = sum(&one.agent);
         let sent = (one.sent.len(), one.timers.len());

@@ -288,7 +288,7 @@ impl Replica {
     /// Begins with what was recovered: the parts of the last checkpoint, then other records. Returns
     /// whether all of it was valid.
     pub(crate) fn recover(&mut self, here: Here<'_>, checkpoint: &[u8], records: &[&[u8]]) -> bool {
-        if !checkpoint.is_empty() && !self.restore(here, checkpoint) {
+        if !checkpoint.is_empty() && self.restore(here, checkpoint).is_none() {
             return false;
         }
         for mut record in records.iter().copied() {
@@ -577,6 +577,9 @@ impl Replica {
                     }
                 }
             }
+        }
+        if let Some(consensus) = self.consensus() {
+            consensus.shrink();
         }
         self.post(here, wishes);
     }

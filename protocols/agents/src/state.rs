@@ -2,9 +2,11 @@
 //! It depends on the log alone, so all replicas have the same.
 
 mod moves;
+mod reader;
 mod writer;
 
 pub(crate) use moves::{ALL, Moves, Packed};
+pub(crate) use reader::Reader;
 pub(crate) use writer::Writer;
 
 use crate::agent::{Address, AgentType, AnyAgent, Origin, Output, Place, Turn};
@@ -166,6 +168,12 @@ impl Bucket {
             self.agent = self.agent.duplicate();
         }
         Arc::get_mut(&mut self.agent).expect("nobody else has it")
+    }
+
+    /// Restores about `size` bytes of its agent's snapshot from an offset, and returns the next one.
+    fn restore(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
+        let next = self.agent_mut().restore_part(snapshot, at, size)?;
+        (next == snapshot.len() || (at + 1..snapshot.len()).contains(&next)).then_some(next)
     }
 
     /// Returns how many messages wait for others.
@@ -532,7 +540,9 @@ impl State {
         writer
     }
 
-    pub(crate) fn read(scope: Scope<'_>, from: &mut &[u8]) -> Option<Self> {
+    /// Begins to read the state that is all of the end of a snapshot.
+    pub(crate) fn reader(scope: Scope<'_>, mut end: &[u8]) -> Option<Reader> {
+        let (from, mut agents) = (&mut end, VecDeque::new());
         let mut state = Self {
             now: from.number()?,
             epoch: from.number()?,
@@ -550,11 +560,13 @@ impl State {
         }
         for _ in 0..from.number()? {
             let id = from.small().filter(|id| *id < BUCKETS)?;
+            let length = from.bytes()?.len();
+            agents.push_back((id, length, from.len()));
             let bucket = Bucket::read(state.kind(scope), from)?;
             state.waiting += bucket.waiting();
             state.buckets.insert(id, bucket);
         }
-        Some(state)
+        from.is_empty().then(|| Reader::new(state, agents))
     }
 }
 
@@ -583,9 +595,10 @@ impl Bucket {
         }
     }
 
+    /// Reads what follows the state of its agent, which is a new one.
     fn read(kind: &AgentType, from: &mut &[u8]) -> Option<Self> {
         let mut bucket = Self {
-            agent: (kind.restore)(from.bytes()?)?.into(),
+            agent: (kind.new)().into(),
             handled: from.number()?,
             epoch: from.number()?,
             offset: from.number()?,

@@ -87,6 +87,10 @@ impl<V: Value> Acceptor<V> {
         answers.any(|answer| matches!(answer, Answer::P2b { slot, .. } if *slot < frontier))
     }
 
+    pub(crate) fn shrink_to(&mut self, capacity: usize) {
+        self.unsaved.shrink_to(capacity);
+    }
+
     fn store(&mut self, out: &mut Outbox<V>, record: Record<V>, answer: Option<Answer>) {
         self.unsaved.push_back(answer);
         out.push(Output::Store(record));

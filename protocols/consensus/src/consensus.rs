@@ -113,6 +113,15 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.out.0.pop_front()
     }
 
+    /// Frees the room that its queues have needed for a burst, which adds up for a server in many groups.
+    pub fn shrink(&mut self) {
+        const USUAL: usize = 8;
+        if self.out.0.is_empty() && self.out.0.capacity() > 2 * USUAL {
+            self.out.0 = VecDeque::new();
+            self.acceptor.shrink_to(USUAL);
+        }
+    }
+
     /// Returns the log.
     #[must_use]
     pub const fn log(&self) -> &Log<V> {

@@ -445,6 +445,10 @@ impl StateMachine for KeyValue {
         Self::read_snapshot(snapshot)
     }
 
+    fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
+        self.read_part(snapshot, at, size)
+    }
+
     fn size(&self) -> (u64, u64) {
         (self.pairs.len() as u64, self.size as u64)
     }

@@ -607,7 +607,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let late: VecDeque<Read> = late;
         for read in late {
             self.reads.size -= read.query.size();
-            self.end_read(cx, &read, Some(NO_QUORUM));
+            // The others only wait for their turn: to try an invalid line again would not help.
+            let needs_log = matches!(read.query, Query::Service(_) | Query::Change(_));
+            self.end_read(cx, &read, needs_log.then_some(NO_QUORUM));
         }
     }
 

@@ -223,6 +223,14 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         Self::restore(core::str::from_utf8(snapshot).ok()?)
     }
 
+    /// Restores about `size` bytes of a snapshot from the offset `at`, which is 0 for a new state. Returns the
+    /// next offset, the length of the snapshot at its end, or `None` if it is invalid.
+    fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
+        let _ = (at, size);
+        *self = Self::restore_bytes(snapshot)?;
+        Some(snapshot.len())
+    }
+
     /// Returns how many commands of each server, by id, clients that watch have missed because this
     /// state, from a snapshot, replaces `before`. Only for services with [`Reply::Delivered`].
     fn missed(&self, before: &Self) -> Vec<(u32, u64)> {

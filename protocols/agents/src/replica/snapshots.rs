@@ -5,7 +5,7 @@ use super::{Here, Log, Replica, ToReplica, ToStore, Wishes, encode, send};
 use crate::codec::{PIECE, Read, Write};
 use crate::consensus_codec::members;
 use crate::event::AgentsEvent;
-use crate::state::{State, Writer};
+use crate::state::{Reader, State, Writer};
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -37,9 +37,28 @@ struct Storing {
     snapshot: Writer,
     /// How many of its bytes the journal has.
     stored: usize,
-    /// The slot of a peer's snapshot. The replica goes on with that only once the journal has all of it,
-    /// since later records rely on it.
-    received: Option<u64>,
+    /// What a peer's snapshot says. The replica goes on with that only once the journal has all of it, since
+    /// later records rely on it.
+    received: Option<Restoring>,
+}
+
+#[derive(Debug)]
+struct Restoring {
+    /// The slot below which it covers everything.
+    next: u64,
+    memberships: Memberships,
+    state: Reader,
+}
+
+impl Restoring {
+    fn begin(here: Here<'_>, mut snapshot: &[u8]) -> Option<Self> {
+        let from = &mut snapshot;
+        Some(Self {
+            next: from.number()?,
+            memberships: Memberships::read(&mut from.text()?.as_bytes(), &here.founders())?,
+            state: State::reader(here.scope, from)?,
+        })
+    }
 }
 
 impl Snapshots {
@@ -108,22 +127,23 @@ impl Replica {
         self.state.writer(head)
     }
 
-    /// Goes on with a snapshot. Returns whether it is valid.
-    pub(super) fn restore(&mut self, here: Here<'_>, mut snapshot: &[u8]) -> bool {
-        let (size, first) = (snapshot.len() as u64, here.founders());
-        let from = &mut snapshot;
-        let parsed = from.number().and_then(|next| {
-            let memberships = Memberships::read(&mut from.text()?.as_bytes(), &first)?;
-            Some((next, memberships, State::read(here.scope, from)?))
-        });
-        let Some((next, memberships, state)) = parsed.filter(|_| from.is_empty()) else {
-            return false;
+    /// Goes on with a snapshot, unless it is invalid.
+    pub(super) fn restore(&mut self, here: Here<'_>, snapshot: &[u8]) -> Option<()> {
+        self.finish(here, Restoring::begin(here, snapshot)?, snapshot)
+    }
+
+    fn finish(&mut self, here: Here<'_>, restoring: Restoring, snapshot: &[u8]) -> Option<()> {
+        self.state = restoring.state.finish(snapshot)?;
+        (self.next, self.size) = (restoring.next, snapshot.len() as u64);
+        // The members of a chain may have changed since it began to be read.
+        let memberships = match here.chain {
+            Some(_) => Memberships::new(here.founders()),
+            None => restoring.memberships,
         };
-        (self.next, self.state, self.size) = (next, state, size);
         if let Some(consensus) = self.consensus() {
-            consensus.restore(here.now, next, memberships);
+            consensus.restore(here.now, restoring.next, memberships);
         }
-        true
+        Some(())
     }
 
     /// Begins to store everything that is needed so that all earlier records may be discarded.
@@ -148,7 +168,7 @@ impl Replica {
         &mut self,
         here: Here<'_>,
         snapshot: Writer,
-        received: Option<u64>,
+        received: Option<Restoring>,
         wishes: &mut Wishes,
     ) {
         self.snapshots.stores = Some(Storing {
@@ -166,6 +186,13 @@ impl Replica {
         let Some(bytes) = storing.snapshot.write(here.piece) else {
             return;
         };
+        if let Some(received) = &mut storing.received
+            && received.state.read(bytes, here.piece).is_none()
+        {
+            self.snapshots.stores = None;
+            wishes.records.push((here.group, ToStore::Abandon));
+            return self.end_answer(here);
+        }
         let rest = &bytes[storing.stored..];
         let piece = &rest[..rest.len().min(here.piece)];
         wishes
@@ -182,20 +209,28 @@ impl Replica {
                 self.size = length as u64;
                 ToStore::End(length)
             }
-            Some(slot) if self.install(here, slot, bytes, wishes) => {
-                self.store_records(here, wishes);
-                ToStore::End(length)
-            }
-            Some(_) => ToStore::Abandon,
+            Some(received) => match self.install(here, received, bytes, wishes) {
+                true => {
+                    self.store_records(here, wishes);
+                    ToStore::End(length)
+                }
+                false => ToStore::Abandon,
+            },
         };
         wishes.records.push((here.group, end));
     }
 
-    /// Goes on with a peer's snapshot of a slot, if that is valid and still of use. Returns whether it is.
-    fn install(&mut self, here: Here<'_>, slot: u64, bytes: &[u8], wishes: &mut Wishes) -> bool {
+    /// Goes on with a peer's snapshot, if that is valid and still of use. Returns whether it is.
+    fn install(
+        &mut self,
+        here: Here<'_>,
+        received: Restoring,
+        bytes: &[u8],
+        wishes: &mut Wishes,
+    ) -> bool {
         // Decisions that were handed out belong to the state that is replaced.
         self.drain(here, wishes);
-        let is_restored = slot > self.next && self.restore(here, bytes);
+        let is_restored = received.next > self.next && self.finish(here, received, bytes).is_some();
         if is_restored {
             wishes.events.push(AgentsEvent::Restored {
                 agent: Arc::clone(&here.scope.agent.name),
@@ -349,11 +384,14 @@ impl Replica {
         let Some(whole) = receives.take_if(|it| it.bytes.len() as u64 >= it.length) else {
             return;
         };
+        let Some(received) = Restoring::begin(here, &whole.bytes) else {
+            return self.end_answer(here);
+        };
         if self.is_stored {
             wishes.records.push((here.group, ToStore::Begin));
-            self.store(here, Writer::from(whole.bytes), Some(slot), wishes);
+            self.store(here, Writer::from(whole.bytes), Some(received), wishes);
         } else {
-            self.install(here, slot, &whole.bytes, wishes);
+            self.install(here, received, &whole.bytes, wishes);
         }
     }
 }

@@ -67,11 +67,18 @@ impl Packed {
     pub(crate) fn read(scope: Scope<'_>, mut bytes: &[u8]) -> Option<Self> {
         let from = &mut bytes;
         let kind = from.text()?;
+        let now = from.number()?;
+        let timers = from.list(|from| Some((from.number()?, from.bytes()?.to_vec())))?;
+        let (snapshot, mut at) = (from.bytes()?, None);
+        let mut bucket = Bucket::read(scope.directory.kind(kind)?, from)?;
+        while at != Some(snapshot.len()) {
+            at = Some(bucket.restore(snapshot, at.unwrap_or(0), usize::MAX)?);
+        }
         Some(Self {
             kind: kind.into(),
-            now: from.number()?,
-            timers: from.list(|from| Some((from.number()?, from.bytes()?.to_vec())))?,
-            bucket: Bucket::read(scope.directory.kind(kind)?, from)?,
+            now,
+            timers,
+            bucket,
         })
     }
 }

@@ -78,6 +78,10 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
         S::restore_bytes(snapshot).map(Self)
     }
 
+    fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
+        self.0.restore_part(snapshot, at, size)
+    }
+
     fn changes(message: &[u8]) -> bool {
         let line = core::str::from_utf8(message).unwrap_or_default();
         !matches!(S::parse(line, MAX_COMMAND), Ok(Request::Read(..)))
@@ -119,6 +123,10 @@ impl Agent for Store {
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
         Machine::restore(snapshot).map(Self)
+    }
+
+    fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
+        self.0.restore_part(snapshot, at, size)
     }
 
     fn changes(message: &[u8]) -> bool {

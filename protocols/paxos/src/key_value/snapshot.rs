@@ -65,15 +65,36 @@ impl KeyValue {
         }
     }
 
-    pub(super) fn read_snapshot(mut snapshot: &[u8]) -> Option<Self> {
-        let (mut store, rest) = (Self::default(), &mut snapshot);
-        read_table(rest, |key, value| {
-            store.size += size(key, value);
-            store.pairs.insert(key, value.into()).is_none()
-        })?;
-        if rest.is_empty() {
-            return Some(store);
+    pub(super) fn read_snapshot(snapshot: &[u8]) -> Option<Self> {
+        let mut store = Self::default();
+        store.read_part(snapshot, 0, usize::MAX)?;
+        Some(store)
+    }
+
+    /// Reads about `more` bytes of a snapshot from an offset, and returns the next one.
+    pub(super) fn read_part(&mut self, snapshot: &[u8], at: usize, more: usize) -> Option<usize> {
+        let (mut pairs, end) = (snapshot, at.saturating_add(more));
+        let count = number(&mut pairs)?;
+        let rest = &mut if at == 0 { pairs } else { snapshot.get(at..)? };
+        while (self.pairs.len() as u64) < count {
+            let (key, value) = (next_word(rest)?, next_word(rest)?);
+            self.size += size(&key, &value);
+            self.pairs
+                .insert(&key, (*value).into())
+                .is_none()
+                .then_some(())?;
+            if snapshot.len() - rest.len() >= end && !rest.is_empty() {
+                return Some(snapshot.len() - rest.len());
+            }
         }
+        if !rest.is_empty() {
+            Self::read_upgrades(self, rest)?;
+        }
+        Some(snapshot.len())
+    }
+
+    /// Reads what follows the pairs.
+    fn read_upgrades(store: &mut Self, rest: &mut &[u8]) -> Option<()> {
         store.is_upgraded = true;
         let (history, leases) = (&mut store.history, &mut store.leases);
         let mut next = || number(rest).filter(|it| it / 2 <= *NUMBERS.end());
@@ -94,6 +115,6 @@ impl KeyValue {
             split_numbered(key).is_some_and(|(revision, _)| kept.contains(&revision))
                 && history.changes.insert(key, change.into()).is_none()
         })?;
-        rest.is_empty().then_some(store)
+        rest.is_empty().then_some(())
     }
 }

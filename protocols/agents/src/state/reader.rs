@@ -1,0 +1,45 @@
+//! A state that is restored from a snapshot a piece at a time.
+
+use super::State;
+use alloc::collections::VecDeque;
+
+#[derive(Debug)]
+pub(crate) struct Reader {
+    state: State,
+    /// The buckets whose agents are not restored yet, each with the length of its agent's snapshot and the
+    /// number of bytes that follow that.
+    agents: VecDeque<(u16, usize, usize)>,
+    /// How much of the first one is.
+    at: usize,
+}
+
+impl Reader {
+    pub(super) const fn new(state: State, agents: VecDeque<(u16, usize, usize)>) -> Self {
+        Self {
+            state,
+            agents,
+            at: 0,
+        }
+    }
+
+    /// Reads about `size` more bytes of the snapshot. Returns whether that was all, or `None` if it is invalid.
+    pub(crate) fn read(&mut self, snapshot: &[u8], mut size: usize) -> Option<bool> {
+        while let Some((id, length, behind)) = self.agents.front().copied().filter(|_| size > 0) {
+            let end = snapshot.len() - behind;
+            let bucket = self.state.buckets.get_mut(&id)?;
+            let next = bucket.restore(&snapshot[end - length..end], self.at, size)?;
+            size = size.saturating_sub(next - core::mem::replace(&mut self.at, next));
+            if next == length {
+                self.at = 0;
+                self.agents.pop_front();
+            }
+        }
+        Some(self.agents.is_empty())
+    }
+
+    /// Reads all that is left.
+    pub(crate) fn finish(mut self, snapshot: &[u8]) -> Option<State> {
+        while !self.read(snapshot, usize::MAX)? {}
+        Some(self.state)
+    }
+}
