@@ -7,6 +7,7 @@ docs/CHANGING.md.
 """
 
 import argparse
+import re
 import signal
 import socket
 import subprocess
@@ -206,10 +207,13 @@ def run(grid: Agents, rate: int, values: int, agents: int) -> None:
     grid.await_ready()
     load.during("a chain goes on with one replica", shorten_chain)
     grid.await_ready()
-    many = {f"a{it}": store([0, 1, 2]) for it in range(agents)}
-    load.during(f"add {agents} agents", lambda: grid.apply(**many))
+    many = [f"a{it}" for it in range(agents)]
+    load.during(f"add {agents} agents", lambda: grid.apply(**dict.fromkeys(many, store([2]))))
+    load.during("replicate them", lambda: grid.apply(**dict.fromkeys(many, store([0, 1, 2]))))
+    # Server 2 leads all of them, and the table, whose first seat it has.
+    assert not any(re.search(r"leads=\S*\ba\d", grid.ask(server, "status")) for server in (0, 1))
     load.during("ask each of them", ask_all)
-    for server, how in enumerate([signal.SIGTERM, signal.SIGKILL, signal.SIGSTOP]):
+    for server, how in [(2, signal.SIGKILL), (0, signal.SIGTERM), (1, signal.SIGSTOP)]:
         grid.await_ready()
         load.during(f"{how.name} of server {server}, ask each", partial(end, server, how))
         grid.start(server)

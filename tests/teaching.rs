@@ -18,15 +18,19 @@ fn said(output: &Output) -> String {
 }
 
 #[test]
-fn the_readme_shows_the_real_output() {
-    let readme = include_str!("../README.md");
+fn the_manual_shows_the_real_output() {
+    let manual = [
+        include_str!("../docs/TESTING.md"),
+        include_str!("../docs/TEACHING.md"),
+    ]
+    .concat();
     for arguments in [
         "replay --broken twice docs/plans/hello-twice.plan",
         "replay docs/plans/hello-twice.plan",
         "broken",
     ] {
-        let command = format!("$ target/release/chatroom sim {arguments}\n");
-        let shown = readme.split(&command).nth(1).expect("the command");
+        let command = format!("$ chatroom sim {arguments}\n");
+        let shown = manual.split(&command).nth(1).expect("the command");
         let output = sim(&arguments.split(' ').collect::<Vec<_>>());
         // The hash and the number of events change with the server's code.
         let plain = |text: &str| text.split(" in ").next().map(str::to_owned);

@@ -9,6 +9,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Agent {
@@ -134,11 +135,13 @@ impl Directory {
         Some(self.agents[agent].first + usize::from(*home))
     }
 
-    /// Returns the group that should get a place, while buckets move.
-    pub(crate) fn owner_of(&self, place: Place) -> Option<usize> {
-        let agent = self.agent(place.agent)?;
-        let owners = &self.table.agents[agent].owners;
-        Some(self.agents[agent].first + usize::from(*owners.get(usize::from(place.bucket))?))
+    /// Returns all groups of an agent while its buckets move, and otherwise none.
+    pub(crate) fn resharding(&self, agent: u64) -> Range<usize> {
+        let moves = |it: &usize| !self.table.agents[*it].owners.is_empty();
+        self.agent(agent).filter(moves).map_or(0..0, |agent| {
+            let first = self.agents[agent].first;
+            first..first + self.table.agents[agent].groups.len()
+        })
     }
 
     pub(crate) fn find_group(&self, id: GroupId) -> Option<usize> {

@@ -613,15 +613,16 @@ impl Agents {
             self.versions.has_news = true;
             self.look_for_done(cx);
         }
-        let mut parcels = Vec::new();
+        let (mut parcels, mut led) = (Vec::new(), BTreeMap::new());
         for place in self.gateway.places() {
             let is_led = |group: usize| match &self.replicas[group] {
                 Some(replica) => replica.leads() || replica.leader().is_some(),
                 None => self.routes[group].is_some(),
             };
-            // A bucket that moves also needs the group that takes it.
+            // A bucket that moves may be with any group of its agent, and needs the one that takes it.
+            let all_are_led = || directory.resharding(place.agent).all(is_led);
             let has_leader = self.group_of(Party::Agent(place)).is_some_and(is_led)
-                && directory.owner_of(place).is_none_or(is_led);
+                && *led.entry(place.agent).or_insert_with(all_are_led);
             let limits = (has_leader, self.times.patience(TIMEOUT));
             let replies = self.gateway.tick(cx.now(), place, limits, &mut parcels);
             self.reply(cx, replies);

@@ -271,6 +271,8 @@ impl State {
         while let Some(entry) = Entry::read(&mut value) {
             may_give |= !matches!(entry, Entry::Letter(_) | Entry::Took(..));
             match entry {
+                // Replicas that store nothing may have lost the first slots and kept a later one.
+                Entry::Letter(_) | Entry::Part(_) if !self.has_begun() => {}
                 Entry::Letter(letter) => self.receive(scope, letter, effects),
                 Entry::Took(bucket, party, at) => self.forget(bucket, party, at, effects),
                 Entry::Settings(epoch, settings, orders) => {

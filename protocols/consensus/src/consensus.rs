@@ -319,6 +319,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Called every 100 ms or so while the server [needs it](Self::needs_ticks): repeats requests that
     /// are late, and tells others how far this server is.
     pub fn handle_tick(&mut self, now: Instant) {
+        self.election.shorten_back_off(now, self.ballot_time());
         self.resend_late(now);
         let frontier = self.log.frontier();
         let stalled = core::mem::replace(&mut self.last_frontier, frontier) == frontier;
@@ -507,9 +508,13 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
+    /// Returns the time that a ballot may need: it waits for two disks, one after the other.
+    fn ballot_time(&self) -> Duration {
+        self.pause.max(self.disk.time.times(2))
+    }
+
     fn back_off(&mut self, now: Instant) {
-        // Each ballot waits for two disks, one after the other.
-        let pause = self.pause.max(self.disk.time.times(2));
+        let pause = self.ballot_time();
         let (id, servers) = (self.group.id, self.group.peers.len());
         self.election.back_off(now, pause, id, servers);
     }

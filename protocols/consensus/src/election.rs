@@ -43,6 +43,12 @@ impl Election {
         self.supported.is_some_and(supports)
     }
 
+    /// Lets no pause last that was meant for a disk which is much faster by now.
+    pub(crate) fn shorten_back_off(&mut self, now: Instant, pause: Duration) {
+        let longest = doubled(pause, self.failed_ballots).times(4);
+        self.next_attempt = self.next_attempt.min(now + longest);
+    }
+
     /// Ends an attempt to lead. The pauses before the next one differ between servers: two of them could
     /// otherwise depose each other again and again.
     pub(crate) fn back_off(&mut self, now: Instant, pause: Duration, id: u32, servers: usize) {

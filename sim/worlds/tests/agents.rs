@@ -6,7 +6,7 @@ use chatroom_agents::flaws::Flaw;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
-use chatroom_sim::subject::{judge, run_seed};
+use chatroom_sim::subject::{judge, record, run_seed};
 use chatroom_worlds::agents::{AgentServers, PROGRESS, broken_servers};
 use std::fs;
 
@@ -21,6 +21,37 @@ fn agents_do_what_their_own_code_says() {
         }
     }
     assert_eq!(sometimes.missing(), [""; 0]);
+}
+
+#[test]
+fn a_server_hands_its_leaders_over_before_it_ends() {
+    let mut handed_over = 0;
+    for host in 0..3 {
+        let plan = format!(
+            "chatroom-plan 1\nhosts 3\nnote composition shop\nat 0 start 0\nat 0 start 1\nat 0 start 2\n\
+             at 1000000 stop {host}\n"
+        );
+        let plan = Plan::parse(plan.as_bytes()).unwrap();
+        let (run, violation) = record(&AgentServers::default(), &plan).unwrap();
+        assert_eq!(violation, None);
+        let later = run
+            .records
+            .iter()
+            .filter(|it| it.at.as_micros() >= 1_000_000);
+        let leads: Vec<_> = later
+            .clone()
+            .filter(|it| it.text.starts_with("leading"))
+            .collect();
+        let ends = later
+            .clone()
+            .find(|it| it.text.starts_with("shutting down"))
+            .unwrap();
+        assert!(leads.iter().all(|it| it.step < ends.step), "{host}");
+        assert!(ends.at.as_micros() < 1_100_000, "{host}");
+        handed_over += leads.len();
+    }
+    // The till, two shards of the stock, and the table.
+    assert_eq!(handed_over, 4);
 }
 
 /// Each flaw with the property that it breaks on its shrunk plan.

@@ -98,9 +98,12 @@ fn found_violations_stay_fixed() {
     for entry in fs::read_dir(folder).expect("it is there") {
         let path = entry.expect("it is readable").path();
         let plan = Plan::parse(&fs::read(&path).expect("it is a file")).expect("it is a plan");
-        let judged = match path.to_string_lossy().contains("/kv-") {
-            true => judge(&Servers::<Store>::new(None), &plan),
-            false => judge(&servers(), &plan),
+        let judged = match plan.notes.get("protocol").map(String::as_str) {
+            _ if path.to_string_lossy().contains("/kv-") => {
+                judge(&Servers::<Store>::new(None), &plan)
+            }
+            Some("order") => judge(&Servers::<OrderedChat>::new(None), &plan),
+            _ => judge(&servers(), &plan),
         };
         let violation = judged.expect("it is in bounds").verdict.violation;
         assert_eq!(violation, None, "{path:?}");

@@ -165,6 +165,13 @@ impl Table {
                         (group.version, version) = (next.version, next.version);
                     }
                     group.chain = Some(Chain { version, members });
+                    // No group takes a bucket from one with later orders.
+                    if version == next.version && !listed.owners.is_empty() {
+                        next.agents[agent]
+                            .groups
+                            .iter_mut()
+                            .for_each(|it| it.version = version);
+                    }
                 }
             }
         }
