@@ -28,7 +28,7 @@ fn a_server_hands_its_leaders_over_before_it_ends() {
     let mut handed_over = 0;
     for host in 0..3 {
         let plan = format!(
-            "chatroom-plan 1\nhosts 3\nnote composition shop\nat 0 start 0\nat 0 start 1\nat 0 start 2\n\
+            "chatroom-plan 1\nseed 1\nhosts 3\nwarm-up 1000000\ntrouble 2000000\nheal 2000000\nend 3000000\nnote composition shop\nat 0 start 0\nat 0 start 1\nat 0 start 2\n\
              at 1000000 stop {host}\n"
         );
         let plan = Plan::parse(plan.as_bytes()).unwrap();
