@@ -386,6 +386,15 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 let frontier = self.log.frontier();
                 self.out.send(from, Message::Tip(frontier));
             }
+            // Its own acceptor refused a promise, because it has put slots into a snapshot meanwhile.
+            Message::Tip(_) if from == self.group.id => {
+                if let Role::Scouting(scout) = &mut self.role
+                    && !scout.sent
+                {
+                    scout.from = self.log.frontier();
+                    self.out.send(from, Message::P1a(scout.ballot, scout.from));
+                }
+            }
             Message::Tip(frontier) => {
                 self.learner.end(from);
                 self.group.peers[from as usize].status.frontier = frontier;
