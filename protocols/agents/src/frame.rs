@@ -18,6 +18,8 @@ pub(crate) enum Item<'a> {
     Leads(GroupId, u64),
     /// The sender no longer leads a group.
     Follows(GroupId),
+    /// Whether the sender's replica of a group has enough others to elect a leader, and none yet.
+    Elects(GroupId, bool),
     /// A piece of the sender's table, and whether it is the last one. It precedes everything that
     /// depends on that version.
     Table(bool, &'a [u8]),
@@ -73,6 +75,11 @@ impl<'a> Item<'a> {
                 out.push(4);
                 out.number(*group);
             }
+            Self::Elects(group, elects) => {
+                out.push(8);
+                out.number(*group);
+                out.push((*elects).into());
+            }
             Self::Table(is_last, piece) => {
                 out.extend([5, u8::from(*is_last)]);
                 out.bytes(piece);
@@ -114,6 +121,7 @@ impl<'a> Item<'a> {
                 from.list(|from| Some((from.small()?, from.number()?)))?,
             ),
             7 => Self::Done(from.number()?, from.numbers()?),
+            8 => Self::Elects(from.number()?, from.flag()?),
             _ => return None,
         })
     }

@@ -25,8 +25,8 @@ const OVERHEAD: usize = 128;
 const MAX_UNANSWERED: usize = 1_024;
 /// The size in bytes beyond which a letter gets no more messages.
 const RUN: usize = 16 << 10;
-/// How many times longer a message may wait while its agent has a leader: the disks or links are just
-/// slow.
+/// How many times longer a message may wait while its agent has a leader or elects one: the disks or
+/// links are just slow.
 const WITH_LEADER: u64 = 16;
 
 /// What a client is sent: nothing if an agent has no answer.
@@ -287,6 +287,10 @@ impl Gateway {
         parcels: &mut Vec<Parcel>,
     ) -> bool {
         let known = self.answered.entry(from).or_default();
+        if known.epoch != at.epoch {
+            // An answer that arrives again does no harm.
+            *known = Position { number: 0, ..at };
+        }
         let is_new = known.admit(at, after);
         parcels.push(Parcel {
             to: Party::Agent(from),

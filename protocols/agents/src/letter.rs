@@ -19,7 +19,8 @@ pub(crate) enum Party {
     Group(GroupId),
 }
 
-/// Where a stream is. A sender that has lost its numbers begins a later epoch.
+/// Where a stream is. A sender that has lost its numbers begins another epoch: a server a higher one, an agent
+/// any other, since the clocks of its leaders differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Position {
     pub(crate) epoch: u64,
@@ -96,6 +97,10 @@ pub(crate) enum Entry<'a> {
 }
 
 impl Party {
+    pub(crate) const fn is_agent(self) -> bool {
+        matches!(self, Self::Agent(_))
+    }
+
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         match self {
             Self::Server(server) => {

@@ -75,7 +75,10 @@ impl Proposals {
             return;
         }
         let known = self.admitted.entry((bucket, from)).or_default();
-        *known = (*known).max(taken);
+        *known = match from.is_agent() && known.epoch != at.epoch {
+            true => taken,
+            false => taken.max(*known),
+        };
         if known.admit(at, after) {
             self.push(entry);
         }

@@ -111,9 +111,8 @@ struct Life {
     timers: BTreeMap<(Duration, u64), (u64, Vec<u8>)>,
     timers_set: u64,
     sent: BTreeMap<Place, Sent>,
-    /// The next message from each sender: a life of it, and a number there. There are several
-    /// possibilities only after a state was lost.
-    next: BTreeMap<Place, Vec<(usize, u64)>>,
+    /// The number of the next message from each epoch of each sender.
+    next: BTreeMap<(Place, u64), u64>,
     /// The last request of each server's incarnation.
     requests: BTreeMap<(u32, u64), u64>,
 }
@@ -663,7 +662,7 @@ impl Reference {
             }
             Origin::Agent(from, answers) => {
                 let may_forget = lives.len() == 1;
-                self.deliver(step, (place, at), (*from, answers), observed)
+                self.deliver((place, at), (*from, answers), observed)
                     .map_err(|expected| Fault {
                         property: Self::DELIVERY,
                         text: format!(
@@ -674,7 +673,7 @@ impl Reference {
                         steps: vec![step],
                     })?;
                 if may_forget && self.is_kept(spec) {
-                    self.forget(place, *from);
+                    self.forget(place, *from, observed.sent_in);
                 }
             }
         }
@@ -711,72 +710,41 @@ impl Reference {
     /// Matches a message with the next one of its sender. Returns what was expected otherwise.
     fn deliver(
         &mut self,
-        _: u64,
         (to, at): (Place, usize),
         (from, answers): (Place, &str),
         observed: &Observed,
     ) -> Result<(), String> {
-        let none = Vec::new();
-        let senders = self.buckets.get(&from).unwrap_or(&none);
-        let sent = |life: usize| senders.get(life).and_then(|it| it.sent.get(&to));
-        let known = self.buckets.get(&to).and_then(|it| it[at].next.get(&from));
-        let fits = |(life, number): &(usize, u64)| {
-            sent(*life)
-                .and_then(|it| it.get(*number))
-                .is_some_and(|it| {
-                    it.body == observed.message
-                        && it.port == observed.port
-                        && *it.answers == *answers
-                })
+        const NO_MORE: &str = "it has sent no more";
+        let key = (from, observed.sent_in);
+        let mut lives = self.buckets.get(&from).into_iter().flatten();
+        let sender = lives.find(|it| it.epoch == observed.sent_in);
+        let sent = sender.and_then(|it| it.sent.get(&to)).ok_or(NO_MORE)?;
+        let next = self.buckets.get(&to).and_then(|it| it[at].next.get(&key));
+        let next = next.copied().unwrap_or_default().max(sent.forgotten);
+        let expected = sent.get(next).ok_or(NO_MORE)?;
+        let fits = |it: &Message| {
+            it.body == observed.message && it.port == observed.port && *it.answers == *answers
         };
-        let mut next = known.cloned().unwrap_or_else(|| vec![(0, 0)]);
-        let first = next.first().copied().unwrap_or_default();
-        let after: Vec<_> = if at > 0 {
-            // What took effect before this state was lost is not repeated.
-            let later = |life| {
-                let known = next.iter().find(|it| it.0 == life).map_or(0, |it| it.1);
-                let sent = sent(life).map_or(0..0, |it| known.max(it.forgotten)..it.end());
-                { sent.map(|number| (life, number)) }.find(fits)
-            };
-            (first.0..senders.len()).filter_map(later).collect()
-        } else {
-            // The sender may have lost its state, and what it had sent.
-            next.extend((first.0 + 1..senders.len()).map(|life| (life, 0)));
-            next.sort_unstable();
-            next.dedup();
-            next.iter().copied().filter(fits).collect()
-        };
-        let after: Vec<_> = { after.into_iter() }
-            .map(|(life, number)| (life, number + 1))
-            .collect();
-        if after.is_empty() {
-            let expected = next
-                .first()
-                .and_then(|(life, number)| sent(*life)?.get(*number));
-            return Err(match expected {
-                Some(message) => format!("the next message is {}", echo(&message.body)),
-                None => "it has sent no more".into(),
-            });
-        }
+        // What took effect before the receiver's state was lost is not repeated.
+        let end = if at > 0 { sent.end() } else { next + 1 };
+        let number = { next..end }.find(|number| sent.get(*number).is_some_and(fits));
+        let number =
+            number.ok_or_else(|| format!("the next message is {}", echo(&expected.body)))?;
         if let Some(lives) = self.buckets.get_mut(&to) {
-            lives[at].next.insert(from, after);
+            lives[at].next.insert(key, number + 1);
         }
         Ok(())
     }
 
     /// Forgets what has arrived for good.
-    fn forget(&mut self, to: Place, from: Place) {
-        let next = { &self.buckets }
-            .get(&to)
-            .and_then(|lives| lives[0].next.get(&from))
-            .and_then(|next| next.first().copied());
-        let sent = { &mut self.buckets }.get_mut(&from).and_then(|lives| {
-            let (life, number) = next?;
-            Some((lives.get_mut(life)?.sent.get_mut(&to)?, number))
-        });
-        if let Some((sent, number)) = sent {
+    fn forget(&mut self, to: Place, from: Place, epoch: u64) {
+        let next = self.buckets.get(&to).map(|lives| &lives[0].next);
+        let next = next.and_then(|it| it.get(&(from, epoch))).copied();
+        let mut lives = self.buckets.get_mut(&from).into_iter().flatten();
+        let sender = lives.find(|it| it.epoch == epoch);
+        if let Some((sent, next)) = sender.and_then(|it| it.sent.get_mut(&to)).zip(next) {
             // A receiver that loses its disk may get some of them again.
-            let least = sent.end().saturating_sub(KEPT).min(number);
+            let least = sent.end().saturating_sub(KEPT).min(next);
             while sent.forgotten < least && sent.messages.pop_front().is_some() {
                 sent.forgotten += 1;
             }
@@ -896,7 +864,7 @@ impl Reference {
         }
         for (from, lives) in &self.buckets {
             let own = *from;
-            let Some((at, life)) = lives.iter().enumerate().next_back() else {
+            let Some(life) = lives.last() else {
                 continue;
             };
             let group = self.fixed_group(own).map(|id| &self.groups[&id]);
@@ -910,9 +878,8 @@ impl Reference {
             for (to, sent) in &life.sent {
                 let places = [own, *to];
                 let receivers = self.buckets.get(to).into_iter().flatten();
-                let next = receivers.filter_map(|it| it.next.get(from)).flatten();
-                let next = next.filter(|(life, _)| *life == at);
-                let next = next.map(|(_, number)| *number).max().unwrap_or_default();
+                let next = receivers.filter_map(|it| it.next.get(&(own, life.epoch)));
+                let next = next.max().copied().unwrap_or_default();
                 if let Some(message) = sent.get(next.max(sent.forgotten)) {
                     let (from, to) = (self.name(*from), self.name(*to));
                     let text = format!("{to} has not received {} of {from}", echo(&message.body));
@@ -921,6 +888,8 @@ impl Reference {
             }
         }
         for ((server, _), gateway) in self.gateways.iter().filter(|(_, it)| !it.is_over) {
+            // An answer also waits for those to the earlier messages of its client.
+            let mut awaited = BTreeMap::<_, Vec<_>>::new();
             let requests = gateway.requests.iter().flatten();
             for request in
                 requests.filter(|it| !it.is_over && gateway.clients.contains_key(&it.client))
@@ -943,7 +912,11 @@ impl Reference {
                 };
                 let message = echo(&request.message);
                 let text = format!("a client of server {server} {problem} of {name} to {message}");
-                add(request.step, &[by], Some(*server), text);
+                let awaited = awaited.entry(request.client).or_default();
+                if !awaited.contains(&by) {
+                    awaited.push(by);
+                }
+                add(request.step, awaited, Some(*server), text);
             }
         }
         found

@@ -257,6 +257,11 @@ impl Replica {
         }
     }
 
+    /// Returns whether enough replicas are up to elect a leader, and there is none yet.
+    pub(crate) fn elects(&self) -> bool {
+        matches!(&self.log, Log::Decided(it) if !it.knows_leader() && it.has_quorum())
+    }
+
     /// Returns why this replica could not replace another one.
     pub(crate) fn lacks(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
         let Log::Decided(consensus) = &self.log else {
@@ -413,13 +418,13 @@ impl Replica {
             _ => return,
         };
         let (bucket, from, at, after) = (letter.bucket, letter.from, letter.last(), letter.after);
-        let taken = self.state.taken(bucket, from);
+        let taken = self.state.taken(bucket, from, at.epoch);
         if at > taken {
             self.proposals
                 .admit((bucket, from), (at, after), taken, entry);
-        } else if at.epoch < taken.epoch || matches!(from, Party::Agent(_)) {
+        } else if at.epoch < taken.epoch || from.is_agent() {
             // A server learns from the answer that its client's message took effect.
-            self.confirm(here, (bucket, from), wishes);
+            self.confirm(here, (bucket, from, at.epoch), wishes);
         }
     }
 
@@ -467,8 +472,13 @@ impl Replica {
         self.state.waiting > 0 || !self.state.moves.leaving.is_empty()
     }
 
-    fn confirm(&self, here: Here<'_>, (bucket, from): (u16, Party), wishes: &mut Wishes) {
-        let at = self.state.taken(bucket, from);
+    fn confirm(
+        &self,
+        here: Here<'_>,
+        (bucket, from, epoch): (u16, Party, u64),
+        wishes: &mut Wishes,
+    ) {
+        let at = self.state.taken(bucket, from, epoch);
         wishes.parcels.push(Parcel {
             to: from,
             content: Content::Took(Party::Agent(place(here.scope, bucket)), at),
@@ -679,10 +689,8 @@ impl Replica {
             wishes.events.push(AgentsEvent::Panicked { agent });
         }
         if self.leads() {
-            for (bucket, from) in effects.took {
-                if matches!(from, Party::Agent(_)) {
-                    self.confirm(here, (bucket, from), wishes);
-                }
+            for stream in effects.took {
+                self.confirm(here, stream, wishes);
             }
             self.touched.extend(effects.touched);
             for bucket in effects.taken {

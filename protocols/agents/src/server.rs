@@ -42,7 +42,7 @@ use versions::{Versions, owner};
 const LOG: VolumeId = VolumeId(0);
 /// The interval of the timer while anything is unfinished.
 const TICK: Duration = Duration::from_millis(100);
-/// How long a client's message may wait while nobody leads its agent.
+/// How long a client's message may wait while too few replicas of its agent are up.
 const TIMEOUT: Duration = Duration::from_millis(2_000);
 /// The length in bytes from which messages to a peer are sent.
 const FRAME: usize = 32 << 10;
@@ -129,6 +129,8 @@ struct Peer {
     table: Vec<u8>,
     /// The groups whose replicas there are done with this server's version.
     done: BTreeSet<GroupId>,
+    /// The groups whose replicas there elect a leader. The server's own entry has them too.
+    electing: BTreeSet<GroupId>,
     /// What is sent to it next.
     frame: Vec<u8>,
 }
@@ -309,7 +311,7 @@ impl Agents {
                     && let Some(Replica { state, .. }) = &self.replicas[group]
                     && state.orders.steady.contains(&self.id)
                 {
-                    let at = state.taken(place.bucket, Party::Server(self.id));
+                    let at = state.taken(place.bucket, Party::Server(self.id), self.incarnation);
                     let replies = self.gateway.skip(place, at);
                     self.reply(cx, replies);
                 }
@@ -360,7 +362,8 @@ impl Agents {
             self.ticking.remove(&group);
         }
         // What is due and can't be proposed yet waits for an event, such as a decision.
-        let (size, due) = (replica.size, replica.due());
+        let (size, due, elects) = (replica.size, replica.due(), replica.elects());
+        self.announce_election(cx, group, elects);
         self.note_work(cx, group);
         let due = due.filter(|at| *at > here.now);
         let before = match due {
@@ -451,6 +454,13 @@ impl Agents {
                 Item::Follows(id) => {
                     if let Some(group) = elsewhere(id) {
                         self.routes[group].take_if(|leader| *leader == peer);
+                    }
+                }
+                Item::Elects(id, elects) => {
+                    if elects && elsewhere(id).is_some() {
+                        it.electing.insert(id);
+                    } else {
+                        it.electing.remove(&id);
                     }
                 }
                 Item::Table(is_last, piece) => {
@@ -615,10 +625,7 @@ impl Agents {
         }
         let (mut parcels, mut led) = (Vec::new(), BTreeMap::new());
         for place in self.gateway.places() {
-            let is_led = |group: usize| match &self.replicas[group] {
-                Some(replica) => replica.leads() || replica.leader().is_some(),
-                None => self.routes[group].is_some(),
-            };
+            let is_led = |group| self.may_decide(group);
             // A bucket that moves may be with any group of its agent, and needs the one that takes it.
             let all_are_led = || directory.resharding(place.agent).all(is_led);
             let has_leader = self.group_of(Party::Agent(place)).is_some_and(is_led)

@@ -23,6 +23,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
+/// Of how many epochs of one agent a bucket knows what took effect. What the agent sent in an earlier one
+/// could take effect again, if it were still on its way.
+const EPOCHS: usize = 8;
+
 /// What a state depends on besides its log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scope<'a> {
@@ -80,8 +84,8 @@ pub(crate) struct Bucket {
     pub(crate) epoch: u64,
     /// What must be added to the time of the log, with wrapping, to get its own: logs have different ones.
     offset: u64,
-    /// The last message from each sender that took effect.
-    pub(crate) inbox: BTreeMap<Party, Position>,
+    /// The last message from each sender that took effect: from an agent one for each epoch, the latest last.
+    pub(crate) inbox: BTreeMap<Party, Vec<Position>>,
     pub(crate) outbox: BTreeMap<Party, Stream>,
 }
 
@@ -109,8 +113,8 @@ pub(crate) struct Effects {
     /// Answers to the messages of clients of servers with a replica, after the server, its incarnation and
     /// the request. Each server applies the log itself, so these need not be sent.
     pub(crate) answers: Vec<(u32, u64, u64, Option<Vec<u8>>)>,
-    /// Whose messages took effect.
-    pub(crate) took: BTreeSet<(u16, Party)>,
+    /// The agents whose messages took effect, each with their epoch.
+    pub(crate) took: BTreeSet<(u16, Party, u64)>,
     /// To whom there is something new to send.
     pub(crate) touched: BTreeSet<(u16, Party)>,
     /// The buckets that were taken from other groups.
@@ -144,6 +148,8 @@ pub struct Observed {
     pub port: Box<str>,
     /// Who sent it.
     pub sender: Address,
+    /// The epoch in which an agent sent it.
+    pub sent_in: u64,
     /// The message.
     pub message: Vec<u8>,
     /// A number for the message, then one for each that the agent sent meanwhile to agents or to itself.
@@ -198,11 +204,12 @@ impl State {
         self.buckets.values().map(|bucket| bucket.handled).sum()
     }
 
-    /// Returns the last message of a sender that took effect.
-    pub(crate) fn taken(&self, bucket: u16, from: Party) -> Position {
-        let bucket = self.buckets.get(&bucket);
-        let position = bucket.and_then(|bucket| bucket.inbox.get(&from));
-        position.copied().unwrap_or_default()
+    /// Returns the last message of a sender that took effect; of an agent, in this epoch.
+    pub(crate) fn taken(&self, bucket: u16, from: Party, epoch: u64) -> Position {
+        let known = self.buckets.get(&bucket).and_then(|it| it.inbox.get(&from));
+        let mut known = known.into_iter().flatten().copied();
+        let last = known.find(|it| it.epoch == epoch || !from.is_agent());
+        last.unwrap_or(Position { epoch, number: 0 })
     }
 
     /// Returns when the next timer is due, in the time of the log.
@@ -242,7 +249,7 @@ impl State {
             .filter(|it| !it.waiting.is_empty())
             .is_some_and(|it| {
                 let first = it.last.number - it.waiting.len() as u64 + 1;
-                at.epoch > it.last.epoch || at.epoch == it.last.epoch && at.number >= first
+                at.epoch == it.last.epoch && at.number >= first
             })
     }
 
@@ -274,7 +281,7 @@ impl State {
                 // Replicas that store nothing may have lost the first slots and kept a later one.
                 Entry::Letter(_) | Entry::Part(_) if !self.has_begun() => {}
                 Entry::Letter(letter) => self.receive(scope, letter, effects),
-                Entry::Took(bucket, party, at) => self.forget(bucket, party, at, effects),
+                Entry::Took(bucket, party, at) => self.forget(bucket, party, at),
                 Entry::Settings(epoch, settings, orders) => {
                     if !self.has_begun() {
                         self.epoch = epoch;
@@ -322,30 +329,36 @@ impl State {
         }
         let later = self.timers.split_off(&(self.now + 1, 0));
         for (bucket, message) in core::mem::replace(&mut self.timers, later).into_values() {
-            let sender = Address(Origin::Timer);
-            self.handle(scope, bucket, Turn::TIMER, &sender, &message, effects);
+            let sender = (&Address(Origin::Timer), 0);
+            self.handle(scope, bucket, Turn::TIMER, sender, &message, effects);
         }
     }
 
     fn receive(&mut self, scope: Scope<'_>, mut letter: Letter<'_>, effects: &mut Effects) {
         let (id, from) = (letter.bucket, letter.from);
-        let before = self.taken(id, from);
+        let before = self.taken(id, from, letter.at.epoch);
         let mut known = before;
         if !self.holds(scope, id) || !known.admit(letter.last(), letter.after) {
             return;
         }
         let (kind, epoch) = (&self.settings.kind, self.epoch);
         let new = || Bucket::new(scope.kind(kind), epoch);
-        self.buckets
-            .entry(id)
-            .or_insert_with(new)
-            .inbox
-            .insert(from, known);
-        effects.took.insert((id, from));
+        let bucket = self.buckets.entry(id).or_insert_with(new);
+        let epochs = bucket.inbox.entry(from).or_default();
+        epochs.retain(|it| it.epoch != before.epoch);
+        if epochs.len() == EPOCHS {
+            epochs.remove(0);
+        }
+        epochs.reserve_exact(1);
+        epochs.push(known);
+        if from.is_agent() {
+            effects.took.insert((id, from, known.epoch));
+        }
         loop {
             // A run that is sent again may begin earlier.
             if letter.at > before {
-                self.handle(scope, id, letter.port, &letter.sender, letter.body, effects);
+                let sender = (&letter.sender, known.epoch);
+                self.handle(scope, id, letter.port, sender, letter.body, effects);
             }
             if letter.advance().is_none() {
                 break;
@@ -358,7 +371,7 @@ impl State {
         scope: Scope<'_>,
         id: u16,
         port: &str,
-        sender: &Address,
+        (sender, sent_in): (&Address, u64),
         message: &[u8],
         effects: &mut Effects,
     ) {
@@ -385,6 +398,7 @@ impl State {
                 now,
                 port: port.into(),
                 sender: sender.clone(),
+                sent_in,
                 message: message.into(),
                 marks: trace::marks((scope, &self.settings, id), (sender, message), &outputs),
             });
@@ -491,7 +505,7 @@ impl State {
             return;
         };
         let stream = bucket.outbox.entry(to).or_default();
-        stream.last.epoch = stream.last.epoch.max(bucket.epoch);
+        stream.last.epoch = bucket.epoch;
         stream.last.number += 1;
         stream.waiting.push_back(mail);
         self.waiting += 1;
@@ -499,16 +513,12 @@ impl State {
     }
 
     /// Forgets what took effect.
-    fn forget(&mut self, bucket: u16, to: Party, at: Position, effects: &mut Effects) {
+    fn forget(&mut self, bucket: u16, to: Party, at: Position) {
         let bucket_of = self.buckets.get_mut(&bucket);
         let Some(stream) = bucket_of.and_then(|bucket| bucket.outbox.get_mut(&to)) else {
             return;
         };
-        if at.epoch > stream.last.epoch {
-            // The receiver knows an agent of this name that had more. Nothing of this one took effect.
-            stream.last.epoch = at.epoch + 1;
-            effects.touched.insert((bucket, to));
-        } else if at.epoch == stream.last.epoch {
+        if at.epoch == stream.last.epoch {
             let first = stream.last.number - stream.waiting.len() as u64 + 1;
             let count = (at.number + 1).saturating_sub(first) as usize;
             let count = count.min(stream.waiting.len());
@@ -584,9 +594,9 @@ impl Bucket {
             out.number(number);
         }
         out.number(self.inbox.len() as u64);
-        for (party, position) in &self.inbox {
+        for (party, epochs) in &self.inbox {
             party.write(out);
-            position.write(out);
+            out.list(epochs, |out, position| position.write(out));
         }
         out.number(self.outbox.len() as u64);
         for (party, stream) in &self.outbox {
@@ -610,7 +620,7 @@ impl Bucket {
         for _ in 0..from.number()? {
             bucket
                 .inbox
-                .insert(Party::read(from)?, Position::read(from)?);
+                .insert(Party::read(from)?, from.list(Position::read)?);
         }
         for _ in 0..from.number()? {
             let party = Party::read(from)?;

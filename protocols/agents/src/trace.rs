@@ -219,7 +219,14 @@ impl AgentsEvent {
 impl Observed {
     fn write(&self, out: &mut Vec<u8>) {
         let (bucket, now) = (self.bucket.into(), self.now.as_micros());
-        for number in [self.epoch, self.version, bucket, self.index, now] {
+        for number in [
+            self.epoch,
+            self.version,
+            bucket,
+            self.index,
+            now,
+            self.sent_in,
+        ] {
             out.number(number);
         }
         out.bytes(self.port.as_bytes());
@@ -235,6 +242,7 @@ impl Observed {
             bucket: from.small()?,
             index: from.number()?,
             now: Duration::from_micros(from.number()?),
+            sent_in: from.number()?,
             port: from.text()?.into(),
             sender: Address::read(from)?,
             message: from.bytes()?.into(),
@@ -262,6 +270,7 @@ mod tests {
             now: Duration::from_micros(5),
             port: "stock".into(),
             sender: sender.clone(),
+            sent_in: 7,
             message: b"a\n\xff".into(),
             marks: vec![u64::MAX, 0],
         };

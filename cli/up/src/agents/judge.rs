@@ -105,6 +105,7 @@ mod tests {
                 now: Duration::ZERO,
                 port: "".into(),
                 sender: sender.clone(),
+                sent_in: 0,
                 message: message.clone(),
                 marks: Vec::new(),
             };

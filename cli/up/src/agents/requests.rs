@@ -332,6 +332,7 @@ mod tests {
                 now: Duration::ZERO,
                 port: "".into(),
                 sender: "00".parse().unwrap(),
+                sent_in: 0,
                 message: b"take".into(),
                 marks: marks.into(),
             },

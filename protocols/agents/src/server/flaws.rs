@@ -184,6 +184,7 @@ impl Flawed {
                 | Item::Hello(_)
                 | Item::Leads(..)
                 | Item::Follows(_)
+                | Item::Elects(..)
                 | Item::Table(..)
                 | Item::Holds(..)
                 | Item::Done(..)) => item.write(&mut out),

@@ -24,6 +24,18 @@ impl Agents {
         }
     }
 
+    /// Returns whether a group has a leader, or enough replicas to elect one.
+    pub(super) fn may_decide(&self, group: usize) -> bool {
+        let id = self.directory.group(group).id;
+        match &self.replicas[group] {
+            Some(it) => it.leads() || it.leader().is_some() || it.elects(),
+            None => {
+                self.routes[group].is_some()
+                    || self.peers.iter().any(|it| it.electing.contains(&id))
+            }
+        }
+    }
+
     /// Returns the group that is a party or has it, as far as this server knows.
     pub(super) fn group_of(&self, party: Party) -> Option<usize> {
         match party {
@@ -186,8 +198,29 @@ impl Agents {
         }
     }
 
-    /// Tells a peer of all groups that this server leads.
+    /// Tells the servers without a replica of a group when its election begins and ends. With slow disks
+    /// it takes longer than their clients would wait for an agent that is down.
+    pub(super) fn announce_election(&mut self, cx: &mut Cx<'_>, group: usize, elects: bool) {
+        let id = self.directory.group(group).id;
+        let own = &mut self.peers[self.id as usize].electing;
+        let is_news = match elects {
+            true => own.insert(id),
+            false => own.remove(&id),
+        };
+        if is_news {
+            for peer in 0..self.peers.len() as u32 {
+                if self.directory.group(group).since(peer).is_none() {
+                    self.push(cx, peer, &Item::Elects(id, elects));
+                }
+            }
+        }
+    }
+
+    /// Tells a peer of all groups that this server leads, or whose leader it elects.
     pub(super) fn announce_all(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        for id in self.peers[self.id as usize].electing.clone() {
+            self.push(cx, peer, &Item::Elects(id, true));
+        }
         for group in 0..self.replicas.len() {
             if self.routes[group] == Some(self.id) {
                 self.announce(cx, peer, group);

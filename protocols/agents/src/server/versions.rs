@@ -223,6 +223,8 @@ impl Agents {
         self.versions.done.clear();
         (self.versions.storing, self.versions.has_news) = (None, true);
         self.peers.iter_mut().for_each(|peer| peer.done.clear());
+        // Those that go on are announced again.
+        self.peers[self.id as usize].electing.clear();
         crate::trace::emit(cx, AgentsEvent::Table(table));
         deleted
     }
@@ -310,6 +312,8 @@ impl Agents {
             cx.emit(AgentsEvent::Differs { peer });
         }
         self.peers[peer as usize].hello = Some(hello);
+        // The peer announces them again after each hello.
+        self.peers[peer as usize].electing.clear();
         self.versions.has_news = true;
         self.teach(cx, peer);
         self.pair_all(peer);

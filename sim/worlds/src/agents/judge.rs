@@ -56,7 +56,7 @@ pub struct Judge {
     left: BTreeSet<u64>,
     /// The versions of the table with an unfinished change.
     unsettled: BTreeSet<u64>,
-    /// The latest version that any server has, and when one first had it.
+    /// The latest version that any server has, and when one first had it. Version 0 counts from the heal.
     table: Option<(u64, Instant)>,
     up: BTreeSet<Host>,
     hosts: usize,
@@ -68,7 +68,7 @@ pub struct Judge {
 }
 
 impl Judge {
-    pub(super) fn new(plan: &Plan, reference: Reference) -> Self {
+    pub(super) fn new(plan: &Plan, reference: Reference, has_table: bool) -> Self {
         let mut sometimes = Sometimes::new();
         for name in [
             "answered",
@@ -88,7 +88,7 @@ impl Judge {
         Self {
             reference,
             unsettled: BTreeSet::new(),
-            table: None,
+            table: has_table.then_some((0, plan.phases.heal)),
             heal: plan.phases.heal,
             end: plan.phases.end,
             slow: slow::allowance(plan),
@@ -209,9 +209,10 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
                     format!("client {client} got {read:?} instead of an error")
                 })?;
                 let is_last = client.number == LAST && context.now >= settled;
+                // The message has waited for as long as anything may take.
                 let is_excused = !(is_last || self.is_calm)
                     || line.ends_with(b"the agent was removed")
-                    || self.follows_table(context.now)
+                    || self.follows_table(context.now - PROGRESS_BOUND)
                     || self.loses_disk
                     || self.is_late
                     || self.up.len() < self.hosts;

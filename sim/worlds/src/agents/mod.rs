@@ -160,7 +160,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             Ok(reference) => reference,
             Err(mistake) => return fault(0, mistake.to_string()),
         };
-        let judge = Judge::new(plan, reference);
+        let judge = Judge::new(plan, reference, composition.has_table);
         let grid = AgentWorld {
             options: (self.options)(composition, self.flaw),
             is_ephemeral,
