@@ -151,6 +151,8 @@ type Author = (Place, usize);
 #[derive(Debug)]
 struct Request {
     step: u64,
+    /// The number of the last event that brought it further.
+    advanced: u64,
     client: Conn,
     /// The agent that had the name which the client chose, for its server.
     agent: Option<(Arc<str>, Place)>,
@@ -422,6 +424,7 @@ impl Reference {
         if let Some(last) = gateway.requests.back_mut() {
             *last = Some(Request {
                 step,
+                advanced: step,
                 client,
                 agent,
                 message: message.into(),
@@ -826,6 +829,7 @@ impl Reference {
                 && let Some(request) = gateway.get(request)
             {
                 request.answers.push((author, answer));
+                request.advanced = step;
             }
         }
     }
@@ -889,7 +893,7 @@ impl Reference {
         }
         for ((server, _), gateway) in self.gateways.iter().filter(|(_, it)| !it.is_over) {
             // An answer also waits for those to the earlier messages of its client.
-            let mut awaited = BTreeMap::<_, Vec<_>>::new();
+            let mut awaited = BTreeMap::<_, (u64, Vec<_>)>::new();
             let requests = gateway.requests.iter().flatten();
             for request in
                 requests.filter(|it| !it.is_over && gateway.clients.contains_key(&it.client))
@@ -912,11 +916,12 @@ impl Reference {
                 };
                 let message = echo(&request.message);
                 let text = format!("a client of server {server} {problem} of {name} to {message}");
-                let awaited = awaited.entry(request.client).or_default();
+                let (since, awaited) = awaited.entry(request.client).or_default();
+                *since = request.advanced.max(*since);
                 if !awaited.contains(&by) {
                     awaited.push(by);
                 }
-                add(request.step, awaited, Some(*server), text);
+                add(*since, awaited, Some(*server), text);
             }
         }
         found
