@@ -181,8 +181,7 @@ def main():
 
 
 if __name__ == "__main__":
-    programs = [os.path.join(ROOT, "target", folder) for folder in ["release", "debug/examples"]]
-    os.environ["PATH"] = os.pathsep.join(programs + [os.environ["PATH"]])
+    os.environ["PATH"] = os.path.join(ROOT, "target/release") + os.pathsep + os.environ["PATH"]
     # Commands may write files, so they run in a folder that only links to the checkout.
     with tempfile.TemporaryDirectory() as scratch:
         for entry in os.listdir(ROOT):

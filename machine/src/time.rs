@@ -82,6 +82,14 @@ impl Add for Duration {
     }
 }
 
+/// Saturates at zero.
+impl Sub for Duration {
+    type Output = Self;
+    fn sub(self, other: Self) -> Self {
+        Self(self.0.saturating_sub(other.0))
+    }
+}
+
 /// Saturates at the origin.
 impl Sub<Duration> for Instant {
     type Output = Self;
@@ -119,6 +127,8 @@ mod tests {
             Duration::from_micros(2_005)
         );
         assert_eq!(duration.times(3), Duration::from_millis(6));
+        assert_eq!(duration.times(3) - duration, Duration::from_millis(4));
+        assert_eq!(duration - duration.times(3), Duration::ZERO);
     }
 
     #[test]

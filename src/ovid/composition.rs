@@ -238,7 +238,7 @@ mod tests {
             ),
             (
                 &[("1", "dummy", 1, r#""log": 1"#, "")],
-                r#"agent.1: attrs.log = "1": there is no such attribute: there are none"#,
+                r#"agent.1: attrs.log = "1": there is no such attribute: the type declares none"#,
             ),
             (
                 &[("1", "tty", 1, "", "")],

@@ -312,7 +312,7 @@ servers = [0, "east"]
             (
                 "voters = 3",
                 "routes.bank = \"till\"",
-                "grid.toml:35: agent.stock: routes.bank = \"till\": there is no such route: there are none\n\
+                "grid.toml:35: agent.stock: routes.bank = \"till\": there is no such route: the type declares none\n\
                  grid.toml:35: agent.stock: routes.bank = \"till\": there is no such agent: expected locks, stock",
             ),
             (

@@ -147,7 +147,7 @@ impl Check<'_> {
         let near = near.filter(|near| distance(near, name) <= 1 + name.len() / 3);
         let hint = match near {
             Some(near) => format!("did you mean {near}?"),
-            None if known.is_empty() => "there are none".into(),
+            None if known.is_empty() => "the type declares none".into(),
             None => {
                 let names: Vec<_> = known.iter().take(20).copied().collect();
                 format!("expected {}", names.join(", "))
@@ -400,11 +400,11 @@ mod tests {
             ),
             (
                 |it| drop(it.attributes.insert("colour".into(), "red".into())),
-                "agent.a: attrs.colour = \"red\": there is no such attribute: there are none",
+                "agent.a: attrs.colour = \"red\": there is no such attribute: the type declares none",
             ),
             (
                 |it| drop(it.routes.insert("stock".into(), ["b".into()].into())),
-                "agent.a: routes.stock = \"b\": there is no such route: there are none",
+                "agent.a: routes.stock = \"b\": there is no such route: the type declares none",
             ),
             (
                 |it| it.shards = Some(4),
