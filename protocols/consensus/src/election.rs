@@ -1,4 +1,4 @@
-//! When a server may stand for leader. The [crate](crate) explains the rules.
+//! The pauses between attempts to lead. The [crate](crate) explains the rules.
 
 use crate::attempt::doubled;
 use crate::ballot::Ballot;
