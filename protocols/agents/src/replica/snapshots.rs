@@ -148,6 +148,8 @@ impl Replica {
 
     /// Begins to store everything that is needed so that all earlier records may be discarded.
     pub(crate) fn checkpoint(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        // Until its last piece is durable, only this says how far the log is decided.
+        self.record(here, wishes);
         let snapshot = self.snapshot();
         wishes.records.push((here.group, ToStore::Begin));
         self.store_records(here, wishes);
