@@ -567,7 +567,8 @@ impl Replica {
     /// Does everything that follows from what was handled.
     pub(crate) fn run(&mut self, here: Here<'_>, wishes: &mut Wishes) {
         let (now, scope) = (here.now, here.scope);
-        let epoch = here.incarnation + here.generation;
+        // It differs between groups too: a bucket whose state was lost may begin again in another one.
+        let epoch = here.incarnation + here.generation + (scope.group.id >> 40);
         loop {
             match &mut self.log {
                 Log::Direct => {
