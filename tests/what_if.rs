@@ -1,79 +1,54 @@
 //! `grid what-if`, on recordings of a program with own agents.
 #![cfg(all(unix, feature = "tools"))]
 
-use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+mod server;
 
-const HOST: &str = "127.31.7.9";
+use server::{BINARY, Server, Signal, folder, host, master_port, program, wait_for};
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::Command;
 
 /// Returns the example `shop` with these arguments, in a folder.
 fn shop(folder: &Path, arguments: &str) -> Command {
-    let program = Path::new(env!("CARGO_BIN_EXE_chatroom")).with_file_name("examples/shop");
-    let mut command = Command::new(program);
-    command.current_dir(folder).args(arguments.split(' '));
+    let mut command = program(Path::new(BINARY).with_file_name("examples/shop"), arguments);
+    command.current_dir(folder);
     command
 }
 
-/// Servers that are killed if the test fails.
-struct Recorded(Vec<Child>);
-
-impl Drop for Recorded {
-    fn drop(&mut self) {
-        for server in &mut self.0 {
-            let _ = server.kill();
-            let _ = server.wait();
-        }
-    }
-}
-
 /// Sends lines to a server once it is ready, and waits for so many replies.
-fn talk(id: usize, lines: &str, replies: usize) {
-    let end = Instant::now() + Duration::from_secs(60);
-    loop {
-        assert!(Instant::now() < end, "server {id} did not get ready");
-        if let Ok(mut client) = TcpStream::connect(format!("{HOST}:{}", 10_000 + id)) {
-            let mut read = BufReader::new(client.try_clone().unwrap()).lines();
-            client.write_all(b"status\n").unwrap();
-            if !read.next().unwrap().unwrap().contains("unready") {
-                client.write_all(lines.as_bytes()).unwrap();
-                return assert_eq!(read.take(replies).map(Result::unwrap).count(), replies);
-            }
-        }
-        std::thread::sleep(Duration::from_millis(10));
+fn talk(server: &Server, lines: &str, replies: usize) {
+    let mut client = server.master();
+    wait_for(|| client.ask("status"), |it| !it.contains("unready"));
+    client.send(lines);
+    for _ in 0..replies {
+        client.read_line().expect("a reply");
     }
 }
 
-fn record(folder: &Path) {
+fn record(folder: &Path, host: Ipv4Addr) {
     let serve = |id| format!("serve {id} --grid shop.toml --state state --record {id}.rec");
-    let spawn = |id| shop(folder, &(serve(id) + " --log off")).spawn().unwrap();
-    let mut servers = Recorded((0..3).map(spawn).collect());
-    talk(0, "codes\nagent stock\nadd tea 2\nadd milk 1\n", 3);
-    talk(1, "buy tea\n", 1);
-    talk(1, "agent nobody\nhello\nagent receipts\nscan\n", 3);
-    talk(2, "agent stock\ntake milk\n", 1);
-    for server in &mut servers.0 {
-        let pid = rustix::process::Pid::from_child(server);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        server.wait().unwrap();
+    let command = |id| shop(folder, &(serve(id) + " --log off"));
+    let servers = [0, 1, 2].map(|id| Server::spawn(command(id), host, master_port(id)));
+    talk(&servers[0], "codes\nagent stock\nadd tea 2\nadd milk 1", 3);
+    talk(&servers[1], "buy tea", 1);
+    talk(&servers[1], "agent nobody\nhello\nagent receipts\nscan", 3);
+    talk(&servers[2], "agent stock\ntake milk", 1);
+    for mut server in servers {
+        server.end(Signal::TERM);
     }
 }
 
 #[test]
 fn replies_that_would_differ_are_listed_with_reasons() {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("what-if");
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder).unwrap();
-    let file = include_str!("../examples/shop/shop.toml").replace("127.0.0.1", HOST);
+    let (folder, host) = (folder(), host());
+    let file = include_str!("../examples/shop/shop.toml").replace("127.0.0.1", &host.to_string());
     let other = file.replace("come again", "bye");
     let other = other.replace("shards = 4", "durable = false");
     let other = other + "shards = 2\nwithout = [\"scan\"]\n";
     fs::write(folder.join("shop.toml"), file).unwrap();
     fs::write(folder.join("new.toml"), other).unwrap();
-    record(&folder);
+    record(&folder, host);
     let run = |arguments: &str| {
         let output = shop(&folder, arguments).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
