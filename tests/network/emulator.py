@@ -20,7 +20,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
 
-from kit import ENVIRONMENT, MASTERS, Master, connect
+from kit import MASTERS, Master, Servers, connect
 
 CLONE_NEWNET = 0x40000000
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454ca, 1, 0x1000
@@ -71,15 +71,22 @@ class Host(object):
     def __exit__(self, *_):
         _call('setns', self.home, CLONE_NEWNET)
 
-    def start(self, command, **popen):
-        """Starts a server."""
-        with self:
-            return subprocess.Popen(command, env=ENVIRONMENT, **popen)
-
     def master(self, timeout=5):
         """Connects to the host's server, from the host itself."""
         with self:
             return Master(connect('127.0.0.1', MASTERS, 5), timeout)
+
+
+class Hosts(Servers):
+    """A server on each host of a network."""
+
+    def __init__(self, network, program):
+        super().__init__(len(network.hosts), program)
+        self.network = network
+
+    def start(self, number, *options, **popen):
+        with self.network.hosts[number]:
+            super().start(number, *options, **popen)
 
 
 class Direction(object):

@@ -19,11 +19,9 @@ import collections
 import contextlib
 import os
 import shlex
-import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 
@@ -79,32 +77,15 @@ class Server(object):
         return [(at, line) for at, line in list(self.events) if line.startswith('down') and at >= since]
 
 
-class Hosts(object):
-    """Three hosts and the file of their grid. Their servers end with a `with` block."""
+class Hosts(emulator.Hosts):
+    """Three hosts and the file of their grid."""
 
     def __init__(self, options, head):
-        self.network, self.binary = emulator.Network(COUNT, options.seed), options.binary
-        self.folder, self.processes = tempfile.mkdtemp(), {}
-        with open(self.folder + '/grid.toml', 'w') as file:
+        super().__init__(emulator.Network(COUNT, options.seed), options.binary)
+        with self.file.open('w') as file:
             file.write('name = "hosts"\nexpose = true\ninsecure = true\nruntime = "%s"\n%s\n' % (options.runtime, head))
             for number, host in enumerate(self.network.hosts):
                 file.write('[[server]]\nid = %d\nlisten = "%s:3000"\n' % (number, host.address))
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        for number in self.processes:
-            self.kill(number)
-        shutil.rmtree(self.folder)
-
-    def start(self, number, *options):
-        command = [self.binary, 'serve', '--grid', self.folder + '/grid.toml', '--id', str(number), *options]
-        self.processes[number] = self.network.hosts[number].start(command)
-
-    def kill(self, number):
-        self.processes[number].kill()
-        self.processes[number].wait()
 
 
 class Chat(Hosts):
@@ -117,7 +98,7 @@ class Chat(Hosts):
                 self.servers.append(Server(number, host))
             self.wait_connected(5)
         except BaseException:
-            self.__exit__()
+            self.close()
             raise
 
     def wait_connected(self, patience):

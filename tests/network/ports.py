@@ -1,4 +1,4 @@
-#!/usr/bin/env python
+#!/usr/bin/env python3
 """Starts grids one after another, in a private network namespace, with master ports (and link ports,
 if asked for) in the range from which the system picks source ports. Counts the servers that could
 not start and the grids whose servers did not all connect.
@@ -7,25 +7,24 @@ not start and the grids whose servers did not all connect.
     python3 tests/network/ports.py --grids 20 --size 50 --base-port 40000 --range "40000 40999"
 
 Needs `./build` and Linux with `unshare`. Exits with status 0 only if nothing failed."""
-from __future__ import print_function
-
 import argparse
 import collections
 import os
-import signal
 import socket
 import subprocess
 import sys
 import time
+from pathlib import Path
 
-HERE = os.path.dirname(os.path.abspath(__file__))
-BINARY = os.path.join(HERE, '..', '..', 'target', 'release', 'chatroom')
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / 'tools/kit'))
+
+from kit import PROGRAM, Master, Servers, until
+
+# Dials come from this address, so only here can their ports collide with those of servers.
 HOST = '127.0.0.1'
 INSIDE = 'CHATROOM_TEST_INSIDE'
 # The time limit in seconds for a server to answer, and for all servers to connect.
 TIMEOUT = 3.0
-
-
 # The ports at which a connection of ours was connected to itself.
 SELF_CONNECTIONS = []
 
@@ -50,84 +49,62 @@ def connect(port):
     return sock
 
 
-def ask(sock, line):
-    """Returns a server's answer, or an empty one if the connection ended."""
-    try:
-        sock.sendall(line + b'\n')
-        answer = b''
-        while not answer.endswith(b'\n'):
-            piece = sock.recv(65536)
-            if not piece:
-                return b''
-            answer += piece
-        return answer.strip()
-    except (OSError, socket.error):
-        return b''
-
-
-class Grid(object):
+class Grid(Servers):
     """Running servers, and what went wrong with them."""
 
     def __init__(self, options):
-        self.options = options
-        self.servers = []
-        self.masters = []
-        self.faults = []
+        super().__init__(options.size, options.binary)
+        self.options, self.masters, self.faults = options, [], []
 
-    def start(self, number):
+    def command(self, number):
         options = self.options
-        port = options.master_ports + number
-        command = [options.binary, 'serve', str(number), str(options.size), str(port),
-                   '--base-port', str(options.base_port), '--runtime', options.runtime]
-        server = subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE)
-        self.servers.append(server)
-        if not options.at_once:
-            self.wait_for_server(number)
+        return [self.program, 'serve', str(number), str(self.count), str(options.master_ports + number),
+                '--base-port', str(options.base_port), '--runtime', options.runtime]
 
-    def wait_for_server(self, number):
-        """Waits until a server answers."""
-        end = time.time() + TIMEOUT
-        while time.time() < end:
-            if self.servers[number].poll() is not None:
-                said = self.servers[number].stderr.read().decode('utf-8', 'replace')
-                self.faults.append('ended: ' + said.split('\n')[0])
-                return
-            sock = connect(self.options.master_ports + number)
-            if sock is not None:
-                if ask(sock, b'alive'):
-                    self.masters.append(sock)
-                    return
-                sock.close()
-            time.sleep(0.001)
-        self.faults.append('no answer within %g s' % TIMEOUT)
+    def has_answered_or_ended(self, number):
+        server = self.processes[number]
+        if server.poll() is not None:
+            self.faults.append('ended: ' + server.stderr.readline().decode('utf-8', 'replace').strip())
+            return True
+        sock = connect(self.options.master_ports + number)
+        if sock is None:
+            return False
+        master = Master(sock, TIMEOUT)
+        try:
+            master.alive()
+        except OSError:
+            master.close()
+            return False
+        self.masters.append(master)
+        return True
 
-    def wait_connected(self):
-        """Waits until every server lists every other one."""
-        all_ids = b'alive ' + b','.join(str(i).encode() for i in range(self.options.size))
-        end = time.time() + TIMEOUT
-        for sock in self.masters:
-            while ask(sock, b'alive') != all_ids:
-                if time.time() > end:
-                    self.faults.append('not connected within %g s' % TIMEOUT)
-                    return
-                time.sleep(0.005)
+    def have_all_listed_all(self):
+        """Asks each server until it has listed all others once. On a busy machine, that may not last."""
+        while self.masters and self.masters[0].alive() == list(range(self.count)):
+            self.masters.pop(0).close()
+        return not self.masters
 
-    def end(self):
-        for sock in self.masters:
-            sock.close()
-        for server in self.servers:
-            if server.poll() is None:
-                server.send_signal(signal.SIGTERM)
-        end = time.time() + TIMEOUT
-        for server in self.servers:
-            while server.poll() is None and time.time() < end:
-                time.sleep(0.001)
-            if server.poll() is None:
-                server.kill()
-                self.faults.append('did not end')
-            server.wait()
-            server.stdin.close()
-            server.stderr.close()
+    def wait(self, holds, what):
+        try:
+            until(holds, what, TIMEOUT)
+        except (AssertionError, OSError) as fault:
+            self.faults.append(str(fault))
+
+    def check(self):
+        numbers = range(self.count)
+        for group in [numbers] if self.options.at_once else [[number] for number in numbers]:
+            for number in group:
+                self.start(number, stderr=subprocess.PIPE)
+            for number in group:
+                self.wait(lambda: self.has_answered_or_ended(number), 'a server answers')
+        if not self.faults:
+            self.wait(self.have_all_listed_all, 'all are connected')
+        for master in self.masters:
+            master.close()
+        servers = self.processes.values()
+        for server in servers:
+            server.terminate()
+        self.wait(lambda: all(server.poll() is not None for server in servers), 'all servers end')
 
 
 def run(options):
@@ -137,17 +114,8 @@ def run(options):
     failed = 0
     begin = time.time()
     for _ in range(options.grids):
-        grid = Grid(options)
-        try:
-            for number in range(options.size):
-                grid.start(number)
-            if options.at_once:
-                for number in range(options.size):
-                    grid.wait_for_server(number)
-            if not grid.faults:
-                grid.wait_connected()
-        finally:
-            grid.end()
+        with Grid(options) as grid:
+            grid.check()
         failed += bool(grid.faults)
         faults.update(grid.faults)
     print('%d connections to ports without a listener reached themselves' % len(SELF_CONNECTIONS))
@@ -169,7 +137,7 @@ def main():
     parser.add_argument('--master-ports', type=int, default=40000)
     parser.add_argument('--at-once', action='store_true',
                         help='start all servers before the first is waited for')
-    parser.add_argument('--binary', default=BINARY)
+    parser.add_argument('--binary', default=PROGRAM)
     options = parser.parse_args()
     if os.environ.get(INSIDE):
         subprocess.check_call(['ip', 'link', 'set', 'lo', 'up'])

@@ -19,6 +19,16 @@ from kit import PROGRAM, wait_connected
 SKIPPED = 77
 
 
+class Routed(emulator.Hosts):
+    """Servers without a grid's file."""
+
+    def command(self, number, *options):
+        addresses = [host.address + ':3000' for host in self.network.hosts]
+        routes = ','.join('%d=%s' % route for route in enumerate(addresses))
+        return [self.program, 'serve', str(number), '2', '10000', '--route', routes,
+                '--listen', addresses[number], '--expose', '--insecure', *options]
+
+
 def check(options):
     try:
         network = emulator.Network(2)
@@ -26,19 +36,9 @@ def check(options):
         print('SKIPPED: cannot create the network: %s' % error)
         return SKIPPED
     network.set(delay=options.delay / 1000.0, rate=options.rate)
-    routes = ','.join('%d=%s:3000' % (i, host.address) for i, host in enumerate(network.hosts))
-    servers = []
-    for number, host in enumerate(network.hosts):
-        command = [options.binary, 'serve', str(number), '2', '10000', '--route', routes,
-                   '--listen', host.address + ':3000', '--expose', '--insecure',
-                   '--runtime', options.runtime]
-        servers.append(host.start(command, stderr=subprocess.PIPE))
-    try:
-        return stop_one(options, network.hosts, servers)
-    finally:
-        for server in servers:
-            server.kill()
-            server.wait()
+    with Routed(network, options.binary) as servers:
+        servers.start_all('--runtime', options.runtime, stderr=subprocess.PIPE)
+        return stop_one(options, network.hosts, servers.processes)
 
 
 def stop_one(options, hosts, servers):
@@ -51,8 +51,7 @@ def stop_one(options, hosts, servers):
     masters[stops].alive()
     begin = time.time()
     servers[stops].send_signal(signal.SIGTERM)
-    while servers[stops].poll() is None:
-        time.sleep(0.001)
+    servers[stops].wait()
     took, status = time.time() - begin, servers[stops].returncode
     stderr = servers[stops].stderr.read().decode('utf-8', 'replace').strip()
     # Time for everything that is still under way.
