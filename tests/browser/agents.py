@@ -1,7 +1,6 @@
 """Uses the page of `chatroom up` on grids with agents: `agents.py BINARY [SHOTS]`, with AXE as for up.py."""
 
 import json
-import os
 import pathlib
 import re
 import subprocess
@@ -9,10 +8,12 @@ import sys
 import tempfile
 import unittest
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/kit"))
+
 from driver import ELEMENT, TIMEOUT, Browser
+from kit import Servers
 from up import AXE, BINARY, SHOTS, Grid, ask
 
-HOST = "127.%d.%d.4" % (64 | os.getpid() >> 8 & 63, os.getpid() & 255)
 # The cells of each hop, and the replicas in each box.
 WAY = "[...document.querySelectorAll('#way tbody tr')].map((row) => [...row.cells].map((cell) => cell.textContent))"
 BOXES = "[...document.querySelectorAll('.box')].map((box) => [...box.querySelectorAll('.replica')].map((one) => one.firstChild.data.replace('★ ', '')))"
@@ -76,13 +77,11 @@ class Agents(unittest.TestCase):
         return subprocess.run([BINARY, "sim", *command, plan], capture_output=True, text=True, timeout=TIMEOUT, check=False).stdout
 
     def test_a_grid_of_own_agents_shows_its_boxes_and_the_way_of_a_request(self):
-        file = self.folder / "shop.toml"
-        file.write_text((pathlib.Path(__file__).resolve().parents[2] / "examples/shop/shop.toml").read_text().replace("127.0.0.1", HOST))
-        servers = [subprocess.Popen([BINARY.parent / "examples/shop", "serve", str(id), "--grid", file, "--state", self.folder, "--log", "off"]) for id in range(3)]
-        for server in servers:
-            self.addCleanup(server.wait)
-            self.addCleanup(server.kill)
-        self.show("--grid", str(file))
+        servers = Servers(3, BINARY.parent / "examples/shop")
+        self.addCleanup(servers.close)
+        servers.file.write_text((pathlib.Path(__file__).resolve().parents[2] / "examples/shop/shop.toml").read_text().replace("127.0.0.1", servers.host))
+        servers.start_all("--state", "state", "--log", "off")
+        self.show("--grid", servers.file)
         self.assertEqual(self.browser.run("return " + BOXES), [["till", "stock/0", "stock/1", "stock/2", "stock/3", "receipts"]] * 3)
         self.assertRegex(self.text("tree"), "^shop .*till.*sends to receipts, stock.*type stock · 3 voters · 4 shardsstock/0on .*★")
         self.ask("stock", "add <i>tea</i> 1")

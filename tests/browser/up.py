@@ -19,7 +19,10 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/kit"))
+
 from driver import TIMEOUT, Browser
+from kit import Servers, until
 
 BINARY = pathlib.Path(sys.argv[1]).resolve()
 SHOTS = pathlib.Path(sys.argv[2]).resolve() if len(sys.argv) > 2 else None
@@ -155,10 +158,7 @@ class Page(PageTest):
         before = set(self.grid.servers())
         self.browser.click(do % "restart")
         self.wait("document.getElementById('who-state').textContent.includes('incarnation')", "it is running")
-        end = time.monotonic() + TIMEOUT
-        while len(set(self.grid.servers()) - before) != 1 and time.monotonic() < end:
-            time.sleep(0.05)
-        self.assertEqual(len(set(self.grid.servers()) - before), 1, "another process took its place")
+        until(lambda: len(set(self.grid.servers()) - before) == 1, "another process took its place", TIMEOUT)
         self.wait_state("up")
         self.browser.click("#isolate")
         self.wait_suspected(4)
@@ -518,21 +518,16 @@ class Foreign(unittest.TestCase):
 class ExternalGrid(unittest.TestCase):
     """Grids that `chatroom up` did not start."""
 
-    HOST = "127.%d.%d.3" % (64 | os.getpid() >> 8 & 63, os.getpid() & 255)
-
     def setUp(self):
-        folder = tempfile.TemporaryDirectory()
-        self.addCleanup(folder.cleanup)
-        self.folder = pathlib.Path(folder.name)
+        self.servers = Servers(3, BINARY)
+        self.addCleanup(self.servers.close)
+        self.folder = self.servers.folder
         self.browser = Browser().__enter__()
         self.addCleanup(self.browser.__exit__)
 
     def serve(self, server):
-        process = subprocess.Popen([
-            BINARY, "serve", "--grid", self.folder / "grid.toml", "--id", str(server), "--record", self.folder / ("%d.chatrec" % server)])
-        self.addCleanup(process.wait)
-        self.addCleanup(process.kill)
-        return process
+        self.servers.start(server, "--record", "%d.chatrec" % server)
+        return self.servers.processes[server]
 
     def show(self, *options):
         grid = Grid(*options)
@@ -555,13 +550,12 @@ class ExternalGrid(unittest.TestCase):
         return self.browser.run("return [...document.querySelectorAll('[data-may], #peers button')].filter((one) => one.offsetParent).map((one) => one.id || one.dataset.do)")
 
     def test_an_external_grid_and_its_recordings_are_shown(self):
-        tables = ['[[server]]\nid = %d\nlisten = "%s:%d"\nmasters = "%s:%d"\n' % (id, self.HOST, 3000 + id, self.HOST, 10000 + id) for id in range(3)]
-        (self.folder / "grid.toml").write_text('name = "office"\n' + "".join(tables))
+        self.servers.write()
         servers = [self.serve(id) for id in range(3)]
-        grid = self.show("--grid", str(self.folder / "grid.toml"))
+        grid = self.show("--grid", self.servers.file)
         for server in range(3):
             self.wait_state(server, "up")
-        self.assertIn("office", self.browser.run("return document.getElementById('about').textContent"))
+        self.assertIn("· test", self.browser.run("return document.getElementById('about').textContent"))
         self.assertEqual(self.buttons(), ["speak"])
         self.browser.type("#words", "hello office\ue007")
         self.logged("hello office", 3)

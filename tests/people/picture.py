@@ -6,15 +6,14 @@ Run ./build first. Needs Debian's packages irssi, tmux, chromium, chromium-drive
 import pathlib
 import subprocess
 import sys
-import tempfile
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests/browser"))
+sys.path[:0] = [str(ROOT / "tests/browser"), str(ROOT / "tools/kit")]
 from driver import Browser  # noqa: E402
+from kit import PROGRAM, Servers  # noqa: E402
 
 TARGET = sys.argv[1]
-BINARY = str(ROOT / "target/release/chatroom")
 HOST, GATEWAY = "127.0.0.77", 6667
 COLUMNS, ROWS = 64, 15
 FRAME = 0.25  # seconds
@@ -44,17 +43,15 @@ def open_terminal(name, *command):
     tmux("new-session", "-d", "-s", name, "-x", str(COLUMNS), "-y", str(ROWS), *command)
 
 
-def start(*words):
-    return subprocess.Popen([BINARY, *words, "--log", "off"], env={})
-
-
-with tempfile.TemporaryDirectory() as folder, Browser() as browser:
-    servers = [start("serve", str(id), "3", str(10000 + id), "--host", HOST) for id in range(3)]
+with Servers(3) as servers, Browser() as browser:
+    # The picture shows the address.
+    servers.host, folder = HOST, servers.folder
+    servers.start_all("--log", "off")
     ports = ["%s:%d" % (HOST, 10000 + id) for id in range(3)]
-    gateway = start("irc", "--listen", "%s:%d" % (HOST, GATEWAY), ports[1], ports[2])
+    gateway = subprocess.Popen([PROGRAM, "irc", "--listen", "%s:%d" % (HOST, GATEWAY), *ports[1:], "--log", "off"], env={})
     try:
         time.sleep(1)
-        open_terminal("ann", BINARY, "chat", "--as", "ann", ports[0], ports[2])
+        open_terminal("ann", PROGRAM, "chat", "--as", "ann", ports[0], ports[2])
         pathlib.Path(folder, "config").write_text(IRSSI)
         open_terminal("bob", "irssi", "--home", folder, "--connect", HOST, "--port", str(GATEWAY), "--nick", "bob")
         time.sleep(2)
@@ -67,7 +64,7 @@ with tempfile.TemporaryDirectory() as folder, Browser() as browser:
         files = []
         for who, text, frames in SCRIPT:
             if who == "kill":
-                servers[0].kill()
+                servers.kill(0)
             else:
                 tmux("send-keys", "-t", who, "-l", text)
             for _ in range(frames):
@@ -82,6 +79,5 @@ with tempfile.TemporaryDirectory() as folder, Browser() as browser:
         subprocess.run(["img2webp", "-loop", "0", "-lossy", "-q", "60", "-m", "4", "-d", "300", *files, "-o", TARGET], check=True)
     finally:
         subprocess.run(["tmux", "-L", "picture", "kill-server"], capture_output=True, check=False)
-        for process in [gateway, *servers]:
-            process.kill()
-            process.wait()
+        gateway.kill()
+        gateway.wait()
