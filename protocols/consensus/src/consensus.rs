@@ -592,7 +592,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         if let Some(ballot) = self.role.ballot() {
             self.out.push(Output::Deposed(ballot));
         }
-        if matches!(self.role, Role::Scouting(_)) {
+        if self.role.has_failed(self.log.frontier()) {
             self.back_off(now);
             self.election.failed_ballots += 1;
         }

@@ -62,6 +62,8 @@ pub(crate) struct Promises<V> {
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Leader<V> {
     pub(crate) ballot: Ballot,
+    /// The frontier when it began to lead.
+    first: u64,
     /// The next slot to propose.
     pub(crate) next: u64,
     /// The first slot for which no earlier leader can have had a value decided.
@@ -91,6 +93,16 @@ impl<V: Value> Role<V> {
             Self::Follower | Self::PreVoting { .. } => None,
             Self::Scouting(scout) => Some(scout.ballot),
             Self::Leading(leader) => Some(leader.ballot),
+        }
+    }
+
+    /// Returns whether its ballot would have been in vain if it ended now: it has not won, or nothing was
+    /// decided of what it proposed. Promises may take so long that the next candidate is already on its way.
+    pub(crate) fn has_failed(&self, frontier: u64) -> bool {
+        match self {
+            Self::Follower | Self::PreVoting { .. } => false,
+            Self::Scouting(_) => true,
+            Self::Leading(leader) => leader.first == frontier && !leader.commanders.is_empty(),
         }
     }
 
@@ -137,6 +149,7 @@ impl<V: Value> Leader<V> {
         let last = last.max(log.range(from).last().map(|(slot, _)| slot));
         Self {
             ballot: scout.ballot,
+            first: from,
             next: from,
             first_new: last.map_or(from, |last| from.max(last.saturating_add(1))),
             promises: scout.promises,

@@ -30,8 +30,8 @@
 //! if its server loses the majority, or if it learns that it needs a snapshot.
 //!
 //! A server that has promised a ballot supports no other candidate while the disks may still be
-//! busy with it. All other waits grow with the suspicion timeout, and double with every failed
-//! attempt.
+//! busy with it. All other waits grow with the suspicion timeout, and double with every ballot
+//! that ends before it has decided anything.
 //!
 //! # A new leader
 //! A server stores its ballot before it asks for promises: otherwise two of its incarnations could
