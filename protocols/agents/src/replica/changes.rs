@@ -12,6 +12,10 @@ use alloc::vec::Vec;
 use chatroom_consensus::{ALPHA, Attempt, Change, Members, Message};
 use chatroom_machine::Instant;
 
+/// How many pieces may be on their way to a group before one that was sent already waits for its turn. Every
+/// new leader and table has all of them repeated, and a narrow link would carry little but these copies.
+const MAX_REPEATED: usize = 64;
+
 /// What a leader knows of its orders besides the state.
 #[derive(Debug, Default)]
 pub(super) struct Duties {
@@ -28,12 +32,16 @@ struct Sending {
     arrived: u64,
     /// Whether the next piece is on its way.
     is_sent: bool,
+    /// Whether it was sent before.
+    is_repeated: bool,
 }
 
 impl Duties {
     /// Has the next piece of every bucket sent again.
     pub(super) fn send_again(&mut self) {
-        self.sending.values_mut().for_each(|it| it.is_sent = false);
+        for it in self.sending.values_mut() {
+            it.is_repeated |= core::mem::take(&mut it.is_sent);
+        }
     }
 }
 
@@ -133,12 +141,21 @@ impl Replica {
             moves.leaving.contains_key(bucket) && moves.count(*bucket) == *count
         };
         duties.sending.retain(|key, _| is_leaving(key));
+        let mut on_their_way: BTreeMap<_, usize> = BTreeMap::new();
+        for ((bucket, _), sending) in &duties.sending {
+            *on_their_way.entry(moves.leaving[bucket].to).or_default() +=
+                usize::from(sending.is_sent);
+        }
         for (&bucket, leaving) in &moves.leaving {
             let count = moves.count(bucket);
             let sending = duties.sending.entry((bucket, count)).or_default();
-            if sending.arrived == ALL || core::mem::replace(&mut sending.is_sent, true) {
+            let on_their_way = on_their_way.entry(leaving.to).or_default();
+            let waits = sending.is_repeated && *on_their_way >= MAX_REPEATED;
+            if sending.arrived == ALL || sending.is_sent || waits {
                 continue;
             }
+            sending.is_sent = true;
+            *on_their_way += 1;
             let rest = leaving
                 .bytes
                 .get(sending.arrived as usize..)
@@ -171,7 +188,10 @@ impl Replica {
         let Some(sending) = sending.filter(|it| it.arrived != arrived && it.arrived != ALL) else {
             return;
         };
-        (sending.arrived, sending.is_sent) = (arrived, false);
+        *sending = Sending {
+            arrived,
+            ..Sending::default()
+        };
         self.duties.sent = Attempt::first(now);
         if arrived == ALL {
             let mut entry = Vec::new();
