@@ -288,7 +288,7 @@ impl Turn<'_> {
     /// # Panics
     /// Like all ways to send, if there are more than [`MAX_MESSAGE`] bytes.
     pub fn reply(&mut self, message: impl Into<Vec<u8>>) {
-        self.answer(&self.sender.clone(), message);
+        self.answer(self.sender, message);
     }
 
     /// Answers a sender of this message or an earlier one.

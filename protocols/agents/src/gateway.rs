@@ -25,6 +25,11 @@ const OVERHEAD: usize = 128;
 const MAX_UNANSWERED: usize = 1_024;
 /// The size in bytes beyond which a letter gets no more messages.
 const RUN: usize = 16 << 10;
+/// From how many places with messages on their way each place gets its next ones only with the answers to
+/// those. Otherwise a client that alternates between many agents has a slot decided for nearly each message.
+const CROWD: usize = 8;
+/// How many messages are worth a letter even then.
+const WORTH: usize = 64;
 /// How many times longer a message may wait while its agent has a leader or elects one: the disks or
 /// links are just slow.
 const WITH_LEADER: u64 = 16;
@@ -53,7 +58,9 @@ pub(crate) struct Gateway {
     /// The last request whose answer this server may have missed, because its replicas changed.
     doubtful: u64,
     pub(crate) streams: BTreeMap<Place, Stream>,
-    /// The places with messages that were not sent yet.
+    /// How many of them have messages that wait.
+    busy: usize,
+    /// The places with messages that may be due to be sent.
     pub(crate) unsent: Vec<Place>,
     /// The last answer of each place that this server was sent.
     answered: BTreeMap<Place, Position>,
@@ -82,14 +89,46 @@ pub(crate) struct Stream {
     /// How many of the last ones were not sent yet.
     unsent: usize,
     sent: Attempt,
+    /// Their texts, from the offset `dropped` among all that it ever had.
+    texts: Vec<u8>,
+    dropped: u64,
 }
 
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) number: u64,
     request: u64,
-    message: Vec<u8>,
+    /// The offset and the length of its text.
+    text: (u64, usize),
     since: Instant,
+}
+
+impl Stream {
+    fn text(&self, of: &Waiting) -> &[u8] {
+        &self.texts[(of.text.0 - self.dropped) as usize..][..of.text.1]
+    }
+
+    /// Returns whether anything was sent that still waits.
+    fn is_under_way(&self) -> bool {
+        self.waiting.len() > self.unsent
+    }
+
+    /// Removes the message of a request, and returns its length.
+    fn remove(&mut self, request: u64) -> Option<usize> {
+        let at = find(&self.waiting, request, |it| it.request)?;
+        let (_, length) = self.waiting.remove(at)?.text;
+        match self.waiting.front() {
+            None => (self.texts, self.dropped) = (Vec::new(), 0),
+            Some(first) => {
+                let unused = (first.text.0 - self.dropped) as usize;
+                if unused > self.texts.len() / 2 {
+                    self.texts.drain(..unused);
+                    self.dropped = first.text.0;
+                }
+            }
+        }
+        Some(length)
+    }
 }
 
 impl Gateway {
@@ -191,30 +230,42 @@ impl Gateway {
             waiting: VecDeque::new(),
             unsent: 0,
             sent: Attempt::default(),
+            texts: Vec::new(),
+            dropped: 0,
         });
         if stream.waiting.is_empty() {
+            self.busy += 1;
             stream.sent = Attempt::first(now);
         }
         stream.last.number += 1;
         stream.waiting.push_back(Waiting {
             number: stream.last.number,
             request,
-            message: message.to_vec(),
+            text: (stream.dropped + stream.texts.len() as u64, message.len()),
             since: now,
         });
+        stream.texts.extend_from_slice(message);
         self.size += message.len() + OVERHEAD;
         self.is_full |= self.size >= MAX_WAITING;
         stream.unsent += 1;
-        if stream.unsent == 1 {
+        if stream.unsent == 1 || stream.unsent == WORTH {
             self.unsent.push(place);
         }
         request
     }
 
-    /// Sends what was submitted.
-    pub(crate) fn flush(&mut self, parcels: &mut Vec<Parcel>) {
+    /// Sends what was submitted, as far as it is due.
+    pub(crate) fn flush(&mut self, now: Instant, parcels: &mut Vec<Parcel>) {
         for place in core::mem::take(&mut self.unsent) {
-            let count = self.streams.get(&place).map_or(0, |it| it.unsent);
+            let Some(stream) = self.streams.get_mut(&place) else {
+                continue;
+            };
+            let count = stream.unsent;
+            if !stream.is_under_way() {
+                stream.sent = Attempt::first(now);
+            } else if self.busy >= CROWD && count < WORTH {
+                continue;
+            }
             self.send(place, count, parcels);
         }
     }
@@ -229,18 +280,20 @@ impl Gateway {
         let skip = stream.waiting.len().saturating_sub(count);
         let before = skip.checked_sub(1).and_then(|at| stream.waiting.get(at));
         let mut after = before.map_or(0, |it| it.number);
-        let (mut waiting, mut more) = (stream.waiting.range(skip..).peekable(), Vec::new());
+        let mut waiting = stream.waiting.range(skip..).peekable();
+        let others = waiting.len().saturating_sub(1);
+        let mut more = Vec::with_capacity(RUN.min(others * OVERHEAD));
         while let Some(first) = waiting.next() {
-            let mut last = first;
+            let (mut last, body) = (first, stream.text(first));
             more.clear();
-            while first.message.len() + more.len() < RUN
+            while body.len() + more.len() < RUN
                 && let Some(next) = waiting.next_if(|it| it.number == last.number + 1)
             {
                 more.number(next.request - last.request);
-                more.bytes(&next.message);
+                more.bytes(stream.text(next));
                 last = next;
             }
-            let mut entry = Vec::with_capacity(first.message.len() + more.len() + 64);
+            let mut entry = Vec::with_capacity(body.len() + more.len() + 64);
             Entry::Letter(Letter {
                 bucket: place.bucket,
                 from: Party::Server(self.server),
@@ -251,7 +304,7 @@ impl Gateway {
                 after,
                 port: "",
                 sender: self.sender(first.request),
-                body: &first.message,
+                body,
                 more: (last.number - first.number, &more),
             })
             .write(&mut entry);
@@ -310,12 +363,18 @@ impl Gateway {
         let Some((conn, place)) = self.requests.get(request).copied() else {
             return;
         };
-        if let Some(stream) = place.and_then(|place| self.streams.get_mut(&place))
-            && let Some(at) = find(&stream.waiting, request, |it| it.request)
-            && let Some(waiting) = stream.waiting.remove(at)
+        if let Some(place) = place
+            && let Some(stream) = self.streams.get_mut(&place)
+            && let Some(length) = stream.remove(request)
         {
             stream.sent.reset();
-            self.size -= waiting.message.len() + OVERHEAD;
+            stream.unsent = stream.unsent.min(stream.waiting.len());
+            if stream.waiting.is_empty() {
+                self.busy -= 1;
+            } else if !stream.is_under_way() {
+                self.unsent.push(place);
+            }
+            self.size -= length + OVERHEAD;
             self.is_full &= self.size > MAX_WAITING / 2;
         }
         let Some(conn) = conn else {
@@ -430,5 +489,59 @@ impl Gateway {
         let error = Reply::Error(ErrorCode::Uncertain, why.into());
         let complete = |request| self.complete(request, error.clone());
         late.into_iter().flat_map(complete).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the messages of each letter that is due.
+    fn letters(gateway: &mut Gateway) -> Vec<Vec<u8>> {
+        let mut parcels = Vec::new();
+        gateway.flush(Instant::ZERO, &mut parcels);
+        let texts = |parcel: Parcel| {
+            let Content::Letter(entry) = parcel.content else {
+                panic!("{parcel:?}");
+            };
+            let Some(Entry::Letter(mut letter)) = Entry::read(&mut &*entry) else {
+                panic!("{entry:?}");
+            };
+            let mut texts = letter.body.to_vec();
+            while letter.advance().is_some() {
+                texts.extend(letter.body);
+            }
+            texts
+        };
+        parcels.into_iter().map(texts).collect()
+    }
+
+    fn submit(gateway: &mut Gateway, agent: usize, text: &[u8]) -> u64 {
+        let (agent, bucket) = (agent as u64, 0);
+        gateway.submit(Instant::ZERO, (None, text), Place { agent, bucket })
+    }
+
+    #[test]
+    fn in_a_crowd_messages_wait_for_earlier_answers() {
+        for places in [CROWD - 1, CROWD, CROWD + 1] {
+            let gateway = &mut Gateway::new(0, 1);
+            let first: Vec<_> = (0..places).map(|it| submit(gateway, it, b"a")).collect();
+            assert_eq!(letters(gateway).len(), places);
+            submit(gateway, 0, b"b");
+            if places < CROWD {
+                assert_eq!(letters(gateway), [b"b"]);
+                continue;
+            }
+            assert!(letters(gateway).is_empty());
+            submit(gateway, 0, b"c");
+            gateway.handle_answers([(1, first[0], None)].into());
+            assert_eq!(letters(gateway), [b"bc"]);
+            for _ in 1..WORTH {
+                submit(gateway, 0, b"d");
+                assert!(letters(gateway).is_empty());
+            }
+            submit(gateway, 0, b"d");
+            assert_eq!(letters(gateway), [[b'd'; WORTH]]);
+        }
     }
 }

@@ -10,6 +10,8 @@ use alloc::vec::Vec;
 
 /// The length of the parts of a snapshot, in bytes.
 const PIECE: usize = 1 << 20;
+/// As how many bytes the smallest checkpoint counts: it takes time too.
+const LEAST: usize = 2 << 10;
 
 /// Whose records they are: a replica's, or the server's own.
 pub(crate) type Owner = u64;
@@ -84,13 +86,6 @@ pub(crate) struct Recovery {
     pub(crate) groups: BTreeMap<Owner, Recovered>,
 }
 
-fn begin(tag: u8, owner: Owner) -> Vec<u8> {
-    let mut record = Vec::new();
-    record.push(tag);
-    record.number(owner);
-    record
-}
-
 impl Recovery {
     /// Handles a record. Returns whether it is valid.
     fn read(&mut self, position: u64, mut record: &[u8]) -> Option<()> {
@@ -154,13 +149,16 @@ impl Journal {
         &mut self,
         group: Owner,
         what: ToStore,
-        mut store: impl FnMut(&[u8]) -> u64,
+        mut store: impl FnMut(Vec<u8>) -> u64,
     ) {
         let mut write = |tag, body: &[u8]| {
-            let mut record = begin(tag, group);
+            let mut record = Vec::with_capacity(body.len() + 11);
+            record.push(tag);
+            record.number(group);
             record.extend_from_slice(body);
-            let position = store(&record);
-            self.push(position, record.len());
+            let length = record.len();
+            let position = store(record);
+            self.push(position, length);
             position
         };
         match what {
@@ -245,15 +243,63 @@ impl Journal {
         (counts, from.map(|from| from - 1))
     }
 
-    /// Returns the group that should store a checkpoint, because too much of the log is not needed.
-    pub(crate) fn oldest(&self) -> Option<Owner> {
+    /// Returns the groups that should store a checkpoint, because too much of the log is not needed: that with
+    /// the oldest records, and small ones behind it, which share its sync.
+    pub(crate) fn oldest(&self) -> Vec<Owner> {
         if self.size <= 2 * self.needed_size + self.slack {
-            return None;
+            return Vec::new();
         }
-        let (group, _) = self.needed.iter().min_by_key(|(_, needed)| needed.from)?;
-        let is_stored =
-            self.open.contains_key(group) || self.checkpoints.iter().any(|(.., it)| it == group);
-        let is_deleted = self.deleted.iter().any(|(_, it)| it == group);
-        (!is_stored && !is_deleted).then_some(*group)
+        let is_free = |group: &Owner| {
+            !self.open.contains_key(group)
+                && !self.checkpoints.iter().any(|(.., it)| it == group)
+                && !self.deleted.iter().any(|(_, it)| it == group)
+        };
+        let first = self.needed.iter().min_by_key(|(_, needed)| needed.from);
+        if !first.is_some_and(|(group, _)| is_free(group)) {
+            return Vec::new();
+        }
+        let mut groups: Vec<_> = self.needed.iter().collect();
+        groups.sort_by_key(|(_, needed)| needed.from);
+        let mut size = 0;
+        let fitting = groups.into_iter().take_while(|(group, needed)| {
+            let is_first = size == 0;
+            size += needed.size.max(LEAST);
+            is_first || size <= self.slack / 4 && is_free(group)
+        });
+        fitting.map(|(group, _)| *group).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn store(journal: &mut Journal, group: Owner, what: ToStore) {
+        let mut positions = journal.end()..;
+        journal.store(group, what, |_| positions.next().unwrap());
+    }
+
+    fn checkpoint(journal: &mut Journal, group: Owner, size: usize) {
+        store(journal, group, ToStore::Begin);
+        store(journal, group, ToStore::End(size));
+    }
+
+    #[test]
+    fn small_groups_share_a_checkpoints_sync() {
+        let mut journal = Journal::new(16 * LEAST);
+        for (group, size) in (0..).zip([1, 1, 1, 1, 1, 5 * LEAST, 1]) {
+            checkpoint(&mut journal, group, size);
+        }
+        journal.stored(journal.end());
+        assert_eq!(journal.oldest(), []);
+        store(&mut journal, 6, ToStore::Note(alloc::vec![0; 40 * LEAST]));
+        for (groups, size) in [(&[0, 1, 2, 3][..], 1), (&[4], 1), (&[5], 5 * LEAST)] {
+            assert_eq!(journal.oldest(), groups);
+            for group in groups {
+                checkpoint(&mut journal, *group, size);
+            }
+            assert_eq!(journal.oldest(), [], "until they are durable");
+            journal.stored(journal.end());
+        }
     }
 }

@@ -143,7 +143,7 @@ impl Proposals {
             return None;
         }
         self.last = self.time(now);
-        let mut value = Vec::new();
+        let mut value = Vec::with_capacity(self.size.min(VALUE) + 16);
         value.number(self.last);
         if self.needs_settings(state, scope) {
             self.settings = Some(scope.group.version);

@@ -30,6 +30,9 @@ use snapshots::Snapshots;
 /// doubles.
 pub(crate) const RESEND: Duration = Duration::from_millis(300);
 
+/// The usual size in bytes of a message or record, without its value.
+const HEAD: usize = 24;
+
 /// How messages become effective.
 #[derive(Debug)]
 enum Log {
@@ -661,6 +664,8 @@ impl Replica {
     fn apply(&mut self, here: Here<'_>, slot: u64, value: &[u8], wishes: &mut Wishes) {
         let mut effects = Effects {
             observed: (here.observes && *here.scope.agent.name != *TABLE).then(Vec::new),
+            server: here.server,
+            answers: core::mem::take(&mut wishes.answers),
             ..Effects::default()
         };
         if self.state.waiting == 0 {
@@ -669,11 +674,7 @@ impl Replica {
         self.size += value.len() as u64;
         self.state.apply(here.scope, slot, value, &mut effects);
         self.proposals.advance(here.now, self.state.now);
-        for (server, incarnation, request, text) in effects.answers {
-            if server == here.server {
-                wishes.answers.push((incarnation, request, text));
-            }
-        }
+        wishes.answers = effects.answers;
         for observed in effects.observed.into_iter().flatten() {
             wishes.events.push(AgentsEvent::Handled {
                 agent: Arc::clone(&here.scope.agent.name),
@@ -758,7 +759,7 @@ fn misses_voter(consensus: &Consensus<Bytes, Rule>) -> bool {
 fn send(here: Here<'_>, to: u32, message: &ToReplica, wishes: &mut Wishes) {
     let seat = here.scope.group.seats.get(to as usize);
     if let Some(seat) = seat.filter(|seat| seat.since.is_some()) {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(HEAD);
         bytes.number(here.generation);
         message.write(&mut bytes);
         wishes.messages.push((here.group, seat.server, bytes));
@@ -766,7 +767,7 @@ fn send(here: Here<'_>, to: u32, message: &ToReplica, wishes: &mut Wishes) {
 }
 
 fn encode(record: &Record<Bytes>) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(HEAD);
     write_record(&mut bytes, record);
     bytes
 }

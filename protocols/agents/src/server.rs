@@ -494,7 +494,7 @@ impl Agents {
             self.grant(cx);
             if !self.gateway.unsent.is_empty() {
                 let mut parcels = Vec::new();
-                self.gateway.flush(&mut parcels);
+                self.gateway.flush(cx.now(), &mut parcels);
                 self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
             }
             if let Some((hops, parcel)) = self.parcels.pop_front() {
@@ -513,7 +513,7 @@ impl Agents {
         if self.tends_table() {
             self.ticks_at.get_or_insert(cx.now() + TICK);
         }
-        while let Some(id) = self.journal.oldest() {
+        for id in self.journal.oldest() {
             self.store_again(cx, id);
         }
         for peer in 0..self.peers.len() as u32 {

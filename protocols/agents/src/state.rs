@@ -110,9 +110,11 @@ pub(crate) enum Mail {
 /// What follows from entries that were applied, for the replica.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
-    /// Answers to the messages of clients of servers with a replica, after the server, its incarnation and
-    /// the request. Each server applies the log itself, so these need not be sent.
-    pub(crate) answers: Vec<(u32, u64, u64, Option<Vec<u8>>)>,
+    /// The server of the replica.
+    pub(crate) server: u32,
+    /// Answers to the messages of its clients, after its incarnation and the request. Each server with a
+    /// replica applies the log itself, so these need not be sent.
+    pub(crate) answers: Vec<(u64, u64, Option<Vec<u8>>)>,
     /// The agents whose messages took effect, each with their epoch.
     pub(crate) took: BTreeSet<(u16, Party, u64)>,
     /// To whom there is something new to send.
@@ -344,13 +346,7 @@ impl State {
         let (kind, epoch) = (&self.settings.kind, self.epoch);
         let new = || Bucket::new(scope.kind(kind), epoch);
         let bucket = self.buckets.entry(id).or_insert_with(new);
-        let epochs = bucket.inbox.entry(from).or_default();
-        epochs.retain(|it| it.epoch != before.epoch);
-        if epochs.len() == EPOCHS {
-            epochs.remove(0);
-        }
-        epochs.reserve_exact(1);
-        epochs.push(known);
+        advance(bucket.inbox.entry(from).or_default(), before, known);
         if from.is_agent() {
             effects.took.insert((id, from, known.epoch));
         }
@@ -433,8 +429,9 @@ impl State {
                 incarnation,
                 request,
             } if self.orders.steady.contains(&server) => {
-                let answer = (server, incarnation, request, answer);
-                effects.answers.push(answer);
+                if server == effects.server {
+                    effects.answers.push((incarnation, request, answer));
+                }
             }
             Origin::Client { .. } => self.answer(id, sender, answer, effects),
             Origin::Timer | Origin::Agent(..) => {}
@@ -582,6 +579,16 @@ impl State {
     }
 }
 
+/// Notes among the positions of a sender, one for each epoch, that a message took effect.
+fn advance(epochs: &mut Vec<Position>, before: Position, now: Position) {
+    epochs.retain(|it| it.epoch != before.epoch);
+    if epochs.len() == EPOCHS {
+        epochs.remove(0);
+    }
+    epochs.reserve_exact(1);
+    epochs.push(now);
+}
+
 const fn is_client(sender: &Address) -> bool {
     matches!(sender.0, Origin::Client { .. })
 }
@@ -683,5 +690,25 @@ pub(crate) const fn place(scope: Scope<'_>, bucket: u16) -> Place {
     Place {
         agent: scope.agent.id,
         bucket,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_epoch_that_was_quiet_for_longest_is_forgotten() {
+        let (mut epochs, most) = (Vec::new(), EPOCHS as u64);
+        let mut hear = |epoch| {
+            let at = |number| Position { epoch, number };
+            advance(&mut epochs, at(0), at(1));
+            Vec::from_iter(epochs.iter().map(|it| it.epoch))
+        };
+        for epoch in 1..=most {
+            assert_eq!(hear(epoch), Vec::from_iter(1..=epoch));
+        }
+        assert_eq!(hear(1), Vec::from_iter((2..=most).chain([1])));
+        assert_eq!(hear(99), Vec::from_iter((3..=most).chain([1, 99])));
     }
 }
