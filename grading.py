@@ -201,6 +201,8 @@ class Case(object):
             self.faults.extend(ExpectedLogs(expected).faults(out))
         else:
             self.faults.extend(difference(texts.lines(expected), texts.lines(out), "expected", "printed"))
+            if self.options.strict and not self.faults and out.strip().splitlines() != expected.strip().splitlines():
+                self.faults.append("the blanks at the ends of lines differ")
         errors = self.read(".errors")
         if errors is not None:
             reported = [line.rstrip() for line in err.split(b"\n") if line.startswith(ERROR_PREFIXES)]
@@ -366,7 +368,7 @@ def arguments(argv):
                         help="run `master.py debug` and keep its log")
     parser.add_argument("--strict", action="store_true",
                         help="a case without NAME.errors is also wrong if master.py exits with a"
-                             " status other than 0")
+                             " status other than 0, and blanks at the ends of lines count")
     parser.add_argument("--time", type=float, metavar="SECONDS",
                         help="how long a case may take (default: CHATROOM_TIMEOUT, or 120, or 60 for submissions)")
     parser.add_argument("--no-build", action="store_true", help="do not run ./build first")

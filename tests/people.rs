@@ -122,6 +122,18 @@ fn a_chat_fails_over_to_the_next_server() {
 }
 
 #[test]
+fn a_person_is_gone_with_the_only_server() {
+    let mut grid = grid(2);
+    let host = grid.host;
+    let bob = Client::new(&format!("chat --as bob {host}:10001"));
+    until(&bob.output, "bob joined");
+    let _ann = Client::new(&format!("chat --as ann {host}:10000"));
+    until(&bob.output, "ann joined");
+    grid.kill(0);
+    until(&bob.output, "ann is gone: server 0 went down");
+}
+
+#[test]
 fn a_long_input_is_said_completely() {
     let grid = grid(1);
     let host = grid.host;

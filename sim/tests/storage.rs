@@ -125,7 +125,7 @@ fn seeds(usual: u64) -> u64 {
 #[test]
 fn acknowledged_data_survives_all_faults() {
     let mut seen = checker::Seen::default();
-    for seed in 0..seeds(1_000) {
+    for seed in 0..seeds(2_000) {
         let outcome = checked(&counters(seed), &swarm(seed));
         assert_eq!(outcome.violation, None, "seed {seed}");
         seen.add(&outcome.observer.seen);
@@ -200,10 +200,7 @@ fn defects_of_the_store_and_the_disk_are_found() {
         ),
         (StoreDefect::NamesNotSynced, &["durability", "starts"]),
         (StoreDefect::SnapshotInPlace, &["starts", "durability"]),
-        (
-            StoreDefect::TornTaken,
-            &["no-creation", "durability", "starts"],
-        ),
+        (StoreDefect::TornTaken, &["no-creation", "durability"]),
         (StoreDefect::NotWrittenAgain, &["durability", "starts"]),
         (StoreDefect::TornLeft, &["starts"]),
         (StoreDefect::CorruptCutOff, &["durability"]),

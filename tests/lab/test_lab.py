@@ -588,6 +588,11 @@ class Grading(Bench):
         self.assertEqual(self.grade()[0], 0)
         self.assertEqual(self.grade("--strict")[0], 1)
 
+    def test_blanks_at_the_ends_of_lines_count_only_when_strict(self):
+        self.case("one", "0 start 1 10000\n0 alive\n0 alive\n", "alive 0 \nalive 0\n")
+        self.assertEqual(self.grade()[0], 0)
+        self.assertEqual(self.grade("--strict")[0], 1)
+
     def test_a_missing_output_file_is_wrong(self):
         self.case("one", "sleep 0\n")
         status, out, _ = self.grade()

@@ -195,6 +195,28 @@ fn frames() {
     }
 }
 
+/// Neither blanks nor zeros in a frame's length, nor frames for a protocol without any, hide a command.
+#[test]
+fn padding_hides_no_command() {
+    fn check<P: Protocol>(input: &str) {
+        for cut in 0..input.len() {
+            let mut server = Server::<P>::new(Some(Rights::of(Role::Speak)));
+            server.send(&input.as_bytes()[..cut]);
+            server.send(&input.as_bytes()[cut..]);
+            assert_eq!(server.halted, None, "{input} at {cut}: {}", server.read);
+        }
+    }
+    for input in [
+        "8-0- crash".to_owned(),
+        format!("205-{}crash", " ".repeat(200)),
+        format!("131-{}crash", " ".repeat(126)),
+        format!("137-{}5-crash", "0".repeat(130)),
+    ] {
+        check::<Paxos<Sessions<KeyValue>>>(&input);
+    }
+    check::<Chat>("10-get\ncrash\n");
+}
+
 /// A program that admits clients can have rules of its own.
 #[test]
 fn own_rules_restrict_further() {

@@ -81,10 +81,12 @@ struct Ledger {
     acknowledged: BTreeSet<u64>,
     /// Its stored data was damaged, so it may refuse to start.
     damaged: bool,
+    /// A file was cut off or removed.
+    cut: bool,
     /// The power or a sync failed since it last started, which may have lost the record of how much it
     /// stored.
     stale: bool,
-    /// A file was cut off or removed after that, which may go unnoticed.
+    /// Both happened, so the loss may go unnoticed.
     unnoticed: bool,
     full: bool,
     /// Its next sync will fail.
@@ -184,7 +186,7 @@ impl Checker {
                     return broken("starts", step, text);
                 }
                 ledger.stale |= *error == "the sync failed";
-                ledger.unnoticed |= ledger.damaged && ledger.stale;
+                ledger.unnoticed |= ledger.cut && ledger.stale;
                 match *error {
                     "there is no space left on the disk" => self.seen.full += 1,
                     "the sync failed" => self.seen.sync_failed += 1,
@@ -203,7 +205,7 @@ impl Checker {
             match fault {
                 DiskFault::Flip(_) => ledger.damaged = true,
                 DiskFault::CutFile(_) | DiskFault::LoseFile(_) => {
-                    ledger.damaged = true;
+                    (ledger.damaged, ledger.cut) = (true, true);
                     ledger.unnoticed |= ledger.stale;
                 }
                 DiskFault::Full(full) => ledger.full = *full,

@@ -18,7 +18,7 @@ use std::{env, fs};
 fn crashes_break_nothing_and_cover_all_cases() {
     let mut sometimes = Sometimes::new();
     for profile in [Profile::Calm, Profile::Crash] {
-        for seed in 0..100 {
+        for seed in 0..150 {
             let judged = run_seed(&servers(), seed, profile);
             assert_eq!(judged.verdict.violation, None, "{profile} {seed}");
             sometimes.merge(&judged.verdict.sometimes);
@@ -69,7 +69,7 @@ fn disks_that_take_seconds_cause_aborts_and_delays() {
 fn paxos_commit_survives_all_faults() {
     let mut sometimes = Sometimes::new();
     for profile in Profile::ALL {
-        for seed in 0..40 {
+        for seed in 0..60 {
             for faults in [None, Some(0)] {
                 let judged = run_seed(&paxos_servers(faults), seed, profile);
                 let broke = judged.verdict.violation;

@@ -19,7 +19,7 @@ use std::fs;
 fn every_history_is_linearizable() {
     let mut sometimes = Sometimes::new();
     for profile in Profile::ALL {
-        for seed in 0..30 {
+        for seed in 0..45 {
             let judged = run_seed(&Servers::<Store>::new(None), seed, profile);
             assert_eq!(judged.verdict.violation, None, "{profile} {seed}");
             sometimes.merge(&judged.verdict.sometimes);

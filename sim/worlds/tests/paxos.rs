@@ -38,7 +38,7 @@ fn chat_in_total_order_passes_the_same_sweep() {
 fn sweep(servers: &dyn AnySubject) {
     let mut sometimes = Sometimes::new();
     for profile in Profile::ALL {
-        for seed in 0..120 {
+        for seed in 0..180 {
             let judged = run_seed(servers, seed, profile);
             assert_eq!(judged.verdict.violation, None, "{profile} {seed}");
             sometimes.merge(&judged.verdict.sometimes);

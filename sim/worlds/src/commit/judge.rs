@@ -325,7 +325,8 @@ impl Judge {
     }
 
     fn decided(&mut self, step: u64, host: Host, decision: &Decision) -> Result<(), Violation> {
-        let own = self.grids.get(&host.0.into());
+        // Others catch up with a grid that they have not joined yet.
+        let own = { self.grids.get(&host.0.into()) }.filter(|_| self.current.contains(&host));
         if let Some(grid) = self.began_in.get(&decision.txn).or(own)
             && self.deciding.get_or_insert(*grid) != grid
         {

@@ -262,7 +262,6 @@ impl Judge {
             let waited = now.since(*sent);
             let excused = !self.availability.is_up(client.host)
                 || waited < PROGRESS_BOUND + self.slow
-                || self.armed.contains(&client.host)
                 || self.slow > Duration::ZERO && !self.armed.is_empty();
             Violation::unless(excused, PROGRESS, [last.step], || {
                 let (up, of) = self.availability.count();
