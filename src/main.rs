@@ -21,7 +21,7 @@ use commands::Command;
 use std::env;
 use std::process::ExitCode;
 
-/// A chat over a full mesh of servers, in FIFO order.
+/// Servers in a full mesh: a chat, atomic commit, Paxos, a replicated store, and composed services.
 ///
 /// Every server has a link to every other server, and a separate port for masters. A broadcast
 /// reaches every server that is up, and the messages of one server arrive everywhere in the order

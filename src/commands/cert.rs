@@ -65,8 +65,8 @@ enum What {
     Client {
         #[command(flatten)]
         common: Common,
-        /// What it may send: read (get, scan, alive, watch, status), speak (all but crash) or
-        /// admin (all).
+        /// What it may send: read (get, scan, alive, watch, status), speak (all but crashes, traces,
+        /// and changes of members or agents) or admin (all).
         #[arg(value_parser = role())]
         role: Role,
         #[command(flatten)]

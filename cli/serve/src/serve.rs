@@ -260,7 +260,7 @@ pub struct Serve {
         default_value = "disk"
     )]
     pub(crate) durability: Durability,
-    /// The directory for persistent state (--protocol commit, paxos and kv, and --order total).
+    /// The directory for persistent state (--protocol commit, paxos and kv, --order total, and agents).
     ///
     /// Each server uses its own folder there, HOST/BASE-PROTOCOL-ID, or GRID-PROTOCOL-ID with
     /// --grid. It does not start with a new folder if another one probably has its data, because its id

@@ -248,7 +248,7 @@ fn set<T: FromStr>(text: &str, name: &str, field: &mut T) -> Result<(), String> 
 settings! {
     limits {
         text: usize, "max-text", "CHATROOM_MAX_TEXT",
-            "Bytes of one text. A longer one from a master is answered with an error; from a peer, it closes the link.";
+            "Bytes of one text. A longer one from a master is answered with an error.";
         unidentified: usize, "max-unidentified", "CHATROOM_MAX_UNIDENTIFIED",
             "Connections at each port that have not identified themselves or sent a valid command. At the limit, new ones wait until one of them can be closed.";
         masters: usize, "max-masters", "CHATROOM_MAX_MASTERS",
