@@ -44,7 +44,7 @@ pub(crate) struct Tls {
     /// The trusted certificate authorities, in PEM.
     ///
     /// Changes of these files apply to new connections at once; existing connections that are no
-    /// longer valid are closed within a second, or 11 seconds if another host changed the files.
+    /// longer valid are closed within a second, or 6 seconds if another host changed the files.
     #[arg(long, env = "CHATROOM_TLS_CA", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
     /// Certificate revocation lists, in PEM. A certificate in any of them is refused.
