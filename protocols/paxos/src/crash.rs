@@ -79,7 +79,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns the value of a slot, as far as this server knows.
-    fn value_of(&self, slot: u64) -> Option<&Value> {
+    pub(crate) fn value_of(&self, slot: u64) -> Option<&Value> {
         let decided = self.consensus.log().get(slot);
         let accepted = || { self.consensus.accepted() }.find(|(open, _)| *open == slot);
         decided.or_else(|| accepted().map(|(_, value)| value))
@@ -88,6 +88,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Sends a message to every peer that is up. If the server is to crash at this step, and the
     /// message serves a command of its own clients, sends it only to the given peers, then ends.
     pub(crate) fn broadcast_or_crash(&mut self, cx: &mut Cx<'_>, message: PaxosMessage) {
+        if self.crashes.points.is_empty() && self.holds(cx, &message) {
+            return;
+        }
         let message = Message::Paxos(message);
         let Some(ids) = self.last_receivers(&message) else {
             return self.broadcast(cx, &message);

@@ -39,6 +39,7 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod announcement;
 mod audit;
 mod backup;
 mod change;
@@ -86,6 +87,7 @@ pub use state::Streams;
 pub use state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
 pub use value::{Entry, Value};
 
+use crate::announcement::Announcement;
 use crate::audit::Audit;
 use crate::backup::Backup;
 use crate::change::PendingChange;
@@ -177,6 +179,7 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     unsaved: VecDeque<u64>,
     /// What it is to propose.
     proposals: Proposals,
+    announcement: Announcement,
     /// Whether its disk had records of the log.
     has_records: bool,
     refusal: Refusal,
@@ -246,13 +249,15 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if to == self.id {
             self.handle(cx, to, message.clone());
         } else {
+            self.announcement.release(cx);
             cx.send(to, &message.encode());
         }
     }
 
     /// Sends a message to every peer that is up.
-    pub(crate) fn broadcast(&self, cx: &mut Cx<'_>, message: &Message<'_>) {
+    pub(crate) fn broadcast(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) {
         if !self.crashes.exiting {
+            self.announcement.release(cx);
             cx.broadcast(&message.encode());
         }
     }
@@ -347,6 +352,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             }),
             unsaved: VecDeque::new(),
             proposals: Proposals::default(),
+            announcement: Announcement::default(),
             first: first.clone(),
             members_reported: 0,
             no_vote_reported: false,
@@ -520,6 +526,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
+        if self.announcement.due().is_some_and(|at| at <= cx.now()) {
+            self.announcement.release(cx);
+        }
         // It may be the turn of further answers instead, which `flush` gives.
         if self.ticks_at.take_if(|at| *at <= cx.now()).is_some() && !self.crashes.exiting {
             self.tick(cx);
@@ -571,7 +580,12 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn next_timeout(&self) -> Option<Instant> {
-        let moments = [self.turns_at, self.ticks_at, self.snapshots.next_part()];
+        let moments = [
+            self.turns_at,
+            self.ticks_at,
+            self.snapshots.next_part(),
+            self.announcement.due(),
+        ];
         moments.into_iter().flatten().min()
     }
 

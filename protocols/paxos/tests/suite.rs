@@ -1,6 +1,7 @@
 //! Tests of the replicated log in memory: a single server, servers whose peers the test plays, and
 //! clients that send frames.
 
+mod announcement;
 mod disk;
 mod durability;
 mod frames;
