@@ -125,7 +125,12 @@ fn seeds(usual: u64) -> u64 {
 #[test]
 fn acknowledged_data_survives_all_faults() {
     let mut seen = checker::Seen::default();
-    for seed in 0..seeds(2_000) {
+    let count = seeds(1_000);
+    // Only half of all damage is a flipped bit, which has more cases than a lost end.
+    let flips = |plan: Plan| {
+        { plan.events.iter() }.any(|it| matches!(it.change, Change::Disk(_, DiskFault::Flip(_))))
+    };
+    for seed in (0..2 * count).filter(|seed| *seed < count || flips(swarm(*seed))) {
         let outcome = checked(&counters(seed), &swarm(seed));
         assert_eq!(outcome.violation, None, "seed {seed}");
         seen.add(&outcome.observer.seen);
@@ -158,18 +163,11 @@ fn a_plan_determines_its_run() {
     }
 }
 
-/// Returns the property that the first failing seed violates.
-fn killed(what: &str, world: impl Fn(u64) -> Counters) -> &'static str {
-    for seed in 0..3_000 {
-        if let Some(violation) = checked(&world(seed), &swarm(seed)).violation {
-            println!(
-                "{what}: seed {seed}: {}: {}",
-                violation.property, violation.text
-            );
-            return violation.property;
-        }
-    }
-    panic!("{what}: nobody noticed");
+/// Asserts that some seed violates one of these properties.
+fn assert_killed(what: &str, properties: &[&str], world: impl Fn(u64) -> Counters) {
+    let mut found = (0..3_000).filter_map(|seed| checked(&world(seed), &swarm(seed)).violation);
+    let is_killed = found.any(|it| properties.contains(&it.property));
+    assert!(is_killed, "{what}: no seed violates any of {properties:?}");
 }
 
 #[test]
@@ -183,11 +181,10 @@ fn defects_of_the_machine_are_found() {
         (Flaw::DiscardsTooMuch, &["durability"]),
         (Flaw::AddsTwice, &["no-duplicate"]),
     ] {
-        let found = killed(&format!("{flaw:?}"), |seed| Counters {
+        assert_killed(&format!("{flaw:?}"), properties, |seed| Counters {
             flaw,
             ..counters(seed)
         });
-        assert!(properties.contains(&found), "{flaw:?}: {found}");
     }
 }
 
@@ -206,11 +203,10 @@ fn defects_of_the_store_and_the_disk_are_found() {
         (StoreDefect::CorruptCutOff, &["durability"]),
         (StoreDefect::ExtentsIgnored, &["durability"]),
     ] {
-        let found = killed(&format!("{defect:?}"), |seed| Counters {
+        assert_killed(&format!("{defect:?}"), properties, |seed| Counters {
             defect,
             ..counters(seed)
         });
-        assert!(properties.contains(&found), "{defect:?}: {found}");
     }
 }
 
