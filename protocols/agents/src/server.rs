@@ -129,6 +129,8 @@ struct Peer {
     table: Vec<u8>,
     /// The groups whose replicas there are done with this server's version.
     done: BTreeSet<GroupId>,
+    /// The groups without a replica here that it says it leads.
+    leading: BTreeSet<GroupId>,
     /// The groups whose replicas there elect a leader. The server's own entry has them too.
     electing: BTreeSet<GroupId>,
     /// What is sent to it next.
@@ -445,15 +447,17 @@ impl Agents {
                     if self.directory.find_group(id).is_some() {
                         self.sizes.insert(id, size);
                     }
-                    if let Some(group) = elsewhere(id)
-                        && self.routes[group].replace(peer) != Some(peer)
-                    {
-                        self.reachable.insert(Party::Group(id));
+                    if let Some(group) = elsewhere(id) {
+                        it.leading.insert(id);
+                        if self.routes[group].replace(peer) != Some(peer) {
+                            self.reachable.insert(Party::Group(id));
+                        }
                     }
                 }
                 Item::Follows(id) => {
+                    it.leading.remove(&id);
                     if let Some(group) = elsewhere(id) {
-                        self.routes[group].take_if(|leader| *leader == peer);
+                        self.forget_leader(group, peer);
                     }
                 }
                 Item::Elects(id, elects) => {
@@ -801,8 +805,8 @@ impl Protocol for Agents {
         self.peers[peer as usize] = Peer::default();
         self.versions.has_news = true;
         self.pair_all(peer);
-        for route in &mut self.routes {
-            route.take_if(|leader| *leader == peer);
+        for group in 0..self.routes.len() {
+            self.forget_leader(group, peer);
         }
     }
 

@@ -24,6 +24,17 @@ impl Agents {
         }
     }
 
+    /// Notes that a peer does not lead a group. Another one may still say that it does: a leader that was
+    /// deposed can be heard after its successor.
+    pub(super) fn forget_leader(&mut self, group: usize, peer: u32) {
+        if self.routes[group] == Some(peer) {
+            let id = self.directory.group(group).id;
+            let other = self.peers.iter().position(|it| it.leading.contains(&id));
+            self.routes[group] = other.map(|other| other as u32);
+            self.reachable.extend(other.map(|_| Party::Group(id)));
+        }
+    }
+
     /// Returns whether a group has a leader, or enough replicas to elect one.
     pub(super) fn may_decide(&self, group: usize) -> bool {
         let id = self.directory.group(group).id;

@@ -313,6 +313,7 @@ impl Agents {
         }
         self.peers[peer as usize].hello = Some(hello);
         // The peer announces them again after each hello.
+        self.peers[peer as usize].leading.clear();
         self.peers[peer as usize].electing.clear();
         self.versions.has_news = true;
         self.teach(cx, peer);
