@@ -186,6 +186,9 @@ impl Judge {
             };
         };
         let index = from.host.index();
+        if let Some(position) = &mut self.state_mut(who).positions[index] {
+            position.end_outage(now);
+        }
         if lost > 0 {
             self.state_mut(who).lost += lost;
             self.queue_watch_event(now, who, WatchEvent::Gap(index, lost));

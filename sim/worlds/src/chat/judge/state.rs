@@ -33,6 +33,8 @@ pub(super) struct Position {
     /// Earlier positions and when each was reached: the latest one older than
     /// [`Position::UNACKNOWLEDGED`], and all after it.
     history: VecDeque<(Instant, u64)>,
+    /// When their last link broke, until another one resumes.
+    broke_at: Option<Instant>,
 }
 
 impl Position {
@@ -48,6 +50,7 @@ impl Position {
             number,
             known: number,
             history: VecDeque::from([(now, number)]),
+            broke_at: None,
         }
     }
 
@@ -70,7 +73,16 @@ impl Position {
             .for_each(|next| next.0 = next.0 + span);
     }
 
+    /// Accounts for the time without a link, in which nothing was acknowledged either.
+    pub(super) fn end_outage(&mut self, now: Instant) {
+        if let Some(since) = self.broke_at.take() {
+            self.handle_pause(now.since(since));
+        }
+    }
+
     pub(super) fn handle_disconnect(&mut self, now: Instant) {
+        self.end_outage(now);
+        self.broke_at = Some(now);
         let old = |next: &&(Instant, u64)| next.0 + Self::UNACKNOWLEDGED < now;
         let last = self.history.iter().take_while(old).last();
         let known = last
