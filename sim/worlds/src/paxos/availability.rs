@@ -135,6 +135,16 @@ impl Availability {
         {
             self.damaged = Some(*host);
         } else if let Event::Emitted {
+            who,
+            event: NodeEvent::Protocol(PaxosEvent::NoVote { member: true, .. }),
+            ..
+        } = event
+            && self.damaged == Some(who.host)
+        {
+            // The server started with the damage, and its peers noticed what it has forgotten.
+            self.damaged = None;
+            self.lose(who.host);
+        } else if let Event::Emitted {
             event: NodeEvent::Protocol(PaxosEvent::Decided { .. } | PaxosEvent::Restored { .. }),
             ..
         } = event
