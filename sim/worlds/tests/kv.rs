@@ -26,6 +26,7 @@ fn every_history_is_linearizable() {
         }
     }
     assert_eq!(sometimes.missing(), [""; 0]);
+    assert_eq!(sometimes.get("a history too long to judge"), 0);
 }
 
 #[test]

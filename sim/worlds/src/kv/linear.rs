@@ -2,7 +2,8 @@
 //! with the memoization of Lowe (2017). Histories of several keys are checked key by key, which is
 //! sufficient (Herlihy and Wing 1990, theorem 1).
 
-use std::collections::HashSet;
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
 
 /// The number of visited states after which the search gives up.
 const MAX_STATES: usize = 300_000;
@@ -80,6 +81,26 @@ impl Call {
         self.returned.as_ref().map(|(_, answer)| answer.as_str())
     }
 
+    /// Returns the value that the key must have had for this answer, if only one explains it.
+    fn needs(&self) -> Option<Option<&str>> {
+        match (&self.operation, self.answer()?) {
+            (Operation::Get | Operation::Delete, "none") => Some(None),
+            (Operation::Get, answer) => answer.strip_prefix("value ").map(Some),
+            (Operation::Cas(old, _), "ok") => Some(old.as_deref()),
+            _ => None,
+        }
+    }
+
+    /// Returns the value that the operation sets if it has an effect.
+    fn may_set(&self) -> Option<Option<&str>> {
+        match &self.operation {
+            _ if self.only_reads() => None,
+            Operation::Get => None,
+            Operation::Put(new) | Operation::Cas(_, new) => Some(Some(new)),
+            Operation::Delete => Some(None),
+        }
+    }
+
     /// Returns whether the answer shows that the operation changed nothing.
     fn only_reads(&self) -> bool {
         match (&self.operation, self.answer()) {
@@ -114,6 +135,20 @@ pub fn check_linearizable(ops: &[Call]) -> Verdict {
         .filter(|i| returned(*i).is_some())
         .map(|i| 1 << i)
         .sum();
+    // A value that an answer shows must not be replaced before that operation, unless another can set it again.
+    let those = |are: &dyn Fn(&Call) -> bool| -> u128 {
+        (0..ops.len())
+            .filter(|i| are(&ops[*i]))
+            .map(|i| 1 << i)
+            .sum()
+    };
+    let mut needed = HashMap::new();
+    for value in ops.iter().filter_map(Call::needs) {
+        needed.entry(value).or_insert_with(|| {
+            let needs = those(&|it| it.needs() == Some(value));
+            (needs, those(&|it| it.may_set() == Some(value)))
+        });
+    }
     let mut seen = HashSet::new();
     // The operations that have taken effect, and the resulting value.
     let mut open = vec![(0_u128, None::<&str>)];
@@ -121,7 +156,7 @@ pub fn check_linearizable(ops: &[Call]) -> Verdict {
         if seen.len() > MAX_STATES {
             return Verdict::Unknown;
         }
-        let ready = loop {
+        let mut ready = loop {
             let left = || (0..ops.len()).filter(|i| done & (1 << i) == 0);
             let first = left().filter_map(returned).min().unwrap_or(u64::MAX);
             let ready: Vec<usize> = left().filter(|i| ops[*i].called <= first).collect();
@@ -140,13 +175,19 @@ pub fn check_linearizable(ops: &[Call]) -> Verdict {
         if done & must == must {
             return Verdict::Linearizable;
         }
+        let (needs, sets) = needed.get(&value).copied().unwrap_or_default();
+        // What was answered first has most likely taken effect first, and is tried first.
+        ready.sort_by_key(|i| Reverse(returned(*i).unwrap_or(u64::MAX)));
         for i in ready {
             let answer = ops[i].answer();
             let Some(then) = ops[i].operation.apply(value, answer) else {
                 continue;
             };
-            // Without an answer and an effect it may as well have never happened.
             let next = (done | 1 << i, then);
+            if then != value && needs & !next.0 != 0 && sets & !next.0 == 0 {
+                continue;
+            }
+            // Without an answer and an effect it may as well have never happened.
             if (answer.is_some() || then != value) && seen.insert(next) {
                 open.push(next);
             }
@@ -205,6 +246,16 @@ mod tests {
             check_linearizable(&read("none", 2)),
             Verdict::NotLinearizable
         );
+    }
+
+    #[test]
+    fn many_concurrent_writes_are_judged() {
+        for last in 0..40 {
+            let writes = (0..40).map(|i| put(&i.to_string(), i, Some(100 + i)));
+            let read = op(Operation::Get, 200, Some((201, &format!("value {last}"))));
+            let calls: Vec<_> = writes.chain([read]).collect();
+            assert_eq!(check_linearizable(&calls), Verdict::Linearizable, "{last}");
+        }
     }
 
     #[test]
