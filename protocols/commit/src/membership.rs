@@ -184,12 +184,7 @@ impl<R: Rules> Commit<R> {
         let refuses = matches!(task, Some(Kind::Admit { .. }))
             && status.mode != Mode::Member
             && (status.rank > self.ledger.rank || was_member);
-        // A member that takes this server for the coordinator.
-        let elected = status.rank.filter(|rank| {
-            status.mode == Mode::Member
-                && status.up.contains(self.id)
-                && rank.coordinator(self.servers) == self.id
-        });
+        let elected = self.elected_by(&status);
         if self.mode == Mode::Out && elected.is_some() {
             // This server is no member, which the members must know to elect another one.
             self.ledger.rank = self.ledger.rank.max(elected);
@@ -204,7 +199,6 @@ impl<R: Rules> Commit<R> {
                     || status.rank > self.ledger.rank);
         // The sender waits for this server, which follows a later coordinator.
         let misled = self.mode == Mode::Member && elected.is_some() && elected < self.ledger.rank;
-        // The last coordinator told only some members of a later term.
         let outranked = self.mode == Mode::Member && elected > self.ledger.rank;
         if status.announced && self.coordinator() == Some(from) {
             self.announced = false;
@@ -213,8 +207,7 @@ impl<R: Rules> Commit<R> {
         if refuses {
             self.admit_again(cx);
         } else if outranked {
-            self.ledger.rank = elected;
-            self.elect(cx);
+            self.take_over(cx);
         } else if self.mode != Mode::Member {
             if ahead {
                 self.work = None;
@@ -233,9 +226,40 @@ impl<R: Rules> Commit<R> {
         }
     }
 
+    /// Returns the rank at which a member takes this server for the coordinator, if it does.
+    fn elected_by(&self, status: &Status) -> Option<Rank> {
+        status.rank.filter(|rank| {
+            status.mode == Mode::Member
+                && status.up.contains(self.id)
+                && rank.coordinator(self.servers) == self.id
+        })
+    }
+
+    /// Takes over if a member has elected this server at a later rank: the last coordinator may have
+    /// told only some members of that term. If the member has merely seen a death first, this server
+    /// waits for the end of its own link, since what the dead coordinator sent before still counts.
+    fn take_over(&mut self, cx: &mut Cx<'_>) {
+        let later =
+            |it: &&Status| self.mode == Mode::Member && self.elected_by(it) > self.ledger.rank;
+        let Some(elector) = self
+            .statuses
+            .values()
+            .filter(later)
+            .max_by_key(|it| it.rank)
+        else {
+            return;
+        };
+        let has_died = |id: u32| self.members.contains(id) && !elector.alive.contains(id);
+        if !self.coordinator().is_some_and(has_died) {
+            self.ledger.rank = elector.rank;
+            self.elect(cx);
+        }
+    }
+
     /// Handles the end of a session. Since servers only crash, the peer is dead.
     pub(crate) fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.remove_peer(cx, peer);
+        self.take_over(cx);
         if let Some((from, rank)) = self.held_state_req.take_if(|(from, _)| *from != peer) {
             self.handle_state_req(cx, from, rank);
         }

@@ -339,19 +339,25 @@ impl SteppedGrid {
     /// Runs for `ms` milliseconds.
     pub fn run(&mut self, ms: u64) {
         let end = self.now + Duration::from_millis(ms);
-        loop {
-            while self.step() {}
-            let due = self.hosts.iter().enumerate().filter_map(|(at, host)| {
-                let timeout = host.machine.as_ref()?.poll_timeout()?;
-                Some((timeout.at, at))
-            });
-            let Some((when, at)) = due.min().filter(|&(when, _)| when <= end) else {
-                break;
-            };
-            self.now = self.now.max(when);
-            self.call(at, |m, now| m.handle_timeout(now));
-        }
+        while self.advance(end) {}
         self.now = end;
+    }
+
+    /// Takes one step, or else handles the next timeout. Returns false if none is due until `end`.
+    pub fn advance(&mut self, end: Instant) -> bool {
+        if self.step() {
+            return true;
+        }
+        let due = self.hosts.iter().enumerate().filter_map(|(at, host)| {
+            let timeout = host.machine.as_ref()?.poll_timeout()?;
+            Some((timeout.at, at))
+        });
+        let Some((when, at)) = due.min().filter(|&(when, _)| when <= end) else {
+            return false;
+        };
+        self.now = self.now.max(when);
+        self.call(at, |m, now| m.handle_timeout(now));
+        true
     }
 
     /// Connects a master to a running server.

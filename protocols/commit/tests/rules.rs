@@ -3,9 +3,19 @@
 use crate::grid::SteppedGrid;
 use chatroom_commit::{Framing, Mode, Options, Vote};
 
+/// In how many orders of its steps a test runs whose outcome must not depend on that.
+const ORDERS: u64 = 100;
+
 /// Starts a grid with all its servers, and a master at each.
 fn started(servers: usize) -> (SteppedGrid, Vec<usize>) {
     let mut grid = SteppedGrid::new(servers);
+    let masters = start_all(&mut grid, servers);
+    (grid, masters)
+}
+
+/// The same, with the order of all steps chosen by a seed.
+fn started_by_seed(servers: usize, seed: u64) -> (SteppedGrid, Vec<usize>) {
+    let mut grid = SteppedGrid::with_options(servers, Options::default(), Some(seed));
     let masters = start_all(&mut grid, servers);
     (grid, masters)
 }
@@ -182,8 +192,11 @@ fn masters_learn_who_coordinates_whenever_they_connect() {
 
 /// Runs a transaction with server 0 of 3 as the coordinator and an armed crash. Returns what its
 /// master receives, and whether the song is present in the end.
-fn run_with_crash(at: usize, arm: &str) -> (String, bool) {
-    let (mut grid, masters) = started(3);
+fn run_with_crash(
+    (mut grid, masters): (SteppedGrid, Vec<usize>),
+    at: usize,
+    arm: &str,
+) -> (String, bool) {
     assert_eq!(grid.request(masters[at], arm), "");
     let said = grid.request(masters[0], "add s u");
     grid.run(1000);
@@ -230,11 +243,13 @@ fn every_crash_point_has_the_specified_outcome() {
         (1, "crashAfterVote", "ack commit\n", true),
         (2, "crashAfterAck", "ack commit\n", true),
     ] {
-        assert_eq!(
-            run_with_crash(at, arm),
-            (said.to_owned(), there),
-            "{at} {arm}"
-        );
+        let expected = (said.to_owned(), there);
+        assert_eq!(run_with_crash(started(3), at, arm), expected, "{at} {arm}");
+        // The labs' scripts expect it whichever link a server reads first.
+        for seed in 0..ORDERS {
+            let outcome = run_with_crash(started_by_seed(3, seed), at, arm);
+            assert_eq!(outcome, expected, "{at} {arm}, seed {seed}");
+        }
     }
 }
 
@@ -252,16 +267,23 @@ fn armed_crash_expires_after_one_transaction() {
 
 #[test]
 fn cascading_coordinator_crashes_still_commit() {
-    // 0 sends the pre-commit only to 2. 1 takes over, and dies before it sends the pre-commit, or
-    // the commit, to anyone.
-    for arm in ["crashPartialPreCommit", "crashPartialCommit"] {
-        let (mut grid, masters) = started(4);
-        grid.send(masters[0], "crashPartialPreCommit 2");
+    // 0 sends the pre-commit to one server. 1 takes over, and dies before it has told all others.
+    let cascades = [
+        (2, "crashPartialPreCommit"),
+        (2, "crashPartialCommit"),
+        (1, "crashPartialPreCommit 2"),
+        (1, "crashPartialPreCommit 3"),
+        (1, "crashPartialCommit"),
+    ];
+    let runs = (0..ORDERS).flat_map(|seed| cascades.map(|(told, arm)| (told, arm, seed)));
+    for (told, arm, seed) in runs {
+        let (mut grid, masters) = started_by_seed(4, seed);
+        grid.send(masters[0], &format!("crashPartialPreCommit {told}"));
         grid.send(masters[1], arm);
         grid.run(100);
         assert_eq!(grid.request(masters[0], "add s u"), "");
         grid.run(1000);
-        assert!(!grid.is_up(0) && !grid.is_up(1), "{arm}");
+        assert!(!grid.is_up(0) && !grid.is_up(1), "{arm}, seed {seed}");
         assert_eq!(grid.take_replies(masters[2]), "coordinator 2\n");
         assert_playlists(&grid, &[("s", "u")]);
         grid.start(0);
@@ -369,8 +391,7 @@ fn total_failure_recovery_works_in_any_order() {
 #[test]
 fn messages_of_a_dead_coordinator_still_count() {
     for seed in 0..60 {
-        let mut grid = SteppedGrid::with_options(3, Options::default(), Some(seed));
-        let masters = start_all(&mut grid, 3);
+        let (mut grid, masters) = started_by_seed(3, seed);
         grid.send(masters[0], "crashPartialPreCommit 2");
         grid.run(100);
         grid.send(masters[0], "add s u");
