@@ -135,15 +135,13 @@ impl Availability {
         {
             self.damaged = Some(*host);
         } else if let Event::Emitted {
-            who,
-            event: NodeEvent::Protocol(PaxosEvent::NoVote { member: true, .. }),
+            event: NodeEvent::Protocol(PaxosEvent::VotesLost { servers, .. }),
             ..
         } = event
-            && self.damaged == Some(who.host)
+            && let Some(host) = self.damaged.take_if(|it| servers.contains(&it.0.into()))
         {
             // The server started with the damage, and its peers noticed what it has forgotten.
-            self.damaged = None;
-            self.lose(who.host);
+            self.lose(host);
         } else if let Event::Emitted {
             event: NodeEvent::Protocol(PaxosEvent::Decided { .. } | PaxosEvent::Restored { .. }),
             ..
