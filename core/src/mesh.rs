@@ -90,6 +90,8 @@ struct Peer {
     began: u64,
     /// Whether the peer tells how old its files are.
     sends_age: bool,
+    /// Whether this server greeted the peer before its own epoch was durable.
+    lacks_epoch: bool,
     /// The longest message that the peer takes, if that is known, and its suspicion timeout.
     takes: Option<usize>,
     suspicion: Option<Duration>,
@@ -115,6 +117,7 @@ impl Peer {
             retained_from: None,
             began: 0,
             sends_age: false,
+            lacks_epoch: false,
             takes: None,
             suspicion: None,
             incompatible: false,

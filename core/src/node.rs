@@ -212,8 +212,7 @@ impl<P: Protocol> Node<P> {
     /// Returns why this server is not ready, or `None` if it is: see [`Protocol::unready`].
     #[must_use]
     pub fn unready(&self) -> Option<String> {
-        let up = self.mesh.up_count() as u32 + 1;
-        self.protocol.unready(up, self.servers())
+        crate::protocol::unready(&self.protocol, &self.mesh, &self.volumes)
     }
 
     /// Returns what its operator should know of, for as long as it lasts.

@@ -309,7 +309,7 @@ pub trait Protocol: Sized {
     /// become ready without help.
     ///
     /// `up` is the number of servers that are up, including this one, out of `servers`. By default
-    /// a server is ready while these are more than half.
+    /// a server is ready while these are more than half. A server whose disk hangs is never ready.
     fn unready(&self, up: u32, servers: u32) -> Option<String> {
         lacks_majority(up, servers)
     }
@@ -440,6 +440,15 @@ pub enum Receipt {
     Missed,
 }
 
+/// Returns why a server is not ready. One whose disk hangs is of no use to the others, whatever its protocol
+/// says.
+pub(crate) fn unready<P: Protocol>(protocol: &P, mesh: &Mesh, volumes: &Volumes) -> Option<String> {
+    match volumes.is_stalled() {
+        true => Some(format!("{}", Warning::DiskStalled)),
+        false => protocol.unready(mesh.up_count() as u32 + 1, mesh.servers()),
+    }
+}
+
 /// The node's interface for a protocol while it handles one call.
 #[derive(Debug)]
 pub struct Context<'a, E> {
@@ -480,6 +489,14 @@ impl<E> Context<'_, E> {
     #[must_use]
     pub fn version_of(&self, peer: u32) -> u32 {
         self.mesh.version_of(peer)
+    }
+
+    /// Returns whether this server started without files, although a peer remembers that it had some: it
+    /// may have forgotten promises. This changes only before [`Protocol::peer_version`].
+    #[must_use]
+    pub fn has_lost_files(&self) -> bool {
+        let witness = self.mesh.witness.as_ref();
+        witness.is_some_and(|it| it.has_lost_files)
     }
 
     /// Returns the length up to which every peer takes messages, whatever its limits are: messages that
@@ -530,8 +547,7 @@ impl<E> Context<'_, E> {
     /// `%20` stands for a space and `%25` for `%`. Empty if the server is ready.
     #[must_use]
     pub fn readiness<P: Protocol>(&self, protocol: &P) -> String {
-        let up = self.mesh.up_count() as u32 + 1;
-        let Some(reason) = protocol.unready(up, self.servers()) else {
+        let Some(reason) = unready(protocol, self.mesh, self.volumes) else {
             return String::new();
         };
         format!(

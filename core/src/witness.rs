@@ -6,8 +6,9 @@
 //! finds that it was older before it started ends, with a [refusal](chatroom_machine::Machine::refusal).
 //!
 //! An age is announced only once it is durable, so a crash can't make a server younger than its
-//! peers remember. A server that starts without any files is a new one. Peers store the last start
-//! that they know of, and remember the rest until they end themselves.
+//! peers remember. A server that starts without any files is not refused, but its protocol
+//! [can learn](crate::Context::has_lost_files) that it had some. Peers store the last start that they know
+//! of, and remember the rest until they end themselves.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -108,6 +109,8 @@ pub(crate) struct Witness {
     peers: BTreeMap<u32, Age>,
     /// When the peers were last told.
     told: Option<Instant>,
+    /// Whether it found no files, although a peer remembers some.
+    pub(crate) has_lost_files: bool,
 }
 
 impl Witness {
@@ -154,7 +157,7 @@ impl Witness {
     pub(crate) fn advance(&mut self, now: Instant, records: u64) -> bool {
         self.own.records = records;
         let due = self.told.is_none_or(|told| now.since(told) >= INTERVAL);
-        let due = due && self.own.epoch == self.epoch;
+        let due = due && self.has_epoch();
         if due {
             self.told = Some(now);
         }
@@ -162,14 +165,19 @@ impl Witness {
     }
 
     /// Returns what to tell peers about this server. Until its epoch is durable, it is as old as it
-    /// was before.
-    pub(crate) fn claim(&self) -> Option<Claim> {
+    /// was before, or has the epoch 0.
+    pub(crate) fn claim(&self) -> Claim {
         let before = self.before;
-        let own = match self.own.epoch == self.epoch {
+        let own = match self.has_epoch() {
             true => self.own,
-            false => before?,
+            false => before.unwrap_or_default(),
         };
-        Some(Claim { own, before })
+        Claim { own, before }
+    }
+
+    /// Returns whether the epoch of this start is durable.
+    pub(crate) const fn has_epoch(&self) -> bool {
+        self.own.epoch == self.epoch
     }
 
     /// Returns the highest age that a peer told.
@@ -180,6 +188,9 @@ impl Witness {
     /// Handles the claim of a peer. Returns whether there is something new to store. What is known
     /// of a peer that is outdated stays, until that peer has heard of it.
     pub(crate) fn observe(&mut self, peer: u32, claim: Claim) -> bool {
+        if claim.own.epoch == 0 {
+            return false;
+        }
         let known = self.peers.entry(peer).or_default();
         let is_new = claim.own.epoch != known.epoch && !claim.is_outdated(*known);
         if is_new || claim.own.epoch == known.epoch {
@@ -192,10 +203,14 @@ impl Witness {
         is_new
     }
 
-    /// Handles the highest age that a peer knows of this server. Returns whether the files are
-    /// older.
+    /// Returns whether the files are older than the highest age that a peer knows of this server.
     pub(crate) fn is_outdated(&self, seen: Age) -> bool {
         seen.epoch != self.epoch && self.before.is_some_and(|before| seen > before)
+    }
+
+    /// Notes whether that age shows that this server had files before it started without any.
+    pub(crate) fn remind(&mut self, seen: Age) {
+        self.has_lost_files |= seen.epoch != self.epoch && self.before.is_none();
     }
 }
 
@@ -217,11 +232,11 @@ mod tests {
             !witness.advance(Instant::ZERO, 25),
             "the epoch is not durable"
         );
-        assert_eq!(witness.claim().map(|it| it.own), Some(age(5, 20)));
+        assert_eq!(witness.claim().own, age(5, 20));
         witness.stored();
         assert!(witness.advance(Instant::ZERO, 30));
         assert!(!witness.advance(Instant::ZERO, 31), "it was just told");
-        assert_eq!(witness.claim().map(|it| it.own), Some(age(9, 31)));
+        assert_eq!(witness.claim().own, age(9, 31));
         for (seen, outdated) in [
             (age(5, 20), false),
             (age(4, 90), false),
@@ -252,6 +267,7 @@ mod tests {
         assert_eq!(tell("3.15/-"), (false, Some(age(3, 20))), "it arrived late");
         assert_eq!(tell("5.21/3.20"), (true, Some(age(5, 21))));
         assert_eq!(tell("7.16/3.15"), (false, Some(age(5, 21))), "a copy");
+        assert_eq!(tell("0.0/-"), (false, Some(age(5, 21))), "not stored yet");
         assert_eq!(tell("4.2/-"), (true, Some(age(4, 2))), "without files");
         for text in ["", "3.10", "3/-", "3.10/", "-/3.10"] {
             assert!(text.parse::<Claim>().is_err(), "{text}");

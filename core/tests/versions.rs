@@ -57,7 +57,9 @@ impl<const RESUMES: bool> Protocol for Recorder<RESUMES> {
         Ok(Receipt::Kept)
     }
 
-    fn command(&mut self, _: &mut Context<'_, NoEvent>, _: Conn, (): ()) {}
+    fn command(&mut self, cx: &mut Context<'_, NoEvent>, _: Conn, (): ()) {
+        cx.broadcast(b"one\nsay 1 another");
+    }
 }
 
 /// Sends `pieces` on a link to server 0 and closes it. Returns the calls of server 0's protocol, and
@@ -85,6 +87,15 @@ fn calls<const RESUMES: bool>(incarnation: u64, pieces: &[&str]) -> (Vec<String>
     node.handle_disconnected(now, conn, end)
         .expect("the link is open");
     (node.protocol().calls.clone(), sent)
+}
+
+#[test]
+#[should_panic = "a message with a newline"]
+fn a_newline_begins_no_second_message() {
+    let mut node = Node::<Recorder<false>>::new(Config::new(0, 3)).expect("within bounds");
+    node.handle_start(Instant::ZERO);
+    let client = node.handle_accepted(Instant::ZERO, chatroom_core::MASTERS, Incoming::default());
+    let _ = node.handle_bytes(Instant::ZERO, client.expect("there is room"), b"speak\n");
 }
 
 #[test]

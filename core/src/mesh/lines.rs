@@ -196,10 +196,12 @@ impl Mesh {
                     return Ok(());
                 }
                 // Before anything that this server says as a member.
-                let seen = self.witness.as_ref().zip(hello.seen);
-                if seen.is_some_and(|(witness, seen)| witness.is_outdated(seen)) {
-                    self.reports.push_back(Report::Outdated(peer));
-                    return Ok(());
+                if let Some((witness, seen)) = self.witness.as_mut().zip(hello.seen) {
+                    if witness.is_outdated(seen) {
+                        self.reports.push_back(Report::Outdated(peer));
+                        return Ok(());
+                    }
+                    witness.remind(seen);
                 }
                 if !known {
                     self.identify(out, conn, peer)?;
@@ -207,6 +209,11 @@ impl Mesh {
                 self.peers[peer as usize].sends_age = false;
                 if let Some(claim) = hello.age {
                     self.handle_age(peer, claim);
+                    // What was announced before this `hello` did not go to its sender.
+                    let has_epoch = self.witness.as_ref().is_some_and(|it| it.has_epoch());
+                    if has_epoch && self.peers[peer as usize].lacks_epoch {
+                        self.send_age(out);
+                    }
                 }
                 self.accept_hello(out, conn, peer, hello)
             }

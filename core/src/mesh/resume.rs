@@ -26,7 +26,10 @@ const UNREAD_MAX: usize = 64 << 10;
 
 impl Mesh {
     /// Returns the `ping` and the `hello` that this server sends first on a link with `peer`.
-    pub(super) fn greeting(&self, peer: u32) -> Vec<u8> {
+    pub(super) fn greeting(&mut self, peer: u32) -> Vec<u8> {
+        if let Some(known) = self.peers.get_mut(peer as usize) {
+            known.lacks_epoch = self.witness.as_ref().is_some_and(|it| !it.has_epoch());
+        }
         let mut lines = self.ping.clone();
         if self.incarnation != 0 {
             let known = self.peers.get(peer as usize).filter(|known| !known.skips);
@@ -39,7 +42,7 @@ impl Mesh {
                 messages: self.messages,
                 terms: self.announces_limits.then(|| self.terms()),
                 resumes: self.resumes,
-                age: self.witness.as_ref().and_then(Witness::claim),
+                age: self.witness.as_ref().map(Witness::claim),
                 seen: self.witness.as_ref().and_then(|it| it.age_of(peer)),
                 has: received,
             };
@@ -122,7 +125,7 @@ impl Mesh {
 
     /// Tells the peers how old this server's files are.
     pub(crate) fn send_age<E>(&mut self, out: &mut Outputs<E>) {
-        let Some(claim) = self.witness.as_ref().and_then(Witness::claim) else {
+        let Some(claim) = self.witness.as_ref().map(Witness::claim) else {
             return;
         };
         let line = format!("age {claim}\n");
