@@ -130,9 +130,18 @@ impl<R: Rules> Commit<R> {
             }
         }
         let latest = grids.values().map(|(latest, _)| *latest).max()?;
+        let next = latest.coordinator(self.servers);
+        let its_grid = match next == self.id {
+            true => Some(self.ledger.grid),
+            false => self.statuses.get(&next).map(|status| status.grid),
+        };
+        // If that one has lost its files, any other may know the most.
+        if its_grid.is_some_and(|grid| grid.is_none_or(|grid| !grids.contains_key(&grid))) {
+            return Some((next, (0..self.servers).collect()));
+        }
         // Each grid may have decided something that no server here knows.
         let last = grids.values().flat_map(|(_, last)| last.iter()).collect();
-        Some((latest.coordinator(self.servers), last))
+        Some((next, last))
     }
 
     /// Handles the start of a session with a peer.
@@ -202,6 +211,14 @@ impl<R: Rules> Commit<R> {
         let outranked = self.mode == Mode::Member && elected > self.ledger.rank;
         if status.announced && self.coordinator() == Some(from) {
             self.announced = false;
+        }
+        // The sender has given up admitting this server. All must know the members that it stored for that,
+        // or each may expect another one to go on.
+        let is_void = |(rank, _): &mut (Rank, Servers)| {
+            rank.coordinator(self.servers) == from && status.mode != Mode::Member
+        };
+        if self.installing.take_if(is_void).is_some() {
+            self.when_durable(cx, Deferred::SendStatus(None));
         }
         self.statuses.insert(from, status);
         if refuses {

@@ -246,6 +246,54 @@ fn disks_lost_in_turn_lose_no_song() {
     assert!(receives(&servers(), &plan, "resp url"));
 }
 
+/// One server misses a song. Then both others end, and it is back together with one that has lost its disk.
+fn lost_beside_one_that_lags(seed: u64, lost: u16) -> Plan {
+    let (lags, knows) = (1, 2 - lost);
+    // The servers meet before, while and after they store their first records.
+    let disks = (0..3).map(|host| format!("at 0 slow-disk {host} {}\n", seed * (300 + 100 * host)));
+    let disks: String = disks.collect();
+    let plan = format!(
+        "chatroom-plan 1\nseed {seed}\nhosts 3\nwarm-up 50000\ntrouble 9000000\nheal 9000000\n\
+         end 14000000\nlatency 1000\njitter 900\n{disks}at 0 start 0\nat 0 start 1\nat 0 start 2\n\
+         at 50000 open 0/0 1\nat 900000 kill {lags} fin\nat 1000000 say 0/0 \"add song url\\n\"\n\
+         at 2000000 kill {knows} fin\nat 2500000 lose-disk {lost}\n\
+         at 3000000 start {lags}\nat 3100000 start {lost}\n\
+         at 3500000 kill {lost} fin\nat 3600000 start {lost}\n\
+         at 4000000 open {lags}/0 1\nat 4100000 say {lags}/0 \"add other one\\n\"\n\
+         at 8000000 start {knows}\n\
+         at 12000000 open {lags}/1 1\nat 12100000 say {lags}/1 \"get song\\n\"\n"
+    );
+    Plan::parse(plan.as_bytes()).expect("it is a plan")
+}
+
+#[test]
+fn a_server_that_lost_its_disk_waits_for_one_that_knows() {
+    for (seed, lost) in (0..20).flat_map(|seed| [(seed, 0), (seed, 2)]) {
+        let plan = lost_beside_one_that_lags(seed, lost);
+        for faults in [None, Some(0)] {
+            let servers = paxos_servers(faults);
+            assert_eq!(violation(&servers, &plan), None, "{seed} {lost} {faults:?}");
+            assert!(
+                receives(&servers, &plan, "resp url"),
+                "{seed} {lost} {faults:?}"
+            );
+        }
+        assert!(receives(&servers(), &plan, "resp url"), "{seed} {lost}");
+    }
+}
+
+#[test]
+fn acceptors_that_all_but_one_lost_their_disks_go_on_together() {
+    let plan = "chatroom-plan 1\nseed 1\nhosts 3\nwarm-up 50000\ntrouble 3000000\nheal 3000000\n\
+        end 12000000\nlatency 1000\njitter 0\nat 0 start 0\nat 0 start 1\nat 0 start 2\n\
+        at 50000 open 2/0 1\nat 1000000 say 2/0 \"add song url\\n\"\n\
+        at 2000000 lose-disk 0\nat 2000000 lose-disk 1\nat 2100000 start 0\nat 2100000 start 1\n\
+        at 9000000 open 0/1 1\nat 9000100 say 0/1 \"get song\\n\"\n";
+    let plan = Plan::parse(plan.as_bytes()).expect("it is a plan");
+    assert_eq!(violation(&paxos_servers(None), &plan), None);
+    assert!(receives(&paxos_servers(None), &plan, "resp url"));
+}
+
 /// The disk of one server stores nothing for some seconds. The others go on without it, and it learns
 /// what they did once it is back.
 #[test]

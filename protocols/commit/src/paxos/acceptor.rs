@@ -1,6 +1,7 @@
 //! The votes of participants, and the records of acceptors. An acceptor reports nothing before it
 //! is durable.
 
+use super::forgetting::{ABSTAINS, ACCEPTS};
 use super::message::{Answers, DisplayValue, Message, value};
 use super::{PaxosCommit, Value};
 use crate::playlist::ENTRY_MAX;
@@ -157,6 +158,9 @@ impl<R: Rules> PaxosCommit<R> {
             return;
         }
         self.observe_ballot(ballot);
+        if self.abstains {
+            return;
+        }
         let same = |(at, _): &(u64, Value)| *at == ballot;
         if self.accepted.get(&seq).is_some_and(same) && !self.breaks(Defect::BallotKept) {
             return;
@@ -178,6 +182,9 @@ impl<R: Rules> PaxosCommit<R> {
             return self.send(cx, from, Message::Refused(self.ballot));
         }
         self.observe_ballot(ballot);
+        if self.abstains {
+            return;
+        }
         // This server's own ballot was stored before it was used.
         if from != self.id {
             self.journal.store(cx, &format!("promised {ballot}"));
@@ -286,6 +293,7 @@ impl<R: Rules> PaxosCommit<R> {
             format!("acceptors {}", self.acceptors()),
             format!("promised {}", self.ballot),
         ]);
+        records.extend(self.abstains.then(|| ABSTAINS.into()));
         for (seq, (ballot, value)) in &self.accepted {
             records.push(format!("accepted {ballot} {seq} {}", DisplayValue(value)));
         }
@@ -306,6 +314,7 @@ impl<R: Rules> PaxosCommit<R> {
         let w = &mut words;
         match w.word()? {
             "acceptors" => self.stored_acceptors = Some(w.number()?),
+            word @ (ABSTAINS | ACCEPTS) => self.abstains = word == ABSTAINS,
             "promised" => self.ballot = self.ballot.max(w.number()?),
             "accepted" => {
                 let (ballot, seq): (u64, u64) = (w.number()?, w.number()?);

@@ -25,11 +25,11 @@ impl<R: Rules> PaxosCommit<R> {
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         let acceptors = self.linked.iter().take_while(|&id| id < self.acceptors());
-        acceptors.count() >= self.quorum()
+        acceptors.count() >= self.quorum() + usize::from(self.abstains)
     }
 
     /// Returns the status of the server of the highest ballot, if it can be reached.
-    fn ballot_owner(&self) -> Option<&Status> {
+    pub(super) fn ballot_owner(&self) -> Option<&Status> {
         let status = self.statuses.get(&self.server_of(self.ballot))?;
         (status.ballot == self.ballot && status.follows).then_some(status)
     }
@@ -42,6 +42,11 @@ impl<R: Rules> PaxosCommit<R> {
     /// Returns why this server is not ready, apart from servers that are down; `None` if it follows
     /// or is a leader that has completed what others began, and has applied what that one has.
     pub(super) fn lacks(&self) -> Option<String> {
+        if self.abstains {
+            return Some(
+                "it has lost its files, and waits for a coordinator or for all servers".into(),
+            );
+        }
         if !self.has_quorum() {
             let (needed, all) = (self.quorum(), self.acceptors());
             return Some(match all {
@@ -255,6 +260,7 @@ impl<R: Rules> PaxosCommit<R> {
         if self.crashing {
             return;
         }
+        self.accept_if_caught_up(cx);
         if !self.has_quorum() {
             self.role = Role::Follower;
         }
@@ -294,6 +300,7 @@ impl<R: Rules> PaxosCommit<R> {
         }
         self.last_status = status;
         let waits = match &self.role {
+            Role::Follower if self.abstains => self.abstains_among_all(),
             Role::Follower => leaderless(self) && self.id < self.acceptors() && self.has_quorum(),
             Role::Candidate { .. } => true,
             Role::Leader { open, .. } => !open.is_empty(),
@@ -313,6 +320,10 @@ impl<R: Rules> PaxosCommit<R> {
         }
         let measured = self.waited.max(cx.storing_time()).times(3);
         let timeout = self.times.patience(BALLOT_TIMEOUT).max(measured);
+        if self.abstains {
+            // Long enough for the others to pass it over, and to elect one of them.
+            return timeout.times(4);
+        }
         timeout.times(1 << self.attempts.min(MAX_DOUBLINGS)) + self.times.patience(stagger)
     }
 
@@ -326,6 +337,9 @@ impl<R: Rules> PaxosCommit<R> {
 
     /// Called when there was no progress for too long.
     pub(super) fn handle_ballot_timeout(&mut self, cx: &mut Cx<'_>) {
+        if self.abstains {
+            return self.accept_again(cx);
+        }
         let since = self.waits.take().map_or(cx.now(), |(since, _)| since);
         self.attempts += 1;
         let ballot = self.ballot;

@@ -61,7 +61,7 @@ impl<R: Rules> PaxosCommit<R> {
     /// Starts a ballot above all known ones. Does nothing if this server may not lead, or reaches
     /// too few acceptors.
     pub(super) fn campaign(&mut self, cx: &mut Cx<'_>) {
-        if self.id >= self.acceptors() || !self.has_quorum() {
+        if self.id >= self.acceptors() || self.abstains || !self.has_quorum() {
             return;
         }
         let servers = u64::from(self.servers);

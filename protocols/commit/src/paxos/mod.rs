@@ -40,6 +40,7 @@
 
 mod acceptor;
 mod election;
+mod forgetting;
 mod leader;
 mod message;
 mod replica;
@@ -99,6 +100,10 @@ pub struct PaxosCommit<R = Sound> {
     refusal: Refusal,
     /// The number of acceptors when the log was begun.
     stored_acceptors: Option<u32>,
+    /// Whether this acceptor neither promises nor accepts, because it has [lost its files](forgetting).
+    abstains: bool,
+    /// Whether a peer has told this incarnation so.
+    knows_of_loss: bool,
 
     /// The playlist after all slots below `next`.
     playlist: Playlist,
@@ -349,6 +354,8 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
             journal: Journal::default(),
             refusal: Refusal::default(),
             stored_acceptors: None,
+            abstains: false,
+            knows_of_loss: false,
             playlist: Playlist::default(),
             next: 1,
             last: None,
@@ -450,6 +457,10 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
         if !self.crashing {
             self.handle_peer_up(cx, peer);
         }
+    }
+
+    fn peer_version(&mut self, cx: &mut Cx<'_>, _: u32, _: u32) {
+        self.notice_lost_files(cx);
     }
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {

@@ -333,6 +333,7 @@ impl Judge {
             self.split = true;
             self.sometimes.hit(SPLIT);
         }
+        self.open.remove(&decision.txn);
         if self.split {
             return Ok(());
         }
@@ -340,7 +341,6 @@ impl Judge {
         if commit {
             self.done.insert(decision.op.to_string());
         }
-        self.open.remove(&txn);
         self.sometimes
             .hit(if commit { "committed" } else { "aborted" });
         // The transactions of a round are decided in consecutive steps.
