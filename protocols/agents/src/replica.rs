@@ -32,6 +32,8 @@ pub(crate) const RESEND: Duration = Duration::from_millis(300);
 
 /// The usual size in bytes of a message or record, without its value.
 const HEAD: usize = 24;
+/// What a replica [lacks](Replica::lacks) if its group can decide nothing.
+pub(crate) const NO_QUORUM: &str = "too few of its replicas are up";
 
 /// How messages become effective.
 #[derive(Debug)]
@@ -281,7 +283,7 @@ impl Replica {
         let chain = self.chain.and(group.chain.as_ref());
         let joins = chain.is_some_and(|it| !it.is_complete_at(server));
         if !consensus.has_quorum() {
-            Some("too few of its replicas are up")
+            Some(NO_QUORUM)
         } else if !consensus.knows_leader() {
             Some("no leader is known")
         } else if consensus.is_behind() {

@@ -21,7 +21,7 @@ use crate::gateway::{Gateway, Replies, Reply};
 use crate::journal::{Journal, Owner, Recovery, ToStore};
 use crate::letter::Party;
 use crate::parcel::{Content, Parcel};
-use crate::replica::{Here, Replica, ToReplica, Wishes};
+use crate::replica::{Here, NO_QUORUM, Replica, ToReplica, Wishes};
 use crate::state::Scope;
 use crate::table::{GroupId, Table, mix};
 use crate::trace;
@@ -819,6 +819,8 @@ impl Protocol for Agents {
     ) -> Result<Receipt, CloseReason> {
         match self.read(cx, peer, &mut body) {
             Some(()) => Ok(Receipt::Kept),
+            // A later release puts what it adds at the end of a frame.
+            None if cx.version_of(peer) > Self::VERSION => Ok(Receipt::Kept),
             None => Err(CloseReason::Malformed),
         }
     }
@@ -906,6 +908,7 @@ impl Protocol for Agents {
         let here = self.replicas.iter().flatten();
         let leads = here.clone().filter(|it| it.leads()).count() as u64;
         let count = here.count() as u64;
+        let quorum = self.lacking().all(|(_, reason)| reason != NO_QUORUM);
         let lacking = self.lacking().count() as u64;
         [
             ("replicas", "Replicas of agents on this server", count),
@@ -914,6 +917,11 @@ impl Protocol for Agents {
                 "lacking",
                 "Replicas that could not replace another one",
                 lacking,
+            ),
+            (
+                "quorum",
+                "Whether the replicas on this server all reach enough voters",
+                quorum.into(),
             ),
         ]
         .map(|(name, help, value)| ProtocolGauge::new(name, help, value))

@@ -382,7 +382,11 @@ impl<R: Rules> Protocol for Chain<R> {
         body: &[u8],
     ) -> Result<Receipt, CloseReason> {
         let line = core::str::from_utf8(body).map_err(|_| CloseReason::NotUtf8)?;
-        match wire::parse(line, peer, cx.servers()).ok_or(CloseReason::Malformed)? {
+        let line = match wire::parse(line, peer, cx.servers()) {
+            None if cx.version_of(peer) > Self::VERSION => return Ok(Receipt::Kept),
+            line => line.ok_or(CloseReason::Malformed)?,
+        };
+        match line {
             _ if self.is_crashing => {}
             // No head takes so many updates.
             Line::Replica(_) if self.playlist.cost > HISTORY_MAX => {

@@ -15,6 +15,7 @@ mod golden;
 mod judge;
 mod kv;
 mod mutants;
+mod operated;
 mod paxos;
 mod services;
 mod teaching;
