@@ -148,6 +148,57 @@ fn files_of_another_grid_are_refused() {
     );
 }
 
+#[test]
+fn files_of_another_algorithm_of_commit_are_refused() {
+    for (before, now, expected) in [
+        ("3pc", "paxos", "was written with --commit 3pc"),
+        ("2pc", "3pc", "was written with --commit paxos or 2pc"),
+        (
+            "paxos",
+            "2pc",
+            "a grid with 3 acceptors, and this one has 1",
+        ),
+    ] {
+        let mut group = durable(&format!("--protocol commit --commit {before}"));
+        group.wait_for(0, "add a 1", "ack commit");
+        (0..3).for_each(|id| group.kill(id));
+        let options = group
+            .options(0)
+            .replace(&format!("--commit {before}"), &format!("--commit {now}"));
+        let output = run(&serve(group.host, 0, 3, &options));
+        let error = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(5), "{error}");
+        assert!(error.contains(expected), "{error}");
+        (0..3).for_each(|id| group.start(id));
+        group.wait_for(0, "get a", "resp 1");
+    }
+}
+
+/// The server with the small limit lags behind values that others took.
+#[test]
+fn servers_with_different_limits_decide_together() {
+    for runtime in RUNTIMES {
+        let options = format!("--protocol kv --runtime {runtime} --state {{folder}}");
+        let small = format!("{options} --max-text 1000");
+        let mut group = Group::each([options.clone(), options, small]);
+        group.wait_for(0, "put a 1", "ok");
+        group.kill(2);
+        let value = "x".repeat(900);
+        let puts: Vec<_> = (0..200).map(|key| format!("put k{key} {value}")).collect();
+        group.wait_for(0, &puts[0], "ok");
+        let mut master = group[0].master();
+        master.send(&puts.join("\n"));
+        assert!(
+            puts.iter()
+                .all(|_| master.read_line().as_deref() == Some("ok"))
+        );
+        group.start(2);
+        group.wait_for(2, "get k199", &format!("value {value}"));
+        group.kill(0);
+        group.wait_for(2, "put a 2", "ok");
+    }
+}
+
 /// Returns what a server has stored about the last start of itself and of its peers.
 fn starts(files: &Path, id: usize) -> String {
     let server = files.to_string_lossy().trim_end_matches('2').to_owned();
@@ -372,6 +423,10 @@ fn data_stored_under_another_name_is_not_ignored() {
     assert_eq!(serve(&plain(""), "put a 1"), "ok");
     refused(&write("office", 3000), "office-kv-0", &first);
     refused(&write("office", 3001), "office-kv-0", &first);
+    let (linked, elsewhere) = (state.join(host.to_string()), folder());
+    fs::rename(&linked, elsewhere.join("volume")).unwrap();
+    std::os::unix::fs::symlink(elsewhere.join("volume"), &linked).unwrap();
+    refused(&write("office", 3000), "office-kv-0", &first);
     let moved = format!("{host}/3100-kv-0");
     refused(&plain("--base-port 3100"), &moved, &first);
     // Another grid, with ports of its own.

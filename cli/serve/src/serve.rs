@@ -464,11 +464,13 @@ impl Serve {
             }
             Some(protocol) => Some(state::directory(self, &site, protocol)?),
         };
-        if let Some(folder) = state
-            .as_ref()
-            .filter(|_| service.folder == Some(Agents::WORD))
-        {
-            state::check_groups(folder, P::WORD != Agents::WORD)?;
+        match state.as_ref().zip(service.folder) {
+            Some((folder, Agents::WORD)) => state::check_groups(folder, P::WORD != Agents::WORD)?,
+            // Without --state the files are what a lab's script left.
+            Some((folder, "commit")) if self.state.is_some() => {
+                state::check_algorithm(folder, self.commit)?;
+            }
+            _ => {}
         }
         let server = Node::<P>::new(config.clone()).map_err(config_failure)?;
         let server = server.with_memory(chatroom_driver::huge_pages);

@@ -1,5 +1,6 @@
 //! The directory for a server's files, and the search for data that it stored under another name.
 
+use crate::commit_by::CommitBy;
 use crate::failure::Failure;
 use crate::serve::Serve;
 use crate::site::Site;
@@ -76,14 +77,34 @@ pub(crate) fn check_groups(folder: &Path, has_groups: bool) -> Result<(), Failur
             "with group agents, and the grid's file has none",
         ),
     };
-    let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
-    match files.any(|it| it.file_name().to_string_lossy().starts_with(log)) {
+    match has_file(folder, log) {
         false => Ok(()),
         true => Err(Failure::refused(
             format!("{} was written {how}", folder.display()),
             "undo that change of the file: a grid has group agents from its first start, or never",
         )),
     }
+}
+
+/// Checks that a server of atomic commit has stored nothing with the other algorithm, whose log it would not
+/// read. A folder with both logs is from a release that did not check this.
+pub(crate) fn check_algorithm(folder: &Path, by: CommitBy) -> Result<(), Failure> {
+    let [own, other, then] = match by {
+        CommitBy::ThreePhases => ["dt-log-", "outcomes-", "paxos or 2pc"],
+        CommitBy::TwoPhases | CommitBy::Paxos => ["outcomes-", "dt-log-", "3pc"],
+    };
+    match has_file(folder, other) && !has_file(folder, own) {
+        false => Ok(()),
+        true => Err(Failure::refused(
+            format!("{} was written with --commit {then}", folder.display()),
+            "start the server as before, or remove that folder to begin with an empty playlist",
+        )),
+    }
+}
+
+fn has_file(folder: &Path, prefix: &str) -> bool {
+    let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
+    files.any(|it| it.file_name().to_string_lossy().starts_with(prefix))
 }
 
 /// Returns `target/state` if the program lies in a `target` directory.
@@ -110,8 +131,8 @@ fn stored_before(all: &Path, site: &Site, protocol: &str) -> Option<PathBuf> {
 
 fn folders(within: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(within).into_iter().flatten().flatten();
-    let folders = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    folders.map(|entry| entry.path()).collect()
+    let paths = entries.map(|entry| entry.path());
+    paths.filter(|path| path.is_dir()).collect()
 }
 
 /// Returns the id of the server whose folder has this name.
