@@ -124,6 +124,9 @@ class Case(object):
         """Returns the text of a file of this case, or None if there is no such file."""
         try:
             with open(os.path.join(self.folder, self.name + ending), "rb") as source:
+                too_large = texts.too_large(source.fileno(), self.label + ending)
+                if too_large:
+                    raise ValueError(too_large)
                 return texts.utf8(source.read())
         except IOError:
             return None

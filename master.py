@@ -1230,6 +1230,10 @@ def main(argv):
         except OSError:     # the next file that is opened would take its place
             sys.exit("master.py: standard %s is closed: give it a file, such as /dev/null" % name)
 
+    too_large = texts.too_large(0, "standard input")
+    if too_large:
+        sys.exit("master.py: " + too_large)
+
     signals = Signals()
     try:
         signals.catch()

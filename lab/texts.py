@@ -9,12 +9,22 @@ import unicodedata
 
 MARKS = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 
+MAX_FILE = 256 << 20    # the largest script or expected output, in bytes
+
 SHOWN_CHARS = 160   # how many characters of a line are shown,
 BEFORE_CHARS = 40   # of which this many stand before the place where two long lines differ
 
 # Control characters except tab and newline, and characters that change the order in which a text is
 # shown (U+061C, U+200E, U+200F, U+202A to U+202E, U+2066 to U+2069).
 UNSAFE = re.compile(u"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
+
+
+def too_large(descriptor, name):    # type: (int, str) -> str | None
+    """Returns the error for a file that is too large to be read, or None."""
+    size = os.fstat(descriptor).st_size
+    if size <= MAX_FILE:
+        return None
+    return "%s has %d bytes: expected a text of at most %d MiB" % (name, size, MAX_FILE >> 20)
 
 
 class Utf8(object):

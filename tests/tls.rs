@@ -643,6 +643,17 @@ fn no_error_contains_a_private_key() {
         assert!(said.contains("give the name of the file"), "{said}");
         assert!(!is_leaked(said), "{said}");
     }
+    for help in ["serve --help", "status --help"] {
+        let output = chatroom(help)
+            .env("CHATROOM_TLS_KEY", &key)
+            .output()
+            .unwrap();
+        let said = text(&output.stdout);
+        assert!(
+            said.contains("CHATROOM_TLS_KEY") && !is_leaked(said),
+            "{said}"
+        );
+    }
 }
 
 #[test]

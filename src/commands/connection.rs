@@ -22,12 +22,13 @@ pub(crate) const HINT: &str = "`chatroom cert client GRID speak` creates the cer
 #[command(next_help_heading = "Servers with TLS")]
 pub(crate) struct Tls {
     /// The client's certificate, in PEM.
-    #[arg(long, env = "CHATROOM_TLS_CERT", value_name = "FILE", requires_all = ["tls_key", "tls_ca"])]
+    #[arg(long, env = "CHATROOM_TLS_CERT", hide_env_values = true, value_name = "FILE", requires_all = ["tls_key", "tls_ca"])]
     tls_cert: Option<PathBuf>,
     /// The private key of that certificate, in PEM.
     #[arg(
         long,
         env = "CHATROOM_TLS_KEY",
+        hide_env_values = true,
         value_name = "FILE",
         requires = "tls_cert"
     )]

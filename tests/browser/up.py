@@ -614,6 +614,8 @@ class Reload(unittest.TestCase):
         for _ in range(100):
             opener.open(grid.address + "frames", timeout=TIMEOUT).close()
         self.assertEqual(ask(grid.address)[0], 200)
+        with opener.open(urllib.request.Request(grid.address, method="HEAD"), timeout=TIMEOUT) as reply:
+            self.assertEqual((reply.status, reply.headers.get_content_type()), (200, "text/html"))
 
 
 class End(unittest.TestCase):

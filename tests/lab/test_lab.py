@@ -527,6 +527,17 @@ class Grading(Bench):
         status, out, err = self.run_tool("grading.py", [self.path("[a]*")])
         self.assertEqual((status, out), (0, b"one correct\n1 passed, 0 failed\n"), err)
 
+    def test_huge_files_are_refused_unread(self):
+        self.case("script", "", "")
+        self.case("output", "", "")
+        for name in ("script.input", "output.output"):
+            with open(self.path(os.path.join("cases", name)), "r+b") as huge:
+                huge.truncate(1 << 31)
+        status, out, _ = self.grade("--strict")
+        self.assertEqual(status, 1)
+        for name in (b"standard input", b"output.output"):
+            self.assertIn(name + b" has 2147483648 bytes: expected a text of at most 256 MiB", out)
+
     def test_a_wrong_case_shows_the_difference(self):
         self.case("right", "0 start 1 10000\n0 alive\n", "alive 0")
         self.case("wrong", "0 start 1 10000\n0 alive\n", "alive 0,1")

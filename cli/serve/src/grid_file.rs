@@ -682,7 +682,7 @@ mod tests {
 
     #[test]
     fn example_is_valid_for_every_size() {
-        for servers in [1, 3, 64] {
+        for servers in [1, 3, 64, 1_000] {
             let file = GridFile::parse("grid.toml", &example(servers)).unwrap();
             assert_eq!(file.servers(), servers);
             let address: SocketAddr = "127.0.0.1:3000".parse().unwrap();

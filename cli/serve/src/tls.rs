@@ -36,10 +36,20 @@ const HINT: &str = "`chatroom cert` creates these files, and `tls-name` in the g
 #[command(next_help_heading = "TLS")]
 pub(crate) struct Tls {
     /// The server's certificate and its intermediate certificates, in PEM.
-    #[arg(long, env = "CHATROOM_TLS_CERT", value_name = "FILE")]
+    #[arg(
+        long,
+        env = "CHATROOM_TLS_CERT",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
     tls_cert: Option<PathBuf>,
     /// The private key of that certificate, in PEM.
-    #[arg(long, env = "CHATROOM_TLS_KEY", value_name = "FILE")]
+    #[arg(
+        long,
+        env = "CHATROOM_TLS_KEY",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
     tls_key: Option<PathBuf>,
     /// The trusted certificate authorities, in PEM.
     ///

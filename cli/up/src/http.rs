@@ -228,6 +228,10 @@ async fn handle_request(grid: &Rc<Grid>, site: &Site, socket: &Async<TcpStream>)
         return or(relay, page_closed(socket)).await;
     }
     match (&*request.method, &*request.path) {
+        ("HEAD", "") => {
+            let more = "Content-Type: text/html; charset=utf-8\r\nConnection: close\r\n";
+            send(socket, head("200 OK", more).as_bytes()).await
+        }
         ("GET", "") => {
             let nonce = crate::token()?;
             // Not every browser includes WebSockets in 'self'.

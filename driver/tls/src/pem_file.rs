@@ -37,13 +37,17 @@ impl Item for CertificateRevocationListDer<'static> {
 /// Reads a file. The error is a verb phrase.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_SIZE + 1).read_to_end(&mut bytes));
+    let read = File::open(path).and_then(|file| match file.metadata()?.len() {
+        length if length > MAX_SIZE => Ok(length),
+        // A pipe has no length.
+        _ => Ok(file.take(MAX_SIZE + 1).read_to_end(&mut bytes)? as u64),
+    });
     match read {
         Err(_) if Shown(path).is_contents() => {
             Err("give the name of the file, not its contents".to_owned())
         }
         Err(error) => Err(format!("cannot be read: {error}")),
-        Ok(count) if count as u64 > MAX_SIZE => Err("is larger than 256 MiB".to_owned()),
+        Ok(length) if length > MAX_SIZE => Err("is larger than 256 MiB".to_owned()),
         Ok(_) => Ok(bytes),
     }
 }
