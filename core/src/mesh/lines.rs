@@ -211,7 +211,7 @@ impl Mesh {
                     self.handle_age(peer, claim);
                     // What was announced before this `hello` did not go to its sender.
                     let has_epoch = self.witness.as_ref().is_some_and(|it| it.has_epoch());
-                    if has_epoch && self.peers[peer as usize].lacks_epoch {
+                    if core::mem::take(&mut self.peers[peer as usize].lacks_epoch) && has_epoch {
                         self.send_age(out);
                     }
                 }

@@ -28,7 +28,7 @@ impl Mesh {
     /// Returns the `ping` and the `hello` that this server sends first on a link with `peer`.
     pub(super) fn greeting(&mut self, peer: u32) -> Vec<u8> {
         if let Some(known) = self.peers.get_mut(peer as usize) {
-            known.lacks_epoch = self.witness.as_ref().is_some_and(|it| !it.has_epoch());
+            known.lacks_epoch |= self.witness.as_ref().is_some_and(|it| !it.has_epoch());
         }
         let mut lines = self.ping.clone();
         if self.incarnation != 0 {

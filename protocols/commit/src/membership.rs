@@ -357,8 +357,12 @@ impl<R: Rules> Commit<R> {
     /// Stores the members that a peer told of, if they are later than those that this server knows: it
     /// has yet to join them, and must not go on without them if they die first.
     pub(crate) fn adopt_members(&mut self, cx: &mut Cx<'_>, status: &Status) {
+        // Ranks of different grids don't say which of them counts.
+        let replaces_grid = status.grid != self.ledger.grid
+            && status.report.may_have_decided()
+            && !self.ledger.report.may_have_decided();
         if let Some(as_of) = status.up_as_of
-            && Some(as_of) > self.ledger.up_as_of
+            && (Some(as_of) > self.ledger.up_as_of || replaces_grid)
         {
             self.ledger.grid = status.grid;
             self.ledger.store_up(cx, as_of, status.up.clone());

@@ -327,7 +327,10 @@ impl Judge {
     fn decided(&mut self, step: u64, host: Host, decision: &Decision) -> Result<(), Violation> {
         // Others catch up with a grid that they have not joined yet.
         let own = { self.grids.get(&host.0.into()) }.filter(|_| self.current.contains(&host));
-        if let Some(grid) = self.began_in.get(&decision.txn).or(own)
+        // Its coordinator may have died between a record and its event.
+        let coordinator = (decision.txn.term % u64::from(self.hosts)) as u32;
+        let of_coordinator = self.grids.get(&coordinator);
+        if let Some(grid) = self.began_in.get(&decision.txn).or(own).or(of_coordinator)
             && self.deciding.get_or_insert(*grid) != grid
         {
             self.split = true;
