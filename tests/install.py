@@ -111,9 +111,33 @@ class Ways(Installation):
                      "--root", self.prefix, "--debug", "--target-dir", "target/outside")
         self.check_lab()
 
-    def test_debian_package(self):
+    def debian_package(self):
         package = self.home / "chatroom.deb"
-        self.install("cargo", "deb", "--quiet", "--no-build", "--output", package)
+        self.install("cargo", "deb", "--quiet", "--no-build", "--fast", "--output", package)
+        return package
+
+    def test_debian_package_restarts_and_stops_servers(self):
+        package, calls = self.debian_package(), self.home / "calls"
+        self.programs.mkdir(parents=True)
+        (self.programs / "systemctl").write_text(f'#!/bin/sh\necho "$@" >>{calls}\n')
+        (self.programs / "systemctl").chmod(0o755)
+        (self.work / "var/lib/dpkg/updates").mkdir(parents=True)
+
+        def dpkg(*arguments, systemd="mkdir -p /run/systemd/system"):
+            calls.write_text("")
+            self.run_alone("sh", "-ec", f'mount -t tmpfs none /run; {systemd}; exec "$@"', "-", "dpkg", "--root",
+                           self.work, "--log", self.home / "log", "--force-script-chrootless", *arguments)
+            return [call for call in calls.read_text().splitlines() if call != "daemon-reload"]
+
+        self.assertEqual(dpkg("--install", package), [])
+        self.assertEqual(dpkg("--install", package), ["try-restart chatroom-grid.service chatroom@*.service"])
+        self.assertEqual(dpkg("--install", package, systemd="true"), [])
+        self.assertEqual(dpkg("--remove", "chatroom"),
+                         ["disable --now chatroom-grid.service", "stop chatroom@*.service"])
+        self.assertFalse((self.work / "usr/bin/chatroom").exists())
+
+    def test_debian_package(self):
+        package = self.debian_package()
         self.assertEqual(self.run_alone("dpkg-deb", "--field", package, "Recommends"), "python3\n")
         # An installation would also tell this machine's systemd.
         self.install("dpkg-deb", "--extract", package, self.prefix)

@@ -379,6 +379,16 @@ mod tests {
     }
 
     #[test]
+    fn a_huge_file_is_refused_unread() {
+        let path = std::env::temp_dir().join(format!("huge-{}.pem", std::process::id()));
+        // It is one hole, and no memory could hold it.
+        File::create(&path).unwrap().set_len(1 << 40).unwrap();
+        let said = read(&path);
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!(said.unwrap_err(), "is larger than 256 MiB");
+    }
+
+    #[test]
     fn a_key_in_place_of_its_name_is_not_shown() {
         let [_, key, _] = files();
         let body: String = key.lines().filter(|line| !line.starts_with('-')).collect();
