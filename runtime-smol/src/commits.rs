@@ -1,6 +1,5 @@
-//! Makes the machine's records durable on a thread of its own.
-//!
-//! The only other thread must send heartbeats while a disk is slow.
+//! Makes the machine's records durable: on a thread of its own, unless that takes hardly longer than to
+//! wake it. The event loop must send heartbeats while a disk is slow.
 
 use chatroom_driver::{Driver, Error, Files, Observer};
 use chatroom_machine::Machine;
@@ -10,9 +9,27 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread;
+use std::time::{Duration, Instant};
 
-/// The result of a commit.
-type Done = (Files, Batch, Result<(), Error>);
+/// A commit is expected to be quick if the last one took at most this long, and it has at most so many
+/// bytes. A server with more to store has other work to do meanwhile.
+const QUICK: Duration = Duration::from_micros(500);
+const SMALL: usize = 4 << 10;
+
+/// A batch, with the files to which it goes.
+pub(crate) struct Commit(Files, Batch);
+
+/// A commit that has ended, its result, and how long it took.
+pub(crate) struct Done(Commit, Result<(), Error>, Duration);
+
+impl Commit {
+    /// Blocks until the batch is durable.
+    pub(crate) fn run(mut self) -> Done {
+        let begin = Instant::now();
+        let result = self.0.commit(&self.1);
+        Done(self, result, begin.elapsed())
+    }
+}
 
 /// Runs at most one commit at a time. Records that are stored in the meantime wait for the next
 /// one.
@@ -22,8 +39,10 @@ type Done = (Files, Batch, Result<(), Error>);
 pub(crate) struct Commits {
     /// `None` during a commit.
     files: Option<Files>,
+    /// How long the last commit took.
+    took: Duration,
     /// To and from the thread, which ends with this value.
-    begin: Sender<(Files, Batch)>,
+    begin: Sender<Commit>,
     done: Receiver<Done>,
     /// Becomes readable when a commit has ended. The poller waits for it like for any socket.
     ended: Arc<UnixStream>,
@@ -48,15 +67,14 @@ impl Commits {
             Ok((ended, wakes))
         });
         let (ended, wakes) = pair.map_err(Error::system("create a socket pair"))?;
-        let (begin, batches) = channel::<(Files, Batch)>();
+        let (begin, commits) = channel::<Commit>();
         let (sender, done) = channel();
         let wakes = Arc::new(wakes);
         let run = move || {
-            for (mut files, batch) in batches {
+            for commit in commits {
                 let wake = Wake(Arc::clone(&wakes));
-                let result = files.commit(&batch);
                 // Nobody receives this if the run was given up.
-                let _ = sender.send((files, batch, result));
+                let _ = sender.send(commit.run());
                 drop(wake);
             }
         };
@@ -66,6 +84,7 @@ impl Commits {
             .map_err(Error::system("start the storage thread"))?;
         Ok(Self {
             files: Some(files),
+            took: Duration::ZERO,
             begin,
             done,
             ended: Arc::new(ended),
@@ -77,18 +96,27 @@ impl Commits {
         &self.ended
     }
 
-    /// Starts a commit if there is something to store and no commit is in progress.
-    pub(crate) fn begin<M: Machine, O: Observer<M>>(&mut self, driver: &mut Driver<M, O>) {
-        if self.files.is_some()
-            && let Some(batch) = driver.take_batch()
-            && let Some(files) = self.files.take()
-        {
-            // If the thread has panicked, `report` does too.
-            let _ = self.begin.send((files, batch));
-        }
+    /// Returns the next commit, if there is something to store and none is in progress.
+    pub(crate) fn next<M: Machine, O: Observer<M>>(
+        &mut self,
+        driver: &mut Driver<M, O>,
+    ) -> Option<Commit> {
+        self.files.as_ref()?;
+        let batch = driver.take_batch()?;
+        Some(Commit(self.files.take()?, batch))
     }
 
-    /// Reports a commit to the machine if one has ended.
+    pub(crate) fn is_quick(&self, Commit(_, batch): &Commit) -> bool {
+        self.took <= QUICK && batch.bytes() <= SMALL
+    }
+
+    /// Starts a commit on the thread.
+    pub(crate) fn begin(&self, commit: Commit) {
+        // If the thread has panicked, `report` does too.
+        let _ = self.begin.send(commit);
+    }
+
+    /// Reports a commit to the machine if one has ended on the thread.
     ///
     /// # Panics
     /// If it panicked.
@@ -96,13 +124,21 @@ impl Commits {
         &mut self,
         driver: &mut Driver<M, O>,
     ) -> Result<(), Error> {
-        let (files, batch, result) = match self.done.try_recv() {
-            Ok(done) => done,
-            Err(TryRecvError::Empty) => return Ok(()),
+        match self.done.try_recv() {
+            Ok(done) => self.finish(done, driver),
+            Err(TryRecvError::Empty) => Ok(()),
             Err(TryRecvError::Disconnected) => panic!("a commit panicked"),
-        };
+        }
+    }
+
+    /// Reports a commit to the machine.
+    pub(crate) fn finish<M: Machine, O: Observer<M>>(
+        &mut self,
+        Done(Commit(files, batch), result, took): Done,
+        driver: &mut Driver<M, O>,
+    ) -> Result<(), Error> {
         result?;
-        self.files = Some(files);
+        (self.files, self.took) = (Some(files), took);
         driver.stored(batch);
         Ok(())
     }

@@ -19,7 +19,7 @@ use std::task::Poll;
 use std::time::Duration as StdDuration;
 
 /// The maximum number of sockets served in one turn. The others are served in the next.
-const TURN: usize = 256;
+pub(crate) const TURN: usize = 256;
 
 /// The result of a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +39,6 @@ pub(crate) struct Reactor<'a> {
     commits: Option<Arc<UnixStream>>,
     listeners: Vec<Arc<TcpListener>>,
     connections: Vec<Option<Connection>>,
-    /// The buffer for events, reused by the next turn.
-    events: Option<Events>,
 }
 
 struct Connection {
@@ -123,7 +121,6 @@ impl<'a> Reactor<'a> {
             commits: None,
             listeners,
             connections: Vec::new(),
-            events: None,
         })
     }
 
@@ -160,13 +157,12 @@ impl<'a> Reactor<'a> {
     pub(crate) fn turn<M: Machine, O: Observer<M>>(
         &mut self,
         driver: &mut Driver<M, O>,
+        events: &mut Events,
         linger: Duration,
     ) -> Result<Load, Error> {
         let wait = StdDuration::from_micros(linger.as_micros());
-        let events = self.events.take();
-        let mut events = events.unwrap_or_else(|| Events::with_capacity(TURN));
         self.sockets
-            .wait(&mut events, Some(wait))
+            .wait(events, Some(wait))
             .map_err(Error::system("poll the sockets"))?;
         let mut busy = false;
         for event in events.iter() {
@@ -190,9 +186,7 @@ impl<'a> Reactor<'a> {
             busy |= progress == Progress::More;
             self.apply_changes(driver);
         }
-        let found = events.len();
-        self.events = Some(events);
-        Ok(match found {
+        Ok(match events.len() {
             0 => Load::Idle,
             _ if busy => Load::Busy,
             _ => Load::Light,
