@@ -318,9 +318,11 @@ impl State {
         };
         let kind = self.kind(scope);
         for bucket in self.buckets.values_mut().filter(|_| upgrades) {
-            let upgraded = kind.upgrade(&*bucket.agent);
-            let why = "a change is refused unless the new type can follow the old one";
-            bucket.agent = upgraded.expect(why).into();
+            // A change is refused unless the new type can follow the old one. But a link may have damaged
+            // the name, and a panic would come again with each start.
+            if let Some(upgraded) = kind.upgrade(&*bucket.agent) {
+                bucket.agent = upgraded.into();
+            }
         }
     }
 
