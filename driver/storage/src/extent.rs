@@ -32,7 +32,8 @@ pub(crate) fn name(volumes: &[Volume]) -> Option<String> {
     Some(format!("{}-{}.log.new", first.name, u64::MAX))
 }
 
-/// Encodes the contents of the file: a header, and one record with the extent of each volume.
+/// Encodes the contents of the file: a header, and one record with the extent of each volume. Both are
+/// there twice, so that a write which is interrupted leaves one copy whole.
 pub(crate) fn encode(volumes: &[Volume], extents: impl Iterator<Item = Extent>) -> Vec<u8> {
     let (mut file, mut record, mut batch) = (Vec::new(), Vec::new(), Vec::new());
     for (volume, extent) in volumes.iter().zip(extents) {
@@ -47,7 +48,7 @@ pub(crate) fn encode(volumes: &[Volume], extents: impl Iterator<Item = Extent>) 
         encode_record(0, &record, &mut batch);
         encode_batch(1, &batch, &mut file);
     }
-    file
+    file.repeat(2)
 }
 
 /// Returns the extent of each volume. One that the file does not describe may have any.
@@ -56,13 +57,9 @@ pub(crate) fn encode(volumes: &[Volume], extents: impl Iterator<Item = Extent>) 
 /// damaged one therefore says nothing, which is no error.
 pub(crate) fn decode(volumes: &[Volume], file: &[u8]) -> Vec<Option<Extent>> {
     let mut extents = alloc::vec![None; volumes.len()];
-    let Ok(mut scan) = Scan::new(file) else {
-        return extents;
-    };
-    let Ok(Some(record)) = scan.next() else {
-        return extents;
-    };
-    let mut rest = record.bytes;
+    let read = |copy| Some(Scan::new(copy).ok()?.next().ok()??.bytes.to_vec());
+    let record = read(file).or_else(|| read(&file[file.len() / 2..]));
+    let mut rest = record.as_deref().unwrap_or_default();
     while let Some((name, extent, others)) = split(rest) {
         if let Some(at) = volumes.iter().position(|v| v.name.as_bytes() == name) {
             extents[at] = Some(extent);
@@ -87,4 +84,29 @@ fn split(bytes: &[u8]) -> Option<(&[u8], Extent, &[u8])> {
         length: number()?,
     };
     Some((name, extent, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chatroom_machine::VolumeKind;
+
+    #[test]
+    fn an_interrupted_write_leaves_the_old_extents_or_the_new() {
+        let (name, kind) = ("log", VolumeKind::Log);
+        let volumes = [Volume { name, kind }];
+        let extents = [7, 1 << 40].map(|next| Extent {
+            next,
+            ..Extent::default()
+        });
+        let [old, new] = extents.map(|it| encode(&volumes, [it].into_iter()));
+        for written in 0..=new.len() {
+            let found = decode(&volumes, &[&new[..written], &old[written..]].concat());
+            assert!(
+                found[0].is_some_and(|it| extents.contains(&it)),
+                "{written}"
+            );
+        }
+        assert_eq!(decode(&volumes, &new[..new.len() / 2]), [Some(extents[1])]);
+    }
 }

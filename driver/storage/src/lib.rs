@@ -54,8 +54,8 @@
 //! `NAME-18446744073709551615.log.new` with the name of the first volume, says how far each volume was
 //! reported as stored: in the format above, with one record that has the length of each volume's name
 //! (1 byte), the name, and the numbers of the first record and of the one after the last (8 bytes
-//! each). A volume with fewer records is an error. Without that file, as in older directories, any
-//! number is right.
+//! each), all of it twice. A volume with fewer records is an error. Without that file, as in older
+//! directories, any number is right.
 //!
 //! # Corruption
 //!
