@@ -213,9 +213,12 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
                     format!("client {client} got {read:?} instead of an error")
                 })?;
                 let is_last = client.number == LAST && context.now >= settled;
+                // A replica whose sessions end with each version may need a snapshot, which has no answers.
+                let changes = self.table.is_some_and(|it| self.unsettled.contains(&it.0));
                 // The message has waited for as long as anything may take.
                 let is_excused = !(is_last || self.is_calm)
                     || line.ends_with(b"the agent was removed")
+                    || changes && line.ends_with(b"has missed the answer")
                     || self.follows_table(context.now - PROGRESS_BOUND)
                     || self.loses_disk
                     || self.is_late
