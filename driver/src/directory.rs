@@ -18,6 +18,9 @@ const LOCK: &str = "lock";
 const ADDRESSES: &str = "addresses";
 /// The maximum number of files that are kept open. One per volume would be enough.
 const MAX_OPEN: usize = 16;
+/// Up to so many bytes that end in zeros are written a page at a time.
+const BY_PAGES_MAX: usize = 128 << 10;
+const PAGE: usize = 4 << 10;
 
 /// A directory that this process has locked, with every file that it writes there.
 ///
@@ -174,7 +177,20 @@ impl Disk for Directory {
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.with_file("write to", name, |file| file.write_all_at(bytes, offset))
+        self.with_file("write to", name, |file| match bytes {
+            // Linux caches what one call writes as a unit, and each later sync of a part goes through all
+            // of it: 4 µs for the zeros ahead of small batches.
+            [.., 0] if bytes.len() <= BY_PAGES_MAX => {
+                let (head, pages) = bytes.split_at(bytes.len().min(PAGE - offset as usize % PAGE));
+                let mut at = offset;
+                for piece in [head].into_iter().chain(pages.chunks(PAGE)) {
+                    file.write_all_at(piece, at)?;
+                    at += piece.len() as u64;
+                }
+                Ok(())
+            }
+            _ => file.write_all_at(bytes, offset),
+        })
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {

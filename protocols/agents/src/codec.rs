@@ -78,15 +78,12 @@ impl<'a> Read<'a> for &'a [u8] {
 
     fn number(&mut self) -> Option<u64> {
         let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            let bits = u64::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
-                return None;
-            }
-            number |= bits << shift;
-            if byte & 0x80 == 0 {
-                return Some(number);
+        for (at, &byte) in self.iter().enumerate().take(10) {
+            number |= u64::from(byte & 0x7f) << (7 * at);
+            if byte < 0x80 {
+                *self = &self[at + 1..];
+                // The tenth byte has room for one bit.
+                return (at < 9 || byte < 2).then_some(number);
             }
         }
         None
@@ -104,6 +101,13 @@ impl<'a> Read<'a> for &'a [u8] {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn a_number_has_at_most_64_bits() {
+        let read = |end: &[u8]| (&mut &*[&[0xff; 9], end].concat()).number();
+        assert_eq!(read(&[1]), Some(u64::MAX));
+        assert_eq!([read(&[]), read(&[2]), read(&[0x81, 0])], [None; 3]);
+    }
 
     proptest! {
         #[test]

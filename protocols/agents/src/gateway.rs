@@ -25,6 +25,8 @@ const OVERHEAD: usize = 128;
 const MAX_UNANSWERED: usize = 1_024;
 /// The size in bytes beyond which a letter gets no more messages.
 const RUN: usize = 16 << 10;
+/// The room in bytes with which a place begins: to grow step by step costs more than its messages.
+const USUAL: usize = 1_000;
 /// From how many places with messages on their way each place gets its next ones only with the answers to
 /// those. Otherwise a client that alternates between many agents has a slot decided for nearly each message.
 const CROWD: usize = 8;
@@ -234,6 +236,7 @@ impl Gateway {
             dropped: 0,
         });
         if stream.waiting.is_empty() {
+            stream.texts.reserve(USUAL);
             self.busy += 1;
             stream.sent = Attempt::first(now);
         }

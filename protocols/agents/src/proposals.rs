@@ -150,7 +150,7 @@ impl Proposals {
             let (settings, orders) = (&*scope.agent.settings, scope.listed.orders(scope.group));
             Entry::Settings(epoch, settings.clone(), orders).write(&mut value);
         }
-        for ((bucket, by), at) in core::mem::take(&mut self.took) {
+        while let Some(((bucket, by), at)) = self.took.pop_first() {
             Entry::Took(bucket, by, at).write(&mut value);
         }
         while let Some(entry) = self.queue.pop_front() {

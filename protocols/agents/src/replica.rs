@@ -13,16 +13,17 @@ use crate::letter::{Entry, Letter, Party, Position};
 use crate::parcel::{Content, Parcel};
 use crate::proposals::Proposals;
 use crate::state::{ALL, Effects, Mail, Scope, State, place};
-use crate::table::{Chain, TABLE, mix};
+use crate::table::{Chain, GroupId, TABLE, mix};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use changes::Duties;
 use chatroom_consensus::{
-    Attempt, Bytes, Change, Config, Consensus, Disk, Members, Message, Output, Record,
+    Attempt, Bytes, Change, Config, Consensus, Disk, Members, Message, Output, Record, Value,
 };
 use chatroom_machine::{Duration, Instant};
+use core::ops::Range;
 use rule::Rule;
 use snapshots::Snapshots;
 
@@ -30,7 +31,7 @@ use snapshots::Snapshots;
 /// doubles.
 pub(crate) const RESEND: Duration = Duration::from_millis(300);
 
-/// The usual size in bytes of a message or record, without its value.
+/// The usual size in bytes of a record, without its value.
 const HEAD: usize = 24;
 /// What a replica [lacks](Replica::lacks) if its group can decide nothing.
 pub(crate) const NO_QUORUM: &str = "too few of its replicas are up";
@@ -85,8 +86,9 @@ pub(crate) enum ToReplica {
 /// What replicas want from their server.
 #[derive(Debug, Default)]
 pub(crate) struct Wishes {
-    /// Messages to other replicas of a group, by server.
-    pub(crate) messages: Vec<(usize, u32, Vec<u8>)>,
+    /// Messages to other replicas of a group, by server, each as a range of `bytes`.
+    pub(crate) messages: Vec<(GroupId, u32, Range<usize>)>,
+    pub(crate) bytes: Vec<u8>,
     pub(crate) parcels: Vec<Parcel>,
     /// What to store, in order.
     pub(crate) records: Vec<(usize, ToStore)>,
@@ -713,7 +715,7 @@ impl Replica {
             return self.touched.clear();
         }
         self.send_buckets(here, wishes);
-        for (bucket, to) in core::mem::take(&mut self.touched) {
+        while let Some((bucket, to)) = self.touched.pop_first() {
             let sent = self.sent.entry((bucket, to)).or_default();
             let from = place(here.scope, bucket);
             for (at, after, mail) in self.state.mail(bucket, to, *sent) {
@@ -761,15 +763,20 @@ fn misses_voter(consensus: &Consensus<Bytes, Rule>) -> bool {
 fn send(here: Here<'_>, to: u32, message: &ToReplica, wishes: &mut Wishes) {
     let seat = here.scope.group.seats.get(to as usize);
     if let Some(seat) = seat.filter(|seat| seat.since.is_some()) {
-        let mut bytes = Vec::with_capacity(HEAD);
-        bytes.number(here.generation);
-        message.write(&mut bytes);
-        wishes.messages.push((here.group, seat.server, bytes));
+        let (group, begin) = (here.scope.group.id, wishes.bytes.len());
+        wishes.bytes.number(here.generation);
+        message.write(&mut wishes.bytes);
+        let range = begin..wishes.bytes.len();
+        wishes.messages.push((group, seat.server, range));
     }
 }
 
 fn encode(record: &Record<Bytes>) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(HEAD);
+    let value = match record {
+        Record::Accepted(.., value) | Record::Learned(_, value) => value.size(),
+        Record::Promised(_) | Record::Decided(_) => 0,
+    };
+    let mut bytes = Vec::with_capacity(HEAD + value);
     write_record(&mut bytes, record);
     bytes
 }

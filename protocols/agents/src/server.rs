@@ -209,9 +209,11 @@ impl Agents {
     }
 
     fn send(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        let frame = core::mem::take(&mut self.peers[peer as usize].frame);
+        let frame = &mut self.peers[peer as usize].frame;
         if !frame.is_empty() {
-            cx.send(peer, &frame);
+            cx.send(peer, frame);
+            frame.clear();
+            frame.shrink_to(2 * FRAME);
         }
     }
 
@@ -283,21 +285,29 @@ impl Agents {
     }
 
     /// Does what replicas want.
+    #[inline]
     fn grant(&mut self, cx: &mut Cx<'_>) {
-        if self.wishes.has_none() {
-            return;
+        if !self.wishes.has_none() {
+            self.grant_some(cx);
         }
-        let wishes = core::mem::take(&mut self.wishes);
+    }
+
+    fn grant_some(&mut self, cx: &mut Cx<'_>) {
+        let mut wishes = core::mem::take(&mut self.wishes);
         for event in wishes.events {
             trace::emit(cx, event);
         }
-        for (group, what) in wishes.records {
+        for (group, what) in wishes.records.drain(..) {
             self.store(cx, group, what);
         }
-        for (group, server, message) in wishes.messages {
-            let id = self.directory.group(group).id;
-            self.push(cx, server, &Item::Replica(id, &message));
+        for (id, server, range) in wishes.messages.drain(..) {
+            self.push(cx, server, &Item::Replica(id, &wishes.bytes[range]));
         }
+        // Nearly every step fills these again.
+        wishes.bytes.clear();
+        wishes.bytes.shrink_to(2 * FRAME);
+        (self.wishes.records, self.wishes.messages) = (wishes.records, wishes.messages);
+        self.wishes.bytes = wishes.bytes;
         if !wishes.answers.is_empty() {
             let replies = self.gateway.handle_answers(wishes.answers);
             self.reply(cx, replies);

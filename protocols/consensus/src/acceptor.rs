@@ -6,7 +6,6 @@ use crate::log::Log;
 use crate::output::{Message, Outbox, Output, Record};
 use crate::value::Value;
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::vec::Vec;
 
 /// How far beyond its frontier an acceptor accepts slots. A server that is further behind learns
 /// first; the leader asks again.
@@ -188,12 +187,12 @@ impl<V: Value> Acceptor<V> {
     /// Sends the answers that waited for the next `count` records.
     pub(crate) fn handle_stored(&mut self, out: &mut Outbox<V>, log: &Log<V>, count: usize) {
         let count = count.min(self.unsaved.len());
-        let due: Vec<_> = self.unsaved.drain(..count).flatten().collect();
-        let mut due = due.into_iter().peekable();
+        let mut due = self.unsaved.range(..count).flatten().copied().peekable();
         while let Some(mut answer) = due.next() {
             while due.next_if(|next| answer.join(*next)).is_some() {}
             self.answer(out, log, answer);
         }
+        self.unsaved.drain(..count);
     }
 
     fn answer(&self, out: &mut Outbox<V>, log: &Log<V>, answer: Answer) {

@@ -91,8 +91,12 @@ impl<V: Value> Log<V> {
             };
         }
         self.bytes += value.size();
-        self.ahead.insert(slot, value);
-        self.join();
+        if slot == self.frontier() {
+            self.decided.push_back(value);
+            self.join();
+        } else {
+            self.ahead.insert(slot, value);
+        }
         Learned::New
     }
 

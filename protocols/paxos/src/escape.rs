@@ -12,12 +12,24 @@ use alloc::vec::Vec;
 /// Words of up to so many bytes are always text, which people and earlier releases can read.
 const SHORT: usize = 16;
 
+/// Returns whether all bytes are of a kind. A piece of a fixed length, without an early exit, takes a few
+/// vector instructions; the last one overlaps, so that no bytes are left to a slow loop.
+#[inline(always)]
+fn are_all(bytes: &[u8], is: impl Fn(u8) -> bool) -> bool {
+    let holds = |piece: &[u8]| piece.iter().fold(true, |all, byte| all & is(*byte));
+    if let Some(last) = bytes.last_chunk::<16>() {
+        holds(last) && bytes.as_chunks::<16>().0.iter().all(|it| holds(it))
+    } else if let Some((first, last)) = bytes.first_chunk::<8>().zip(bytes.last_chunk::<8>()) {
+        holds([*first, *last].as_flattened())
+    } else {
+        holds(bytes)
+    }
+}
+
 /// Returns whether `bytes` need no escaping, which is the usual case. They are ASCII then.
+#[inline]
 fn is_plain(bytes: &[u8]) -> bool {
-    // Without an early exit, the compiler can vectorize this loop.
-    bytes.iter().fold(true, |plain, byte| {
-        plain & byte.is_ascii_graphic() & (*byte != b'%')
-    })
+    are_all(bytes, |byte| byte.is_ascii_graphic() & (byte != b'%'))
 }
 
 /// Splits off everything before the first space. Words are short, so a plain loop is faster than a
@@ -49,6 +61,7 @@ fn split_bytes(mut rest: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Parses a word, and removes it and the space behind it.
+#[inline]
 pub(crate) fn next_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     let Some(rest) = bytes.strip_prefix(b"\n") else {
         let (word, rest) = split_word(bytes)?;
@@ -61,6 +74,7 @@ pub(crate) fn next_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
 }
 
 /// Parses the last word, which may contain spaces.
+#[inline]
 pub(crate) fn last_word(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     let Some(rest) = bytes.strip_prefix(b"\n") else {
         return unescape(bytes);
@@ -96,10 +110,15 @@ fn escaped_char_len(char: char) -> usize {
 }
 
 /// Returns the length of `bytes` after escaping, spaces included.
+#[inline]
 pub(crate) fn escaped_len(bytes: &[u8]) -> usize {
-    if is_plain(bytes) {
-        return bytes.len();
+    match is_plain(bytes) {
+        true => bytes.len(),
+        false => count_escaped(bytes),
     }
+}
+
+fn count_escaped(bytes: &[u8]) -> usize {
     let (mut length, mut rest) = (0, bytes);
     while let [first, others @ ..] = rest {
         let width = match first {
@@ -158,13 +177,17 @@ fn hex(byte: u8, text: &mut String) {
 
 /// Returns the bytes that a text stands for, or `None` if a `%` is not followed by two hexadecimal
 /// digits. `%-` stands for no bytes, because a line loses the spaces at its end.
+#[inline]
 pub(crate) fn unescape(text: &[u8]) -> Option<Cow<'_, [u8]>> {
-    // No early exit, as in `is_plain`.
-    if !{ text.iter() }.fold(false, |has, byte| has | (*byte == b'%')) {
-        return Some(text.into());
+    match are_all(text, |byte| byte != b'%') {
+        true => Some(text.into()),
+        false => replace_escapes(text).map(Cow::Owned),
     }
+}
+
+fn replace_escapes(text: &[u8]) -> Option<Vec<u8>> {
     if text == b"%-" {
-        return Some(Vec::new().into());
+        return Some(Vec::new());
     }
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.iter());
@@ -174,7 +197,7 @@ pub(crate) fn unescape(text: &[u8]) -> Option<Cow<'_, [u8]>> {
             _ => *byte,
         });
     }
-    Some(bytes.into())
+    Some(bytes)
 }
 
 #[cfg(test)]

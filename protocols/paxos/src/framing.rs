@@ -57,6 +57,9 @@ impl Framing {
             let frame = S::frame(text);
             cx.reply(client, format!("{}-", frame.len()).as_bytes());
             cx.reply(client, &frame);
+        } else if self == Self::Lines {
+            cx.reply(client, text.as_bytes());
+            cx.reply(client, b"\n");
         } else {
             cx.reply(client, &self.frame(text));
         }

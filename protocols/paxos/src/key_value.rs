@@ -66,6 +66,7 @@ enum Change<'a> {
 }
 
 impl<'a> Change<'a> {
+    #[inline(always)]
     fn parse(command: &'a [u8]) -> Option<Self> {
         let (name, mut rest) = split_word(command)?;
         let rest = &mut rest;

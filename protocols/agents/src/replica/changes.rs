@@ -133,6 +133,9 @@ impl Replica {
         let (moves, duties) = (&self.state.moves, &mut self.duties);
         if duties.sending.is_empty() {
             duties.sent = Attempt::first(here.now);
+            if moves.leaving.is_empty() {
+                return;
+            }
         } else if duties.sent.is_late(here.now, RESEND) {
             duties.sent.repeat(here.now);
             duties.send_again();

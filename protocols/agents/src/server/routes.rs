@@ -136,10 +136,10 @@ impl Agents {
 
     /// Sends everything again that waits for groups that have a new leader, or for places that have moved.
     pub(super) fn send_again_to_reachable(&mut self, now: Instant) {
-        let parties = core::mem::take(&mut self.reachable);
-        if parties.is_empty() {
+        if self.reachable.is_empty() {
             return;
         }
+        let parties = core::mem::take(&mut self.reachable);
         self.send_again(now, |agents, party| {
             let group = agents
                 .group_of(party)
