@@ -3,10 +3,12 @@
 in `grid check`. The files of the servers are in the working directory, which must be on a disk."""
 
 import argparse
+import selectors
 import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
@@ -15,21 +17,26 @@ from kit import PROGRAM, Master, Servers, until
 
 MANY = 1_000
 GROUPS = 100
-# Requests at a time.
+# Requests at a time, in all.
 BURST = 10_000
+PUT = f"put key {'v' * 64}\n"
 
 
 def start(grid: Servers, agents: int, runtime: str) -> None:
     """Starts three servers with so many stores of three voters, or with the chat if there are none."""
     grid.write(tail="".join(f'[agent.a{it}]\ntype = "kv"\nvoters = 3\n' for it in range(agents)))
-    grid.start_all("--runtime", runtime, "--log", "error", *(["--state", "state"] if agents else []))
+    state = ["--state", "state"] if agents else []
+    for number in range(3):
+        grid.start(number, "--runtime", runtime, "--log", "error", "--max-masters", str(GROUPS), *state)
+        # Servers that start together may share wake-ups for their heartbeats, which halves the cost of rest.
+        time.sleep(0.1)
     until(lambda: all("unready" not in grid.ask(it, "status") for it in range(3)), "the grid is ready")
 
 
 def puts(grid: Servers, agents: int, count: int) -> float:
-    """Writes to the agents in turn, and returns the puts a second."""
+    """Writes to the agents in turn on one connection, and returns the puts a second."""
     master = Master(grid.connect(0))
-    lines = "".join(f"agent a{it % agents}\nput key {'v' * 64}\n" for it in range(count)).encode()
+    lines = "".join(f"agent a{it % agents}\n{PUT}" for it in range(count)).encode()
     begin = time.perf_counter()
     master.socket.sendall(lines)
     answers = master.replies.read(3 * count)
@@ -37,6 +44,31 @@ def puts(grid: Servers, agents: int, count: int) -> float:
     assert answers == b"ok\n" * count, answers[:200]
     master.close()
     return count / took
+
+
+def clients(grid: Servers, agents: int, each: int, seconds: float = 0.5) -> float:
+    """Returns the puts a second of a hundred clients, each with its agent and so many puts under way."""
+    with selectors.DefaultSelector() as selector:
+        begin, answered = time.perf_counter(), 0
+        for number in range(GROUPS):
+            connection = grid.connect(number % grid.count)
+            connection.sendall(f"agent a{number % agents}\n{PUT * each}".encode())
+            selector.register(connection, selectors.EVENT_READ, [connection, each])
+        while selector.get_map():
+            for key, _ in selector.select():
+                connection = key.data[0]
+                answers = connection.recv(1 << 16)
+                assert answers and not answers.strip(b"ok\n"), answers[:200]
+                count = answers.count(b"\n")
+                answered += count
+                if time.perf_counter() - begin < seconds:
+                    connection.sendall(PUT.encode() * count)
+                    continue
+                key.data[1] -= count
+                if key.data[1] == 0:
+                    selector.unregister(connection)
+                    connection.close()
+        return answered / (time.perf_counter() - begin)
 
 
 def rest(program: str, runtime: str, seconds: float) -> None:
@@ -63,16 +95,21 @@ def throughput(program: str, runtime: str, rounds: int) -> None:
     with Servers(3, program, ".") as one, Servers(3, program, ".") as many:
         start(one, 1, runtime)
         start(many, GROUPS, runtime)
-        rates = [(puts(one, 1, BURST), puts(many, GROUPS, BURST)) for _ in range(rounds)]
-        ratio = statistics.median(many / one for one, many in rates)
-        print(f"{runtime}: {GROUPS} agents have {ratio:.2f} × the puts a second of one")
+        loads: list[tuple[str, Callable[[Servers, int, int], float], int]] = [
+            (f"{GROUPS} clients with {BURST // GROUPS} puts each under way", clients, BURST // GROUPS),
+            (f"{GROUPS} clients with 10 each", clients, 10),
+            ("one client that names another agent for each put", puts, BURST),
+        ]
+        for name, load, count in loads:
+            ratio = statistics.median(load(many, GROUPS, count) / load(one, 1, count) for _ in range(rounds))
+            print(f"{runtime}: {GROUPS} agents have {ratio:.2f} × the puts a second of one, for {name}")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", default=PROGRAM)
     parser.add_argument("--seconds", type=float, default=10, help="at rest (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=30, help="of puts (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=15, help="of puts (default: %(default)s)")
     options = parser.parse_args()
     for runtime in ("std", "smol"):
         rest(options.program, runtime, options.seconds)

@@ -6,9 +6,9 @@
 
 ./build has the linker place these functions next to each other. The kernel maps a program in blocks of
 64 KiB and more, so a chat server then has less than half as much resident memory. The functions that an
-idle server calls come first: when a heartbeat wakes it, they are no longer in the processor's caches. The
-names contain hashes, which change with the compiler and with dependencies: a list that another compiler
-made is not compared. Needs x86-64 Linux and a program that ./build made.
+idle server calls come first, then those for a request: when either wakes it, they are no longer in the
+processor's caches. The names contain hashes, which change with the compiler and with dependencies: a list
+that another compiler made is not compared. Needs x86-64 Linux and a program that ./build made.
 """
 import argparse
 import ctypes
@@ -37,7 +37,10 @@ RUNS = [
     (["--protocol", "commit", "--state", "."], False, "add song url\nget song"),
     (["--protocol", "commit", "--commit", "paxos", "--state", "."], False, "add song url\nget song"),
     (["--protocol", "kv", "--state", "."], False, "put key value\nget key"),
+    (["--state", "."], False, "agent store\nput key value\nget key"),
+    (["--state", ".", "--runtime", "smol"], False, "agent store\nput key value\nget key"),
 ]
+STORE = '[agent.store]\ntype = "kv"\nvoters = 3\n'
 # How long a grid runs after its clients have been answered, and then idle, in seconds.
 RUN_SECONDS = 2
 
@@ -160,21 +163,30 @@ def record(program, options, is_secured, commands):
     """Runs a grid. Returns the names of the functions that its servers called, first those of an idle grid."""
     with Servers(SERVERS) as grid:
         (grid.secure if is_secured else grid.write)()
+        if commands.startswith("agent "):
+            grid.write(tail=STORE)
         recorder = Recorder(program, [grid.command(number, *options) for number in range(SERVERS)], grid.folder)
+
+        masters = {}
 
         def call():
             for number in range(SERVERS):
-                Master(grid.connect(number)).ask(commands)
+                if number not in masters:
+                    masters[number] = Master(grid.connect(number))
+                masters[number].ask(commands)
 
-        client = threading.Thread(target=call)
-        client.start()
-        recorder.run(lambda: not client.is_alive())
-        recorder.run_for(RUN_SECONDS)
-        active = recorder.restart()
+        def serve():
+            client = threading.Thread(target=call)
+            client.start()
+            recorder.run(lambda: not client.is_alive())
+            recorder.run_for(RUN_SECONDS)
+            return recorder.restart()
+
+        first, again = serve(), serve()
         recorder.run_for(RUN_SECONDS)
         idle = recorder.restart()
         recorder.stop()
-        return {**idle, **active, **recorder.called}
+        return {**idle, **again, **first, **recorder.called}
 
 
 def compiler():

@@ -419,7 +419,7 @@ impl Session<'_> {
         let count = self.options.detections.div_ceil(2);
         for signal in [Signal::SIGKILL, Signal::SIGSTOP] {
             self.on_disk(&format!("failover, {signal}"), |results, store, files| {
-                let count = if !store.is_replicated() {
+                let count = if store.voters() == 1 {
                     0
                 } else if store.is_ours() {
                     count

@@ -25,6 +25,8 @@ pub(crate) use store::Store;
 const BYTES: usize = 64;
 /// Records in flight, over all clients.
 const OPEN: usize = 1_000;
+/// Records one at a time, before the floor has its turn.
+const TURN: usize = 200;
 /// How long to wait for a decision while a leader is gone, before another record is submitted: the
 /// previous one may be lost with the leader.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -47,9 +49,19 @@ fn add_percentiles(results: &mut Results, subject: &str, how: &str, times: &Hist
     }
 }
 
-/// Measures a lower bound: a record appended and synced. With several `writers`, each appends to its own
-/// file at the same time, and the time until a majority has synced counts, and two round trips of a line.
+/// Measures a lower bound for so many replicas.
 pub(crate) fn floor(results: &mut Results, disk: &Path, writers: usize, count: usize) -> Res<()> {
+    let subject = match writers {
+        1 => "fdatasync".to_owned(),
+        _ => format!("{writers} concurrent fdatasyncs + 2 round trips"),
+    };
+    add_percentiles(results, &subject, "", &bare(disk, writers, count)?);
+    Ok(())
+}
+
+/// Returns the times of a record that is appended and synced. With several `writers`, each appends to its own
+/// file at the same time, and the time until a majority has synced counts, and two round trips of a line.
+fn bare(disk: &Path, writers: usize, count: usize) -> Res<Histogram<u64>> {
     let trips = floor::round_trips(count)?;
     // A writer that fails before the first round would block the others.
     let files = (0..writers)
@@ -85,22 +97,13 @@ pub(crate) fn floor(results: &mut Results, disk: &Path, writers: usize, count: u
         Ok(synced)
     })?;
     let mut times = Histogram::<u64>::new(3)?;
-    if let [alone] = &*synced {
-        for took in alone {
-            times.record(u64::try_from(took.as_nanos())?)?;
-        }
-        add_percentiles(results, "fdatasync", "", &times);
-        return Ok(());
-    }
     for (round, trip) in trips.iter().enumerate() {
         let mut syncs: Vec<_> = synced.iter().map(|times| times[round]).collect();
         syncs.sort_unstable();
-        let took = syncs[writers / 2] + 2 * *trip;
+        let took = syncs[writers / 2] + *trip * if writers > 1 { 2 } else { 0 };
         times.record(u64::try_from(took.as_nanos())?)?;
     }
-    let subject = format!("{writers} concurrent fdatasyncs + 2 round trips");
-    add_percentiles(results, &subject, "", &times);
-    Ok(())
+    Ok(times)
 }
 
 /// Measures records decided one at a time for a client of the leader, then with [`OPEN`] of them in
@@ -114,16 +117,32 @@ pub(crate) fn measure(
     let group = Group::start(store, disk)?;
     let mut client = store.client(group.leader()?)?;
     let mut times = Histogram::<u64>::new(3)?;
+    let mut ratios = Vec::new();
     let until = Instant::now() + span / 2;
+    // By turns with the floor, since a shared disk changes its speed from one second to the next.
     while Instant::now() < until {
-        let begin = Instant::now();
-        client.submit(1)?;
-        if client.wait_for_decisions(TIMEOUT)? != 1 {
-            return Err("a record is not decided".into());
+        let mut turn = Histogram::<u64>::new(3)?;
+        for _ in 0..TURN {
+            let begin = Instant::now();
+            client.submit(1)?;
+            if client.wait_for_decisions(TIMEOUT)? != 1 {
+                return Err("a record is not decided".into());
+            }
+            turn.record(u64::try_from(begin.elapsed().as_nanos())?)?;
         }
-        times.record(u64::try_from(begin.elapsed().as_nanos())?)?;
+        let floor = bare(disk, store.voters(), TURN)?;
+        ratios.push(turn.value_at_quantile(0.5) as f64 / floor.value_at_quantile(0.5) as f64);
+        times.add(turn)?;
     }
     add_percentiles(results, &store.name, store.how, &times);
+    ratios.sort_by(f64::total_cmp);
+    let what = format!("one at a time{}, p50 ÷ the floor's", store.how);
+    results.add(
+        at("replicated", &store.name),
+        &what,
+        "",
+        ratios[ratios.len() / 2],
+    );
     drop(client);
     let clients = (0..SERVERS).map(|id| store.client(id));
     let clients = clients.collect::<Res<Vec<_>>>()?;

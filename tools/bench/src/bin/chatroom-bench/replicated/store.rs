@@ -92,9 +92,11 @@ impl Store {
         matches!(self.kind, Kind::Ours { .. } | Kind::Agent { .. })
     }
 
-    /// Returns whether it goes on without its leader.
-    pub(crate) const fn is_replicated(&self) -> bool {
-        !matches!(self.kind, Kind::Agent { voters: 1, .. })
+    pub(crate) const fn voters(&self) -> usize {
+        match self.kind {
+            Kind::Agent { voters, .. } => voters,
+            Kind::Ours { .. } | Kind::Etcd | Kind::Nats { .. } => SERVERS,
+        }
     }
 
     fn port(&self, id: usize) -> u16 {
