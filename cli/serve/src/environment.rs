@@ -26,6 +26,11 @@ const TOOLS: [&str; 17] = [
     "CHATROOM_TLS_GRID",
 ];
 
+/// Returns whether any variable has our prefix.
+pub(crate) fn has_variables() -> bool {
+    env::vars_os().any(|(name, _)| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
+}
+
 /// Rejects a variable that has our prefix but is unknown, or whose value is in quotation marks. An
 /// empty variable counts as unset.
 ///

@@ -3,7 +3,7 @@
 use crate::choice::Choice;
 use crate::client_addresses;
 use crate::commit_by::CommitBy;
-use crate::environment::check_environment;
+use crate::environment::{check_environment, has_variables};
 use crate::failure::Failure;
 use crate::grid::StartConfig;
 use crate::grid_file::GridFile;
@@ -394,7 +394,10 @@ impl Serve {
     /// The options conflict, or the system denied a resource.
     pub fn run(self) -> Result<ExitCode, Failure> {
         process::abort_on_panic();
-        check_environment(&Self::augment_args(clap::Command::new("serve")))?;
+        // To list the options takes a quarter of a start.
+        if has_variables() {
+            check_environment(&Self::augment_args(clap::Command::new("serve")))?;
+        }
         self.check_master_port()?;
         self.protocol.in_order(self.order).run(&self, false)
     }
