@@ -111,6 +111,18 @@ fn the_shop_sells_what_it_has_although_a_server_dies() {
 }
 
 #[test]
+fn the_shop_holds_in_simulated_grids() {
+    let shop = include_str!("../examples/shop/shop.toml");
+    let file = GridFile::new(&format!("{shop}[agent.talk]\ntype = \"fifo\"\n"));
+    let output = run("shop", &format!("grid check {file} --simulate 1s"));
+    assert!(output.status.success(), "{output:?}");
+    let said = text(&output.stdout);
+    assert!(said.contains("its group agents are left out"), "{said}");
+    assert!(said.contains("did what their code says in "), "{said}");
+    assert!(!said.contains(" in 0 "), "{said}");
+}
+
+#[test]
 fn a_server_is_exposed_only_with_consent() {
     for options in [
         "--host 192.0.2.1",

@@ -153,7 +153,12 @@ impl GridCommand {
                 }
                 if let Some(time) = simulate {
                     let (simulator, _) = self.simulator()?;
-                    return simulator(path, (agents.without_groups(), servers), *time);
+                    let others = agents.without_groups();
+                    if others.agents.len() < agents.agents.len() {
+                        let note = "its group agents are left out: each is a protocol of its own";
+                        output::print_line(format_args!("{name}: {note}"))?;
+                    }
+                    return simulator(path, (others, servers), *time);
                 }
             }
             What::WhatIf(given) => {

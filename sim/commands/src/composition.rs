@@ -102,19 +102,28 @@ pub fn simulate(
     time: Duration,
 ) -> Result<ExitCode, Failure> {
     let subject = servers(path, agents, size)?;
+    sweep(path, &subject, time, Path::new("sim-failures"))
+}
+
+/// Does what [`simulate`] says, and saves a failure in a folder.
+fn sweep(
+    path: &Path,
+    subject: &AgentServers,
+    time: Duration,
+    folder: &Path,
+) -> Result<ExitCode, Failure> {
     let profile = |seed: u64| PROFILES[(seed % PROFILES.len() as u64) as usize];
     let sweep = Sweep {
         seeds: 0..u64::MAX,
         jobs: std::thread::available_parallelism().map_or(1, usize::from),
         time: Some(time),
     };
-    let run = |seed| sweep_seed(&subject, seed, profile(seed));
+    let run = |seed| sweep_seed(subject, seed, profile(seed));
     let report = sweep.run(run, &mut |_: &SweepReport| {});
     if let Some((seed, violation)) = report.first {
-        let folder = Path::new("sim-failures");
-        let status = report_failure(&subject, program(), seed, profile(seed), folder)?;
+        let status = report_failure(subject, program(), seed, profile(seed), folder)?;
         draw(
-            &subject,
+            subject,
             &folder.join(format!("{}-seed-{seed}.plan", violation.property)),
         )?;
         return Ok(status);
@@ -148,4 +157,55 @@ fn draw(subject: &dyn AnySubject, path: &Path) -> Result<(), Failure> {
         )
     })?;
     print_line(format_args!("page: {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chatroom_agents::{Agent, Turn};
+
+    /// A counter that its snapshots leave out.
+    #[derive(Clone, Debug, Default, Hash)]
+    struct Forgetful(u64);
+
+    impl Agent for Forgetful {
+        const MESSAGES: &'static [&'static str] = &["count"];
+
+        fn handle(&mut self, turn: &mut Turn<'_>, _: &[u8]) {
+            self.0 += 1;
+            turn.reply(self.0.to_string());
+        }
+
+        fn snapshot(&self, _: &mut Vec<u8>) {}
+
+        fn restore(_: &[u8]) -> Option<Self> {
+            Some(Self(0))
+        }
+    }
+
+    #[test]
+    fn a_wrong_agent_leaves_a_plan_and_a_page() {
+        let agents = Composition {
+            types: vec![AgentType::of::<Forgetful>("counter")],
+            agents: vec!["a type=counter voters=3".parse().unwrap()],
+            ..Composition::default()
+        };
+        let path = Path::new("grid.toml");
+        let subject = servers(path, agents, 3).unwrap();
+        let folder = std::env::temp_dir().join(format!("forgetful-{}", std::process::id()));
+        let status = sweep(path, &subject, Duration::from_secs(60), &folder).unwrap();
+        assert_ne!(status, ExitCode::SUCCESS);
+        let file = fs::read_dir(&folder)
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap()
+            .path();
+        let plan = read_plan(&subject, &file.with_extension("plan"), program()).unwrap();
+        let page = fs::read_to_string(file.with_extension("html")).unwrap();
+        fs::remove_dir_all(folder).unwrap();
+        let violation = subject.record(&plan).unwrap().1.expect("the plan shows it");
+        assert!(page.contains(violation.property));
+        assert!(!violation.text.contains("Iter"), "{}", violation.text);
+    }
 }

@@ -229,7 +229,8 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
             }
             Some(Answer::Text(texts)) => {
                 self.sometimes.hit("answered");
-                let expected = format!("{:?}", texts.iter().map(|it| String::from_utf8_lossy(it)));
+                let expected = texts.iter().map(|it| String::from_utf8_lossy(it));
+                let expected = format!("{:?}", Vec::from_iter(expected));
                 texts.retain_mut(|text| {
                     let end = text.iter().position(|byte| *byte == b'\n');
                     let fits = text[..end.unwrap_or(text.len())] == *line;
