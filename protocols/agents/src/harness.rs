@@ -109,8 +109,12 @@ impl<A: Agent> Alone<A> {
 /// message concerns, and only messages that [change](Agent::changes) something do.
 ///
 /// # Panics
-/// If any of that does not hold.
+/// If any of that does not hold, or it has no examples.
 pub fn check<A: Agent>(messages: u64) {
+    assert!(
+        !A::MESSAGES.is_empty(),
+        "its MESSAGES are empty: expected examples"
+    );
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut choose = |limit: u64| {
         state ^= state << 13;
@@ -233,6 +237,7 @@ mod tests {
             *sum += words.next().and_then(|it| it.parse().ok()).unwrap_or(0);
             match FAULT {
                 2 => turn.reply(format!("{sum} of {}", self.1)),
+                4 => turn.reply(format!("{:p}", &raw const self.1)),
                 _ => turn.reply(format!("{sum}")),
             }
         }
@@ -272,6 +277,12 @@ mod tests {
     #[should_panic(expected = "had another effect after the state was restored")]
     fn incomplete_snapshot_is_found() {
         check::<Faulty<1>>(2_000);
+    }
+
+    #[test]
+    #[should_panic(expected = "had other answers")]
+    fn answer_that_depends_on_the_process_is_found() {
+        check::<Faulty<4>>(1);
     }
 
     #[test]

@@ -81,6 +81,8 @@ mod tests {
             }
         }
         let gauges = node.protocol().named_gauges();
+        let leads = gauges.iter().find(|it| it.name == "agent_leads");
+        assert_eq!(leads.expect("a gauge").values, [("store".into(), 1)]);
         let handled = gauges.iter().find(|it| it.name == "agent_messages");
         (read, handled.map_or(0, |it| it.values[0].1))
     }

@@ -23,19 +23,18 @@ impl Agent for Locks {
         let words: Vec<_> = text.split(' ').collect();
         let held = words.get(1).and_then(|name| self.0.get(*name));
         let held = held.filter(|(_, end)| *end > turn.now());
-        match (&*words, held) {
-            (["lock", _, time], Some(_)) if time.parse::<u64>().is_ok() => turn.reply("held"),
-            (["lock", name, time], None) if time.parse::<u64>().is_ok() => {
-                let time = Duration::from_millis(time.parse().unwrap_or_default());
-                let lease = (turn.index(), turn.now() + time);
+        match (&*words, held, words.get(2).and_then(|it| it.parse().ok())) {
+            (["lock", _, _], Some(_), Some(_)) => turn.reply("held"),
+            (["lock", name, _], None, Some(time)) => {
+                let lease = (turn.index(), turn.now() + Duration::from_millis(time));
                 self.0.insert(name.to_string(), lease);
                 turn.reply(format!("token {}", lease.0));
             }
-            (["unlock", name, token], Some((held, _))) if *token == held.to_string() => {
+            (["unlock", name, token], Some((held, _)), _) if *token == held.to_string() => {
                 self.0.remove(*name);
                 turn.reply("ok");
             }
-            (["unlock", _, _], _) => turn.reply("stale"),
+            (["unlock", _, _], ..) => turn.reply("stale"),
             _ => turn.reply("error expected lock NAME MILLISECONDS or unlock NAME TOKEN"),
         }
     }
@@ -48,9 +47,7 @@ impl Agent for Locks {
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
         let line = |line: &str| {
-            let [name, token, end] = *line.split(' ').collect::<Vec<_>>() else {
-                return None;
-            };
+            let [name, token, end] = Vec::from_iter(line.split(' ')).try_into().ok()?;
             let end = Duration::from_micros(end.parse().ok()?);
             Some((name.to_string(), (token.parse().ok()?, end)))
         };
