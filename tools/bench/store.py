@@ -3,7 +3,7 @@
 
     python3 tools/bench/store.py catch-up [--commands N]    an empty server catches up with N commands
     python3 tools/bench/store.py steady [--minutes N]       memory and disk of the servers at full speed
-    python3 tools/bench/store.py snapshots                  the slowest requests while 38 MiB change
+    python3 tools/bench/store.py snapshots                  the slowest requests while 38 MiB change, and 0.1
 
     [--runtime std|smol] [--durability disk|memory] [--directory DIR]
 
@@ -108,7 +108,7 @@ def steady(group, minutes):
     flood.end()
 
 
-def snapshots(group: Group, seconds: int = 30) -> None:
+def snapshots(group: Group, keys: int, seconds: int = 20) -> None:
     """Replaces large values, of which the servers take snapshots, while other clients have small ones."""
     slowest, over = [0.0] * seconds, threading.Event()
 
@@ -127,11 +127,11 @@ def snapshots(group: Group, seconds: int = 30) -> None:
         answers = client.makefile("rb")
 
         def put(first: int, count: int) -> None:
-            client.sendall(b"".join(b"put k%05d %s\n" % (key % 38000, b"x" * 1000) for key in range(first, first + count)))
+            client.sendall(b"".join(b"put k%05d %s\n" % (key % keys, b"x" * 1000) for key in range(first, first + count)))
             for _ in range(count):
                 answers.readline()
 
-        for first in range(0, 38000, 500):
+        for first in range(0, keys, 500):
             put(first, 500)
         begin, first = time.monotonic(), 0
         probes = [threading.Thread(target=probe, args=(number,)) for number in range(3)]
@@ -144,8 +144,8 @@ def snapshots(group: Group, seconds: int = 30) -> None:
         over.set()
         for thread in probes:
             thread.join()
-    print("{} MiB replaced; the slowest request took {:.0f} ms, and {:.0f} ms in half of the seconds".format(
-        first * 1000 >> 20, 1000 * max(slowest), 1000 * sorted(slowest)[seconds // 2]))
+    print("{} kB of values: the slowest request took {:.0f} ms, and {:.0f} ms in half of the seconds".format(
+        keys, 1000 * max(slowest), 1000 * sorted(slowest)[seconds // 2]))
 
 
 def main():
@@ -163,7 +163,8 @@ def main():
         if options.what == "catch-up":
             catch_up(group, options.commands)
         elif options.what == "snapshots":
-            snapshots(group)
+            for keys in (100, 38000):
+                snapshots(group, keys)
         else:
             steady(group, options.minutes)
 
