@@ -231,6 +231,8 @@ pub struct Turn<'a> {
     pub(crate) sender: &'a Address,
     pub(crate) attributes: &'a BTreeMap<Arc<str>, Arc<str>>,
     pub(crate) outputs: &'a mut Vec<Output>,
+    /// Whether this replica does anything with a reply: another one's client gets it from that one.
+    pub(crate) is_heard: bool,
 }
 
 /// What an agent sends.

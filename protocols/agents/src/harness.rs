@@ -78,6 +78,7 @@ impl<A: Agent> Alone<A> {
             sender: &sender,
             attributes: &self.attributes,
             outputs: &mut outputs,
+            is_heard: true,
         };
         self.agent.handle(&mut turn, message);
         self.index += 1;

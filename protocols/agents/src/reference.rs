@@ -769,6 +769,7 @@ impl Reference {
             sender,
             attributes: &settings.attributes,
             outputs: &mut outputs,
+            is_heard: true,
         };
         spec.kind
             .handle(&mut *life.agent, &mut turn, &observed.message);

@@ -378,6 +378,8 @@ impl State {
         };
         let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
         let mut outputs = core::mem::take(&mut effects.outputs);
+        let is_elsewhere =
+            |server| server != effects.server && self.orders.steady.contains(&server);
         let mut turn = Turn {
             index: bucket.handled,
             now,
@@ -385,6 +387,7 @@ impl State {
             sender,
             attributes: &self.settings.attributes,
             outputs: &mut outputs,
+            is_heard: !matches!(sender.0, Origin::Client { server, .. } if is_elsewhere(server)),
         };
         effects.panicked |= !{ &scope.agent.kind }.handle(bucket.agent_mut(), &mut turn, message);
         if let Some(observed) = &mut effects.observed {
@@ -460,6 +463,7 @@ impl State {
             sender: &Address(Origin::Timer),
             attributes: &self.settings.attributes,
             outputs: &mut outputs,
+            is_heard: true,
         };
         // If it panics, the log will show that to all replicas alike.
         kind.handle(bucket.agent_mut(), &mut turn, message)

@@ -14,15 +14,12 @@ const SHORT: usize = 16;
 
 /// Returns whether all bytes are of a kind. A piece of a fixed length, without an early exit, takes a few
 /// vector instructions; the last one overlaps, so that no bytes are left to a slow loop.
-#[inline(always)]
+#[inline]
 fn are_all(bytes: &[u8], is: impl Fn(u8) -> bool) -> bool {
-    let holds = |piece: &[u8]| piece.iter().fold(true, |all, byte| all & is(*byte));
-    if let Some(last) = bytes.last_chunk::<16>() {
-        holds(last) && bytes.as_chunks::<16>().0.iter().all(|it| holds(it))
-    } else if let Some((first, last)) = bytes.first_chunk::<8>().zip(bytes.last_chunk::<8>()) {
-        holds([*first, *last].as_flattened())
-    } else {
-        holds(bytes)
+    let holds = |piece: &[u8; 16]| piece.iter().fold(true, |all, byte| all & is(*byte));
+    match bytes.last_chunk() {
+        Some(last) => holds(last) && bytes.as_chunks().0.iter().all(holds),
+        None => bytes.iter().all(|byte| is(*byte)),
     }
 }
 

@@ -107,7 +107,10 @@ impl Agent for Store {
         if message.starts_with(b"put ") && message.len() <= MAX_COMMAND && message.is_ascii() {
             let (index, Machine(store)) = (turn.index(), &mut self.0);
             if let Reply::Client(answer) = store.apply_bytes(Origin { index, server: 0 }, message) {
-                return turn.reply(answer.into_owned());
+                if turn.is_heard {
+                    turn.reply(answer.into_owned());
+                }
+                return;
             }
         }
         self.0.handle(turn, message);
