@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Measures what many agents cost: at rest beside a grid without any, in throughput beside one agent, and
-in `grid check`. The files of the servers are in the working directory, which must be on a disk."""
+in `grid check`; and one beside `--protocol kv`. The files of the servers are in the working directory, which
+must be on a disk."""
 
 import argparse
 import selectors
@@ -46,25 +47,26 @@ def puts(grid: Servers, agents: int, count: int) -> float:
     return count / took
 
 
-def clients(grid: Servers, agents: int, each: int, seconds: float = 0.5) -> float:
-    """Returns the puts a second of a hundred clients, each with its agent and so many puts under way."""
+def clients(grid: Servers, agents: int, each: int, count: int = GROUPS, seconds: float = 0.5) -> float:
+    """Returns the puts a second of `count` clients, each with its agent and so many puts under way."""
     with selectors.DefaultSelector() as selector:
         begin, answered = time.perf_counter(), 0
-        for number in range(GROUPS):
+        for number in range(count):
             connection = grid.connect(number % grid.count)
-            connection.sendall(f"agent a{number % agents}\n{PUT * each}".encode())
+            choice = f"agent a{number % agents}\n" if agents else ""
+            connection.sendall((choice + PUT * each).encode())
             selector.register(connection, selectors.EVENT_READ, [connection, each])
         while selector.get_map():
             for key, _ in selector.select():
                 connection = key.data[0]
                 answers = connection.recv(1 << 16)
                 assert answers and not answers.strip(b"ok\n"), answers[:200]
-                count = answers.count(b"\n")
-                answered += count
+                done = answers.count(b"\n")
+                answered += done
                 if time.perf_counter() - begin < seconds:
-                    connection.sendall(PUT.encode() * count)
+                    connection.sendall(PUT.encode() * done)
                     continue
-                key.data[1] -= count
+                key.data[1] -= done
                 if key.data[1] == 0:
                     selector.unregister(connection)
                     connection.close()
@@ -82,7 +84,7 @@ def rest(program: str, runtime: str, seconds: float) -> None:
         time.sleep(seconds)
         ratio = (full.cpu() - before[1]) / (empty.cpu() - before[0])
         size = (full.memory() - empty.memory()) / MANY
-        print(f"{runtime}: {MANY} agents at rest: {ratio:.2f} × the processor time, {size:.1f} KiB for the replicas of each")
+        print(f"{runtime}: {MANY} agents at rest: {ratio:.2f} × the processor time, {size / 3:.1f} KiB for each in each server")
         times = []
         for _ in range(5):
             begin = time.perf_counter()
@@ -105,6 +107,15 @@ def throughput(program: str, runtime: str, rounds: int) -> None:
             print(f"{runtime}: {GROUPS} agents have {ratio:.2f} × the puts a second of one, for {name}")
 
 
+def hosted(program: str, runtime: str, rounds: int) -> None:
+    with Servers(3, program, ".") as agent, Servers(3, program, ".") as store:
+        start(agent, 1, runtime)
+        store.start_all("--runtime", runtime, "--log", "error", "--protocol", "kv", "--state", "state")
+        until(lambda: store.ask(0, PUT.strip()) == "ok", "a put is decided")
+        ratio = statistics.median(clients(agent, 1, 333, 3) / clients(store, 0, 333, 3) for _ in range(rounds))
+        print(f"{runtime}: an agent has {ratio:.2f} × the puts a second of --protocol kv")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", default=PROGRAM)
@@ -114,6 +125,7 @@ def main() -> None:
     for runtime in ("std", "smol"):
         rest(options.program, runtime, options.seconds)
         throughput(options.program, runtime, options.rounds)
+        hosted(options.program, runtime, options.rounds)
 
 
 if __name__ == "__main__":

@@ -28,11 +28,13 @@ ORDER = ROOT / "tools/bench/order.txt"
 # The least share of the functions that must be in the program.
 PRESENT = 0.95
 SERVERS = 3
-# The options of the servers that are run, whether they use TLS, and what their clients send. The functions
-# of the first precede those that only others call, so they share no blocks with them.
+# The options of the servers that are run, whether their grid's file has TLS (None: they have no file), and
+# what their clients send. The functions of the first precede those that only others call, so they share no
+# blocks with them.
 RUNS = [
+    (["--runtime", "std"], None, "alive\nbroadcast a message\nget"),
+    (["--runtime", "smol"], None, "alive\nbroadcast a message\nget"),
     (["--runtime", "std"], False, "alive\nbroadcast a message\nget"),
-    (["--runtime", "smol"], False, "alive\nbroadcast a message\nget"),
     (["--runtime", "std"], True, "alive\nbroadcast a message\nget"),
     (["--protocol", "commit", "--state", "."], False, "add song url\nget song"),
     (["--protocol", "commit", "--commit", "paxos", "--state", "."], False, "add song url\nget song"),
@@ -162,7 +164,8 @@ class Recorder:
 def record(program, options, is_secured, commands):
     """Runs a grid. Returns the names of the functions that its servers called, first those of an idle grid."""
     with Servers(SERVERS) as grid:
-        (grid.secure if is_secured else grid.write)()
+        if is_secured is not None:
+            (grid.secure if is_secured else grid.write)()
         if commands.startswith("agent "):
             grid.write(tail=STORE)
         recorder = Recorder(program, [grid.command(number, *options) for number in range(SERVERS)], grid.folder)
