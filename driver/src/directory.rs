@@ -1,6 +1,7 @@
 //! A directory for a machine's files that belongs to one process.
 
 use crate::error::Error;
+use crate::predecessor;
 use crate::storage::DiskError;
 use chatroom_storage::Disk;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
@@ -46,6 +47,10 @@ fn lock(file: &File) -> io::Result<bool> {
         Err(TryLockError::WouldBlock) => Ok(false),
         Err(TryLockError::Error(cause)) => Err(cause),
     }
+}
+
+const fn is_locked(error: &TryLockError) -> bool {
+    matches!(error, TryLockError::WouldBlock)
 }
 
 fn open(directory: &File, name: &str, flags: OFlags) -> io::Result<File> {
@@ -136,8 +141,10 @@ impl Directory {
         if !self.open.contains_key(name) {
             let flags = OFlags::WRONLY | OFlags::CREATE;
             let file = open(&self.handle, name, flags).map_err(failed("open", at()))?;
-            // It may be in another directory too, as after `cp -l`.
-            if !lock(&file).unwrap_or(true) {
+            // It may be in another directory too, as after `cp -l`. Or its last owner is ending, and has
+            // released the directory first.
+            let locked = predecessor::retry(|| file.try_lock(), is_locked);
+            if locked.is_err_and(|error| is_locked(&error)) {
                 let cause = io::Error::new(ErrorKind::WouldBlock, "another server writes to it");
                 return Err(DiskError::new("use", at(), cause));
             }

@@ -31,6 +31,7 @@ macro_rules! storage_suite {
             file_size_limit_loses_no_acknowledged_record,
             second_server_on_a_directory_is_rejected,
             files_have_one_server_whatever_their_names,
+            server_waits_for_the_files_of_one_that_ends,
             volumes_need_a_directory,
             hung_disk_delays_no_input,
             long_log_is_segmented_and_discarded
@@ -86,8 +87,11 @@ impl RunningServer {
         let (stopper, stop) = Stop::new().unwrap();
         let host = host();
         let addresses = addresses(host, state);
-        let thread =
-            thread::spawn(move || R::run(Counter::new(config), addresses, NoObserver, &stop));
+        let thread = thread::spawn(move || {
+            let end = R::run(Counter::new(config), addresses, NoObserver, &stop);
+            // Its clients only see that it is gone.
+            end.inspect_err(|error| eprintln!("the server on {host} ended: {error}"))
+        });
         Self {
             host,
             stopper,
@@ -557,6 +561,26 @@ pub fn files_have_one_server_whatever_their_names<R: Runtime>() {
     server.stop();
     let server = RunningServer::new::<R>(&moved, config());
     ledger.check(&Client::new(server.host, 0).ids());
+    server.stop();
+}
+
+/// A process that ends releases its locks one after the other. So does a child that has inherited them,
+/// when it begins another program.
+#[allow(missing_docs)]
+pub fn server_waits_for_the_files_of_one_that_ends<R: Runtime>() {
+    let state = Temporary::new();
+    let server = RunningServer::new::<R>(&state.0, config());
+    let mut ledger = Ledger::default();
+    ledger.add_until(server.host, 100);
+    server.stop();
+    let log = fs::File::open(segment(&state.0)).unwrap();
+    log.lock().unwrap();
+    let server = RunningServer::new::<R>(&state.0, config());
+    // It listens before it opens its files.
+    let mut client = Client::new(server.host, 0);
+    thread::sleep(Duration::from_millis(20));
+    log.unlock().unwrap();
+    ledger.check(&client.ids());
     server.stop();
 }
 
