@@ -53,7 +53,7 @@ pub(crate) fn encode(volumes: &[Volume], extents: impl Iterator<Item = Extent>) 
 
 /// Returns the extent of each volume. One that the file does not describe may have any.
 ///
-/// The file is written without a sync, so after a power failure it may be old, incomplete or empty. A
+/// The file is not always synced, so after a power failure it may be old, incomplete or empty. A
 /// damaged one therefore says nothing, which is no error.
 pub(crate) fn decode(volumes: &[Volume], file: &[u8]) -> Vec<Option<Extent>> {
     let mut extents = alloc::vec![None; volumes.len()];

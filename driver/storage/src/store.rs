@@ -355,8 +355,8 @@ impl<D: Disk> Store<D> {
     }
 
     /// Writes down how far the volumes reach. After a power failure the file may be older than the
-    /// volumes, but never newer: they were synced before it is written. So it needs no sync of its own,
-    /// except before records are removed, which it would miss.
+    /// volumes, but never newer: they were synced before it is written. So it needs a sync only for new
+    /// files, whose loss it must show, and before records are removed, which it would miss.
     fn write_extents(&mut self, sync: bool) -> Result<(), Error<D::Error>> {
         let Some(name) = extent::name(self.volumes) else {
             return Ok(());
@@ -378,6 +378,7 @@ impl<D: Disk> Store<D> {
     pub fn commit(&mut self, batch: &Batch) -> Result<(), Error<D::Error>> {
         // Whether files were created or replaced, and whether they became longer.
         let (mut names, mut longer) = (false, false);
+        let files = self.files();
         let has_bytes = |part: &&Part| part.count > 0 || part.piece.is_some();
         for part in batch.parts.iter().filter(has_bytes) {
             match part.kind {
@@ -408,7 +409,7 @@ impl<D: Disk> Store<D> {
             self.disk.sync_names().map_err(Error::Disk)?;
             self.removed = false;
         }
-        let before = self.unneeded.len();
+        let (is_new, before) = (names && self.files() > files, self.unneeded.len());
         for part in &batch.parts {
             if let Some(through) = part.discard {
                 self.discard(part.volume, through);
@@ -416,7 +417,7 @@ impl<D: Disk> Store<D> {
         }
         let discards = self.unneeded.len() > before;
         if names || longer || discards {
-            self.write_extents(discards)?;
+            self.write_extents(is_new || discards)?;
         }
         // One at a time: the removal of a large file takes longer than a sync, and the next batch waits.
         if let Some(name) = self.unneeded.pop_front() {
@@ -428,6 +429,12 @@ impl<D: Disk> Store<D> {
             self.disk.remove(&name).map_err(Error::Disk)?;
         }
         Ok(())
+    }
+
+    /// Returns the number of segments and snapshots.
+    fn files(&self) -> usize {
+        let files = |log: &Log| log.segments.len().max((log.next > 0).into());
+        self.logs.iter().map(files).sum()
     }
 
     /// Writes a piece of a snapshot to the file that will replace the current one. Returns whether it has

@@ -81,7 +81,7 @@ struct Ledger {
     acknowledged: BTreeSet<u64>,
     /// Its stored data was damaged, so it may refuse to start.
     damaged: bool,
-    /// A file was cut off or removed.
+    /// A file was cut off.
     cut: bool,
     /// The power or a sync failed since it last started, which may have lost the record of how much it
     /// stored.
@@ -203,8 +203,8 @@ impl Checker {
         if let Change::Disk(host, fault) = change {
             let ledger = self.hosts.entry(*host).or_default();
             match fault {
-                DiskFault::Flip(_) => ledger.damaged = true,
-                DiskFault::CutFile(_) | DiskFault::LoseFile(_) => {
+                DiskFault::Flip(_) | DiskFault::LoseFile(_) => ledger.damaged = true,
+                DiskFault::CutFile(_) => {
                     (ledger.damaged, ledger.cut) = (true, true);
                     ledger.unnoticed |= ledger.stale;
                 }

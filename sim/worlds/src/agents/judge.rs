@@ -48,9 +48,6 @@ pub struct Judge {
     is_calm: bool,
     /// Whether a disk is lost, without which some agents may not go on.
     loses_disk: bool,
-    /// The hosts that have lost a file. What shows this may not be synced yet, so after a power failure their
-    /// disk may look like a new one.
-    lack_files: BTreeSet<Host>,
     /// The connection of each client, and what it is about to read there.
     connections: BTreeMap<(Incarnation, Conn), u64>,
     answers: BTreeMap<u64, VecDeque<Answer>>,
@@ -102,7 +99,6 @@ impl Judge {
                 && plan.net.buffer >= NARROW
                 && plan.events.iter().all(|it| is_harmless(&it.change)),
             loses_disk: plan.events.iter().any(|event| loses(&event.change)),
-            lack_files: BTreeSet::new(),
             connections: BTreeMap::new(),
             answers: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -271,17 +267,10 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
             self.connections.retain(|(of, _), _| of != who);
             self.reference.ended(who.host.0.into(), false);
         } else if let Event::Change {
-            change: Change::Disk(host, fault),
+            change: Change::Disk(host, DiskFault::Lose),
         } = event
         {
-            if let DiskFault::LoseFile(_) = fault {
-                self.lack_files.insert(*host);
-            } else if *fault == DiskFault::Lose
-                || *fault == DiskFault::PowerCut && self.lack_files.remove(host)
-            {
-                self.loses_disk = true;
-                self.reference.ended(host.0.into(), true);
-            }
+            self.reference.ended(host.0.into(), true);
         } else if let Event::Opened {
             who,
             conn,
