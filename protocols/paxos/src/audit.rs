@@ -5,7 +5,7 @@
 //! when they have applied the log as far. One that differs answers no linearizable query until the
 //! leader has heard of it and decided who is wrong.
 
-use crate::message::Message;
+use crate::message::{Message, Sums};
 use crate::rules::Rules;
 use crate::state_machine::StateMachine;
 use crate::{Cx, Paxos};
@@ -22,26 +22,6 @@ const SMALL: usize = 4 << 10;
 /// A larger one is compared after this many times its bytes of the log were applied: to write it costs
 /// about as much as to apply them.
 const INTERVAL: u64 = 16;
-
-/// The sum of the values of consecutive slots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct LogSum {
-    /// The first slot. Not 0 if the state came without a sum: from a peer's snapshot, or from an
-    /// earlier release.
-    pub(crate) from: u64,
-    pub(crate) sum: u64,
-}
-
-/// The sums of what a server applied, up to a slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Sums {
-    /// The first slot that is not applied.
-    pub(crate) slot: u64,
-    pub(crate) log: LogSum,
-    /// The sum of the state, which only servers of one release can compare, because they write it
-    /// alike.
-    pub(crate) state: Option<u64>,
-}
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Audit {
@@ -90,7 +70,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the sums of this server's state.
     fn sums(&mut self, with_state: bool) -> Sums {
         let state = with_state.then(|| {
-            let snapshot = self.state.snapshot(&self.rules);
+            let snapshot = self.state.snapshot();
             self.audit.written = (snapshot.len(), self.state.bytes);
             add(0, &snapshot)
         });

@@ -7,7 +7,7 @@
 use crate::escape::to_text;
 use crate::rules::Rules;
 use crate::state_machine::{Consistency, Request, StateMachine};
-use crate::{Cx, ErrorCode, Paxos};
+use crate::{Cx, ErrorCode, Paxos, flaws};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -80,7 +80,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let (mut undecided, mut skipped) = (0, 0);
         for (slot, value) in self.consensus.accepted().filter(|_| alone) {
             if slot == state.next {
-                state.apply(&self.rules, value, |_, _| undecided += 1);
+                state.apply(flaws::window(&self.rules), value, |_, _| undecided += 1);
             } else if slot > state.next {
                 skipped += value.commands().count();
             }

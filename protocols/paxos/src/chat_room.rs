@@ -1,7 +1,8 @@
 //! The lab's replicated chat room: words in the order of the log.
 
+use crate::numbers::push_number_text;
 use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
-use crate::value::{number_text, push_number_text};
+use crate::value::number_text;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;

@@ -180,6 +180,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             }
             Command::Watch => cx.subscribe(client),
             Command::Service(Request::Read(consistency, query)) => {
+                let consistency = self.consistency(consistency);
                 self.handle_query(cx, client, consistency, Query::Service(query), since);
             }
             Command::Service(Request::Command(command)) => {

@@ -4,7 +4,7 @@
 //! bytes, a space, and the bytes themselves. Clients that send lines and earlier releases know only the
 //! first. Texts have no newlines, so one always begins a word of the second kind.
 
-use crate::value::{number, push_number};
+use crate::numbers::{number, push_number};
 use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,16 +1,16 @@
-//! The defects of the protocol that decides slots, planted around it: they change what goes in and
-//! what comes out.
+//! All defects, planted around the parts that they break: they change what goes in and what comes out.
 
 use crate::message::{Message, PaxosMessage};
 use crate::record::{PaxosRecord, Record};
 use crate::rules::{Defect, Rules};
-use crate::state_machine::StateMachine;
-use crate::value::Value;
+use crate::state::{State, Streams};
+use crate::state_machine::{Consistency, Origin, Reply, StateMachine};
+use crate::value::{Entry, Value};
 use crate::{Cx, Paxos};
 use alloc::vec::Vec;
 use chatroom_consensus::{ALPHA, Ballot, InitialQuorum, Members, PAUSE, Quorums};
 use chatroom_core::Times;
-use chatroom_machine::{Duration, Instant};
+use chatroom_machine::{Conn, Duration, Instant};
 
 /// Which votes count, and how many are enough.
 #[derive(Clone, Debug, Hash)]
@@ -69,6 +69,21 @@ pub(crate) fn recovered(rules: &impl Rules, record: PaxosRecord) -> PaxosRecord 
     }
 }
 
+/// Called before the commands from `first` on are checked for whether they are repeated.
+pub(crate) fn rewind<'a>(
+    rules: &impl Rules,
+    streams: &mut Streams,
+    first: impl FnOnce() -> Option<Entry<'a, [u8]>>,
+) {
+    if rules.breaks(Defect::AppliedTwice)
+        && let Some(first) = first()
+        && let Some(stream) = streams.0.get_mut(first.server as usize)
+    {
+        stream.last = first.after;
+    }
+}
+
+/// Around the protocol that decides slots.
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Hands a message to the protocol that decides slots.
     pub(crate) fn deliver(&mut self, cx: &mut Cx<'_>, peer: u32, mut message: PaxosMessage) {
@@ -189,5 +204,72 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 self.consensus.handle_message(now, member, promise);
             }
         }
+    }
+}
+
+/// Around commands, reads and snapshots.
+impl<S: StateMachine, R: Rules> Paxos<S, R> {
+    /// Called when a client's command arrives.
+    pub(crate) fn answer_early(&self, cx: &mut Cx<'_>, client: Conn, command: &[u8]) {
+        if self.rules.breaks(Defect::AckEarly) {
+            let (index, server) = (self.state.index, self.id);
+            let mut ahead = self.state.machine.clone();
+            if let Reply::AllClients(line) = ahead.apply_bytes(Origin { index, server }, command) {
+                self.reply(cx, client, &line);
+            }
+        }
+    }
+
+    pub(crate) fn never_retries(&self) -> bool {
+        self.rules.breaks(Defect::NeverRetries)
+    }
+
+    /// Returns the consistency that a query gets.
+    pub(crate) fn consistency(&self, wanted: Consistency) -> Consistency {
+        match self.rules.breaks(Defect::ReadLocally) {
+            true => Consistency::Local,
+            false => wanted,
+        }
+    }
+
+    /// Answers reads instead of asking peers whether this server leads, if that is the defect.
+    pub(crate) fn confirms_itself(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) -> bool {
+        let confirms = matches!(message, Message::Confirm(..))
+            && (self.rules.breaks(Defect::ReadUnconfirmed)
+                || self.rules.breaks(Defect::LeaseTrusted) && self.consensus.has_quorum());
+        if confirms {
+            self.end_round(cx);
+        }
+        confirms
+    }
+
+    /// Returns whether the copy of a record that a snapshot does not replace is stored.
+    pub(crate) fn keeps(&self, record: &PaxosRecord) -> bool {
+        match record {
+            PaxosRecord::Promised(_) => !self.rules.breaks(Defect::PromiseTruncated),
+            PaxosRecord::Accepted(slot, ..) => {
+                *slot < self.consensus.frontier() || !self.rules.breaks(Defect::UndecidedTruncated)
+            }
+            PaxosRecord::Decided(_) | PaxosRecord::Learned(..) => true,
+        }
+    }
+
+    /// Called when a snapshot that replaces the records below `first` begins to be stored.
+    pub(crate) fn truncate_early(&mut self, cx: &mut Cx<'_>, first: u64) {
+        if self.rules.breaks(Defect::TruncatedEarly) {
+            self.truncate(cx, first);
+        }
+    }
+
+    /// Returns a state as it comes out of a snapshot.
+    pub(crate) fn restored(&self, mut state: State<S>) -> State<S> {
+        if self.rules.breaks(Defect::StreamsNotKept) {
+            state
+                .streams
+                .0
+                .iter_mut()
+                .for_each(|stream| stream.last = 0);
+        }
+        state
     }
 }

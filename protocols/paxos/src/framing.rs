@@ -2,8 +2,9 @@
 
 use crate::Cx;
 use crate::escape::push_word;
+use crate::numbers::push_number_text;
 use crate::state_machine::StateMachine;
-use crate::value::{Entry, push_number_text};
+use crate::value::Entry;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -10,9 +10,9 @@ mod update;
 use crate::escape::{
     escape, escaped_len, last_word, next_word, push_word, split_word, to_text, unescape,
 };
+use crate::numbers::number;
 use crate::pairs::Pairs;
 use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine, write_text};
-use crate::value::number;
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -52,6 +52,7 @@ mod flaws;
 mod framing;
 mod key_value;
 mod message;
+mod numbers;
 mod options;
 mod ordered_chat;
 mod pairs;
@@ -93,13 +94,14 @@ use crate::backup::Backup;
 use crate::change::PendingChange;
 use crate::crash::Crashes;
 use crate::flaws::Electorate;
-use crate::message::{Message, OVERHEAD, PaxosMessage};
+use crate::message::{Message, PaxosMessage};
 use crate::proposals::Proposals;
 use crate::reads::Reads;
 use crate::requests::Requests;
 use crate::snapshots::Snapshots;
 use crate::state::State;
 use crate::timers::Timers;
+use crate::value::OVERHEAD;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -256,7 +258,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Sends a message to every peer that is up.
     pub(crate) fn broadcast(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) {
-        if !self.crashes.exiting {
+        if !self.crashes.exiting && !self.confirms_itself(cx, message) {
             self.announcement.release(cx);
             cx.broadcast(&message.encode());
         }

@@ -1,7 +1,6 @@
 //! Messages between servers: a word and its fields, with a space between them. The last field may have
 //! any bytes.
 
-use crate::audit::{LogSum, Sums};
 use crate::escape::split_word;
 use crate::value::{Entries, Value, encode};
 use alloc::vec::Vec;
@@ -9,10 +8,6 @@ use chatroom_consensus::{Ballot, Status};
 use chatroom_core::CloseReason;
 use core::fmt;
 use core::str::FromStr;
-
-/// An upper bound on the bytes around a command in any message: three numbers of 20 digits, two of
-/// 10, and the word.
-pub(crate) const OVERHEAD: usize = 128;
 
 /// A message of the protocol that decides slots.
 pub(crate) type PaxosMessage = chatroom_consensus::Message<Value>;
@@ -306,9 +301,30 @@ impl Message<'_> {
     }
 }
 
+/// The sum of the values of consecutive slots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct LogSum {
+    /// The first slot. Not 0 if the state came without a sum: from a peer's snapshot, or from an
+    /// earlier release.
+    pub(crate) from: u64,
+    pub(crate) sum: u64,
+}
+
+/// The sums of what a server applied, up to a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Sums {
+    /// The first slot that is not applied.
+    pub(crate) slot: u64,
+    pub(crate) log: LogSum,
+    /// The sum of the state, which only servers of one release can compare, because they write it
+    /// alike.
+    pub(crate) state: Option<u64>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::value::OVERHEAD;
     use alloc::vec;
     use proptest::prelude::*;
 

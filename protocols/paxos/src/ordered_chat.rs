@@ -1,7 +1,8 @@
 //! The chat in total order: one log of texts, which is the same on all servers.
 
+use crate::numbers::push_number_text;
 use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
-use crate::value::{number_text, push_number_text};
+use crate::value::number_text;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;

@@ -12,7 +12,7 @@ use alloc::collections::VecDeque;
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Proposals {
     /// The progress of each server's commands once everything proposed or queued is decided.
-    streams: Streams,
+    pub(crate) streams: Streams,
     /// As many batches as the pending commands of all servers can fill.
     queue: VecDeque<Batch>,
 }
@@ -39,16 +39,10 @@ impl Proposals {
         self.queue.pop_front().map(|batch| Value::batch(&batch))
     }
 
-    /// Queues commands. Skips a command that is already proposed or decided, unless this happens
-    /// `twice`, and one whose predecessor is neither. `end` is the number of the last command if each
+    /// Queues commands. Skips a command that is already proposed or decided, and one
+    /// whose predecessor is neither. `end` is the number of the last command if each
     /// is known to follow the one before it directly.
-    pub(crate) fn push(
-        &mut self,
-        commands: &[u8],
-        end: Option<u64>,
-        max_value_len: usize,
-        twice: bool,
-    ) {
+    pub(crate) fn push(&mut self, commands: &[u8], end: Option<u64>, max_value_len: usize) {
         // Two batches in a row are more than one full value.
         let max_batches = self.streams.len() * (2 * MAX_PENDING / max_value_len + 1);
         let mut entries = Entries::of(commands);
@@ -58,7 +52,7 @@ impl Proposals {
                 // Commands that their servers gave up are still here. Servers send the others again.
                 return;
             }
-            if !self.streams.admit(&first) && !twice {
+            if !self.streams.admit(&first) {
                 next = entries.next();
                 continue;
             }
@@ -86,7 +80,7 @@ impl Proposals {
             while let Some(entry) = next
                 && let through = rest.len() - entries.rest().len()
                 && batch.bytes().len() + through <= max_value_len
-                && (self.streams.admit(&entry) || twice)
+                && self.streams.admit(&entry)
             {
                 (length, last) = (through, entry);
                 next = entries.next();

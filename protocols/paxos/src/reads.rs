@@ -8,7 +8,7 @@
 use crate::change::MembershipRequest;
 use crate::message::{Message, PaxosMessage, Question};
 use crate::requests::{OVERHEAD, RETRY};
-use crate::rules::{Defect, Rules};
+use crate::rules::Rules;
 use crate::state_machine::{Consistency, Request, StateMachine};
 use crate::{Command, Cx, ErrorCode, Paxos};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -199,16 +199,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         since: Instant,
     ) {
         let after = self.requests.last_of(client);
-        let settled = !self.reads.blocks(client)
-            && (after.is_none()
-                || consistency == Consistency::Local
-                || self.rules.breaks(Defect::ReadLocally));
+        let settled =
+            !self.reads.blocks(client) && (after.is_none() || consistency == Consistency::Local);
         let (number, slot) = match consistency {
             Consistency::Local | Consistency::ReadYourWrites if settled => {
                 return self.answer_query(cx, client, &query);
             }
             Consistency::Local | Consistency::ReadYourWrites => (0, Some(0)),
-            Consistency::Linearizable if self.rules.breaks(Defect::ReadLocally) => (0, Some(0)),
             Consistency::Linearizable => (self.reads.sent.0 + 1, None),
         };
         self.reads.size += query.size();
@@ -316,11 +313,6 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             requests: core::mem::take(&mut rounds.waiting),
         });
         let number = rounds.number;
-        if self.rules.breaks(Defect::ReadUnconfirmed)
-            || self.rules.breaks(Defect::LeaseTrusted) && self.consensus.has_quorum()
-        {
-            return self.end_round(cx);
-        }
         let message = Message::Confirm(ballot, number);
         self.broadcast(cx, &message);
         self.send(cx, self.id, &message);
@@ -368,7 +360,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    fn end_round(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn end_round(&mut self, cx: &mut Cx<'_>) {
         let Some(round) = self.reads.rounds.open.take() else {
             return;
         };

@@ -13,7 +13,7 @@ use crate::record::{PaxosRecord, Record};
 use crate::rules::Rules;
 use crate::state_machine::{Reply, StateMachine};
 use crate::value::Value;
-use crate::{Cx, LOG, Paxos};
+use crate::{Cx, LOG, Paxos, flaws};
 use alloc::vec::Vec;
 use chatroom_consensus::{Disk, Output};
 
@@ -153,7 +153,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             Record::Paxos(record) => {
                 if !self
                     .consensus
-                    .recover(crate::flaws::recovered(&self.rules, record))
+                    .recover(flaws::recovered(&self.rules, record))
                 {
                     self.refusal.refuse(MISSING);
                 }
@@ -216,7 +216,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.snapshots.since += value.bytes().len();
         let (id, framing) = (self.id, self.framing);
         let (requests, progress) = (&mut self.requests, &mut self.reads.progress);
-        self.state.apply(&self.rules, value, |entry, reply| {
+        flaws::rewind(&self.rules, &mut self.state.streams, || {
+            value.commands().next()
+        });
+        let window = flaws::window(&self.rules);
+        self.state.apply(window, value, |entry, reply| {
             let own = entry.server == id && entry.epoch == requests.epoch;
             let sender = if own {
                 *progress = cx.now();

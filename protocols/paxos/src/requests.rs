@@ -11,10 +11,10 @@
 
 use crate::message::Message;
 use crate::record::Record;
-use crate::rules::{Defect, Rules};
-use crate::state_machine::{Origin, Reply, StateMachine};
-use crate::value::{Batch, Entry, push_next};
-use crate::{Cx, ErrorCode, Paxos};
+use crate::rules::Rules;
+use crate::state_machine::StateMachine;
+use crate::value::{Batch, Entries, Entry, push_next};
+use crate::{Cx, ErrorCode, Paxos, flaws};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
@@ -273,13 +273,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         command: &[u8],
         since: Instant,
     ) {
-        if self.rules.breaks(Defect::AckEarly) {
-            let (index, server) = (self.state.index, self.id);
-            let mut ahead = self.state.machine.clone();
-            if let Reply::AllClients(line) = ahead.apply_bytes(Origin { index, server }, command) {
-                self.reply(cx, client, &line);
-            }
-        }
+        self.answer_early(cx, client, command);
         self.requests.push(client, command, since);
     }
 
@@ -319,8 +313,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Queues commands to propose.
     fn queue_entries(&mut self, entries: &[u8], end: Option<u64>) {
-        let twice = self.rules.breaks(Defect::AppliedTwice);
-        self.proposals.push(entries, end, self.max_value_len, twice);
+        flaws::rewind(&self.rules, &mut self.proposals.streams, || {
+            Entries::of(entries).next()
+        });
+        self.proposals.push(entries, end, self.max_value_len);
     }
 
     /// Proposes a server's commands, or forwards them to the leader.
@@ -337,7 +333,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Sends all pending commands again. The leader may have changed.
     pub(crate) fn resend_all(&mut self, cx: &mut Cx<'_>) {
-        if self.rules.breaks(Defect::NeverRetries) {
+        if self.never_retries() {
             return;
         }
         (self.requests.last_resend, self.requests.last_sent) = (Attempt::first(cx.now()), 0);

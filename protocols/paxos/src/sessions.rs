@@ -2,8 +2,8 @@
 //! same reply (Ongaro 2014, section 6.3).
 
 use crate::escape::to_text;
+use crate::numbers::{number, push_number};
 use crate::state_machine::{Answer, Origin, Reply, Request, StateMachine, write_text};
-use crate::value::{number, push_number};
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::format;

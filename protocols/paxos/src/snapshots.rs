@@ -10,8 +10,8 @@
 use crate::escape::to_text;
 use crate::event::PaxosEvent;
 use crate::message::{Message, PaxosMessage};
-use crate::record::{PaxosRecord, Record};
-use crate::rules::{Defect, Rules};
+use crate::record::Record;
+use crate::rules::Rules;
 use crate::state::State;
 use crate::state_machine::StateMachine;
 use crate::{Cx, LOG, Paxos, SNAPSHOT, SUM};
@@ -179,7 +179,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Writes the first part of a snapshot of the current state.
     fn begin(&mut self, cx: &mut Cx<'_>) {
         self.snapshots.since = 0;
-        let mut draft = self.draft(self.state.write_head(&self.rules));
+        let mut draft = self.draft(self.state.write_head());
         // Only pages that are written to take memory.
         let size = usize::try_from(self.state.machine.size().1).unwrap_or(0);
         draft.bytes.reserve(size.min(RECORD_MAX));
@@ -220,9 +220,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             let number = cx.store_aside(SNAPSHOT, Arc::clone(&bytes));
             saving.snapshot = Some((Some(number), sum));
             let first = saving.first;
-            if self.rules.breaks(Defect::TruncatedEarly) {
-                self.truncate(cx, first);
-            }
+            self.truncate_early(cx, first);
         }
         let previous = self.snapshots.previous;
         self.replace_snapshot(cx, slot, bytes.len(), Some(bytes));
@@ -258,17 +256,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     fn keep_records(&mut self, cx: &mut Cx<'_>) {
         let slot = self.state.next;
         let first = self.store(cx, &Record::Epoch(self.requests.epoch));
-        let end = match self.rules.breaks(Defect::UndecidedTruncated) {
-            true => self.consensus.frontier(),
-            false => u64::MAX,
-        };
-        let is_kept = |record: &PaxosRecord| match record {
-            PaxosRecord::Promised(_) => !self.rules.breaks(Defect::PromiseTruncated),
-            PaxosRecord::Accepted(slot, ..) => *slot < end,
-            PaxosRecord::Decided(_) | PaxosRecord::Learned(..) => true,
-        };
         let mut last = self.store(cx, &Record::Disk(self.disk));
-        for record in self.consensus.records_after(slot).filter(is_kept) {
+        for record in self
+            .consensus
+            .records_after(slot)
+            .filter(|it| self.keeps(it))
+        {
             last = self.store(cx, &Record::Paxos(record));
         }
         self.recorded = self.consensus.frontier();
@@ -302,7 +295,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Drops what snapshots cover: slots in memory, and records below `first` on disk.
-    fn truncate(&mut self, cx: &mut Cx<'_>, first: u64) {
+    pub(crate) fn truncate(&mut self, cx: &mut Cx<'_>, first: u64) {
         if let Some(through) = first.checked_sub(1) {
             cx.discard(LOG, through);
         }
@@ -327,7 +320,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             size: bytes.len(),
             bytes: Some(Arc::new(bytes.to_vec())),
         });
-        self.state = state;
+        self.state = self.restored(state);
     }
 
     /// Sends a peer part of the newest snapshot, once that is written. Starts at offset `at` if this is the
@@ -415,7 +408,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let members = state.memberships.clone();
         self.consensus.restore(cx.now(), slot, members);
-        self.state = state;
+        self.state = self.restored(state);
         cx.emit(PaxosEvent::Restored { slot });
         (self.snapshots.since, self.snapshots.writing) = (0, None);
         if !cx.is_ephemeral() {

@@ -1,10 +1,10 @@
 //! The replicated state: that of the service, and the progress of each server's commands.
 
-use crate::audit::{self, LogSum};
-use crate::flaws::window;
-use crate::rules::{Defect, Rules};
+use crate::audit::{self};
+use crate::message::LogSum;
+use crate::numbers::number;
 use crate::state_machine::{Origin, Reply, StateMachine, write_all};
-use crate::value::{Entry, Value, number};
+use crate::value::{Entry, Value};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
@@ -19,13 +19,13 @@ use core::fmt::Write;
 /// later. Once a command of a later incarnation has taken effect, those of earlier ones are
 /// ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Streams(Vec<Stream>);
+pub struct Streams(pub(crate) Vec<Stream>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Stream {
+pub(crate) struct Stream {
     epoch: u64,
     /// The number of the last command that took effect.
-    last: u64,
+    pub(crate) last: u64,
 }
 
 impl Streams {
@@ -103,15 +103,15 @@ impl<S: StateMachine> State<S> {
     }
 
     /// Applies the value of the next slot. Calls `on_reply` with each command that took effect, and
-    /// its reply.
+    /// its reply. A change of members is in force `window` slots later.
     pub(crate) fn apply(
         &mut self,
-        rules: &impl Rules,
+        window: u64,
         value: &Value,
         mut on_reply: impl FnMut(&Entry<'_, [u8]>, Reply),
     ) {
         if let Some(change) = value.change() {
-            self.memberships.apply(window(rules), self.next, change);
+            self.memberships.apply(window, self.next, change);
         }
         self.next += 1;
         self.bytes += value.bytes().len() as u64;
@@ -122,7 +122,7 @@ impl<S: StateMachine> State<S> {
                 server: entry.server,
             };
             self.index += 1;
-            if self.streams.admit(&entry) || rules.breaks(Defect::AppliedTwice) {
+            if self.streams.admit(&entry) {
                 let reply = self.machine.apply_bytes(origin, entry.command);
                 on_reply(&entry, reply);
             }
@@ -130,25 +130,21 @@ impl<S: StateMachine> State<S> {
     }
 
     /// Returns the beginning of a snapshot, before the service's own state.
-    pub(crate) fn write_head(&self, rules: &impl Rules) -> Vec<u8> {
+    pub(crate) fn write_head(&self) -> Vec<u8> {
         let mut text = String::new();
         self.memberships.write(&mut text);
         let streams = &self.streams.0;
         // Writing to a string never fails.
         let _ = write!(text, "{} {} {} ", self.next, self.index, streams.len());
         for stream in streams {
-            let last = match rules.breaks(Defect::StreamsNotKept) {
-                true => 0,
-                false => stream.last,
-            };
-            let _ = write!(text, "{} {last} ", stream.epoch);
+            let _ = write!(text, "{} {} ", stream.epoch, stream.last);
         }
         text.into_bytes()
     }
 
     /// Returns a snapshot of the whole state.
-    pub(crate) fn snapshot(&self, rules: &impl Rules) -> Vec<u8> {
-        let mut bytes = self.write_head(rules);
+    pub(crate) fn snapshot(&self) -> Vec<u8> {
+        let mut bytes = self.write_head();
         write_all(&self.machine, &mut bytes);
         bytes
     }
@@ -211,8 +207,8 @@ impl<S: StateMachine> State<S> {
 mod tests {
     use super::*;
     use crate::chat_room::ChatRoom;
-    use crate::rules::{Broken, Sound};
     use crate::value::Batch;
+    use chatroom_consensus::ALPHA;
 
     fn entry(epoch: u64, number: u64, after: u64) -> Entry<'static, [u8]> {
         Entry {
@@ -254,25 +250,21 @@ mod tests {
         batch.push(&entry(5, 1, 0));
         batch.push(&entry(5, 1, 0));
         let mut replies = 0;
-        state.apply(&Sound, &Value::batch(&batch), |_, _| replies += 1);
+        state.apply(ALPHA, &Value::batch(&batch), |_, _| replies += 1);
         assert_eq!((replies, state.next, state.index), (1, 1, 2));
-        let (mut broken, mut twice) = (State::<ChatRoom>::new(2, first.clone()), 0);
-        let rules = Broken(Some(Defect::AppliedTwice));
-        broken.apply(&rules, &Value::batch(&batch), |_, _| twice += 1);
-        assert_eq!(twice, 2);
         for value in [None, Some("+0 0:17,1:23"), Some("+9 1:23")] {
             if let Some(value) = value {
                 state.next = state.memberships.since();
                 let value = Value::parse(value).expect("a change");
-                state.apply(&Sound, &value, |_, _| {});
+                state.apply(ALPHA, &value, |_, _| {});
             }
-            let text = state.snapshot(&Sound);
+            let text = state.snapshot();
             let restored = State::<ChatRoom>::restore(&text, 2, &first).expect("it is whole");
             assert_eq!(restored.memberships, state.memberships);
         }
-        let text = state.snapshot(&Sound);
+        let text = state.snapshot();
         let restored = State::<ChatRoom>::restore(&text, 2, &first).expect("it is whole");
-        assert_eq!(restored.snapshot(&Sound), text);
+        assert_eq!(restored.snapshot(), text);
         assert_eq!(restored.streams, state.streams);
         let larger = State::<ChatRoom>::restore(&text, 3, &first).expect("a grid may grow");
         assert_eq!(larger.streams.0[..2], state.streams.0);

@@ -2,7 +2,7 @@
 //! it.
 
 use crate::escape::to_text;
-use crate::message::OVERHEAD;
+use crate::numbers::{number, push_number};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -11,6 +11,10 @@ use chatroom_consensus::{Change, Members};
 use chatroom_core::CloseReason;
 use core::fmt::{self, Write};
 use core::hash::{Hash, Hasher};
+
+/// An upper bound on the bytes around a command in any message: three numbers of 20 digits, two of
+/// 10, and the word.
+pub(crate) const OVERHEAD: usize = 128;
 
 /// The encoding of a no-op. Entries begin with a digit.
 const NOOP: &[u8] = b"-";
@@ -155,31 +159,6 @@ pub(crate) fn encode(fields: &impl fmt::Display, bytes: &[u8]) -> Vec<u8> {
     all
 }
 
-/// Returns the digits of a number and a space, and where they begin. `core`'s formatter is several times
-/// slower, which is noticeable because every command has five numbers.
-fn digits(mut number: u64) -> ([u8; 21], usize) {
-    let mut digits = [b' '; 21];
-    let mut first = digits.len() - 1;
-    while number > 0 || first == digits.len() - 1 {
-        first -= 1;
-        digits[first] = b'0' + (number % 10) as u8;
-        number /= 10;
-    }
-    (digits, first)
-}
-
-/// Appends a number and a space.
-pub(crate) fn push_number(out: &mut Vec<u8>, number: u64) {
-    let (digits, first) = digits(number);
-    out.extend_from_slice(&digits[first..]);
-}
-
-/// Appends a number and a space to a text.
-pub(crate) fn push_number_text(text: &mut String, number: u64) {
-    let (digits, first) = digits(number);
-    text.extend(digits[first..].iter().copied().map(char::from));
-}
-
 #[derive(Clone, Debug)]
 pub(crate) struct Entries<'a> {
     bytes: &'a [u8],
@@ -212,31 +191,6 @@ impl<'a> Entries<'a> {
             _ => Err(CloseReason::Malformed),
         }
     }
-}
-
-/// The number of decimal digits that always fit into 64 bits.
-const SAFE_DIGITS: usize = 19;
-
-/// Parses a number of digits only, and the space after it. Every command is parsed several times on
-/// its way, so this makes a single pass.
-#[inline]
-pub(crate) fn number(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number: u64 = 0;
-    for (at, &byte) in bytes.iter().enumerate() {
-        if byte == b' ' && at > 0 {
-            *bytes = &bytes[at + 1..];
-            return Some(number);
-        }
-        let digit = byte.wrapping_sub(b'0');
-        if digit > 9 {
-            return None;
-        }
-        number = match at < SAFE_DIGITS {
-            true => number * 10 + u64::from(digit),
-            false => number.checked_mul(10)?.checked_add(digit.into())?,
-        };
-    }
-    None
 }
 
 /// Parses a number in a text like [`number`].

@@ -4,7 +4,7 @@
 use super::update::NUMBERS;
 use super::{KeyValue, size, split_numbered};
 use crate::escape::{next_word, push_word};
-use crate::value::{number, push_number};
+use crate::numbers::{number, push_number};
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
