@@ -1,8 +1,7 @@
 //! A directory for a machine's files that belongs to one process.
 
-use crate::error::Error;
+use crate::error::{DiskError, Error};
 use crate::predecessor;
-use crate::storage::DiskError;
 use chatroom_storage::Disk;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
 use std::collections::BTreeMap;

@@ -1,6 +1,5 @@
 //! The reasons why a runtime cannot start or continue.
 
-use crate::storage::DiskError;
 use chatroom_machine::ListenerId;
 use std::fmt;
 use std::io;
@@ -113,6 +112,48 @@ impl std::error::Error for Error {
             Self::Bind { cause, .. } | Self::System { cause, .. } => Some(cause),
             Self::Storage { cause, .. } => cause.source(),
             Self::NoDirectory | Self::Locked { .. } | Self::Refused { .. } => None,
+        }
+    }
+}
+
+/// The error of a system call on a file.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct DiskError {
+    /// The failed operation, as in "write to".
+    pub operation: &'static str,
+    /// The file, or the directory.
+    pub path: PathBuf,
+    /// The system's error.
+    pub cause: io::Error,
+}
+
+impl std::error::Error for DiskError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&self.cause)
+    }
+}
+
+impl fmt::Display for DiskError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "cannot {} {}: {}",
+            self.operation,
+            self.path.display(),
+            self.cause
+        )
+    }
+}
+
+impl DiskError {
+    /// Creates the error of an operation, as in "write to", on the file at `path`.
+    #[must_use]
+    pub const fn new(operation: &'static str, path: PathBuf, cause: io::Error) -> Self {
+        Self {
+            operation,
+            path,
+            cause,
         }
     }
 }

@@ -2,7 +2,7 @@
 //! clock and files.
 
 use crate::directory::Directory;
-use crate::storage::DiskError;
+use crate::error::DiskError;
 use crate::system::Unacknowledged;
 use crate::{Clock, ReadMode, predecessor, socket, system};
 use chatroom_machine::{Duration, Instant};

@@ -1,11 +1,9 @@
 //! A machine's files: blocking calls on its volumes.
 
 use crate::directory::Directory;
-use crate::error::Error;
+use crate::error::{DiskError, Error};
 use chatroom_machine::Volume;
 use chatroom_storage::{Batch, Disk, Recovered, Store};
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
 
 /// A machine's volumes on disk. Every call blocks.
@@ -43,47 +41,5 @@ impl<D: Disk<Error = DiskError>> Files<D> {
             path: self.path.clone(),
             cause,
         })
-    }
-}
-
-/// The error of a system call on a file.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct DiskError {
-    /// The failed operation, as in "write to".
-    pub operation: &'static str,
-    /// The file, or the directory.
-    pub path: PathBuf,
-    /// The system's error.
-    pub cause: io::Error,
-}
-
-impl DiskError {
-    /// Creates the error of an operation, as in "write to", on the file at `path`.
-    #[must_use]
-    pub const fn new(operation: &'static str, path: PathBuf, cause: io::Error) -> Self {
-        Self {
-            operation,
-            path,
-            cause,
-        }
-    }
-}
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "cannot {} {}: {}",
-            self.operation,
-            self.path.display(),
-            self.cause
-        )
-    }
-}
-
-impl std::error::Error for DiskError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.cause)
     }
 }

@@ -1,9 +1,10 @@
-//! The runtime's timer.
+//! The runtime's timer, and what async-io needs to start.
 
 use async_io::Timer;
-use chatroom_driver::Clock;
+use chatroom_driver::{Clock, Error, Stop};
 use chatroom_machine::Instant;
 use std::future::Future;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -36,4 +37,13 @@ impl Alarm {
     pub(crate) fn has_fired(&mut self, cx: &mut Context<'_>) -> bool {
         matches!(Pin::new(&mut self.timer).poll(cx), Poll::Ready(_))
     }
+}
+
+/// Ensures that three descriptors are available for async-io's initialization, which panics
+/// otherwise.
+pub(crate) fn check_descriptors(stop: &Stop) -> Result<(), Error> {
+    for room in [(); 3].map(|()| stop.as_fd().try_clone_to_owned()) {
+        room.map_err(Error::system("watch a poller"))?;
+    }
+    Ok(())
 }

@@ -11,7 +11,6 @@ use smol::future;
 use std::future::Future;
 use std::io::Read;
 use std::net::{TcpListener, TcpStream};
-use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::pin::pin;
 use std::sync::Arc;
@@ -333,13 +332,4 @@ impl<'a> Reactor<'a> {
         // resource that made it pause.
         let _ = self.sockets.modify(socket, key, interest, PollMode::Level);
     }
-}
-
-/// Ensures that three descriptors are available for async-io's initialization, which panics
-/// otherwise.
-pub(crate) fn check_descriptors(stop: &Stop) -> Result<(), Error> {
-    for room in [(); 3].map(|()| stop.as_fd().try_clone_to_owned()) {
-        room.map_err(Error::system("watch a poller"))?;
-    }
-    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use crate::gateway::Gateway;
 use crate::line::{Line, plain};
-use crate::registration::features;
+use crate::registration::{features, version};
 use crate::relay::SERVER_NAME;
 use chatroom_machine::{Rights, Role};
 use chatroom_rooms::{MAX_ROOMS, Room, Text, Verb};
@@ -264,8 +264,4 @@ impl Gateway {
             (Err(_), _) => self.reply(slot, "401", &format!("{target} :No such nick")),
         }
     }
-}
-
-pub(crate) const fn version() -> &'static str {
-    env!("CARGO_PKG_VERSION")
 }

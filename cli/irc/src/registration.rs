@@ -1,7 +1,6 @@
 //! Handles the registration of IRC clients: capabilities, nicks and names.
 
 use crate::client::Capabilities;
-use crate::commands::version;
 use crate::gateway::{Gateway, GatewayEvent};
 use crate::history::MAX_MESSAGES;
 use crate::line::{Line, plain};
@@ -191,4 +190,8 @@ impl Gateway {
             ":There is no message of the day. The default room is #lobby",
         );
     }
+}
+
+pub(crate) const fn version() -> &'static str {
+    env!("CARGO_PKG_VERSION")
 }

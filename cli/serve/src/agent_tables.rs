@@ -279,7 +279,7 @@ servers = [0, "east"]
             Ok(file) => file,
             Err(failure) => return failure.message().to_owned(),
         };
-        match file.agents(&crate::agents::types()) {
+        match file.agents(&crate::agent_types::types()) {
             Ok(_) => "valid".to_owned(),
             Err(failure) => failure.message().to_owned(),
         }

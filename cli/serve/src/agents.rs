@@ -1,5 +1,8 @@
 //! The command line of a program with own agents.
 
+pub use crate::agent_types::types;
+
+use crate::agent_types::guarded;
 use crate::command_line;
 use crate::environment::check_environment;
 use crate::failure::Failure;
@@ -11,9 +14,6 @@ use crate::process;
 use crate::protocols;
 use crate::replay::replay;
 use chatroom_agents::{AgentType, Agents};
-use chatroom_chat::Chat;
-use chatroom_commit::Commit;
-use chatroom_core::MAX_NAME;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -76,30 +76,6 @@ pub fn replay_agents(
     let mut composition = GridFile::read(grid)?.agents(&guarded(types))?;
     composition.own_zone = zone.unwrap_or_default();
     replay::<Agents>(files, |_| composition.clone())
-}
-
-/// Returns the types that every program knows: [those of agents](chatroom_agents::types), and the group agents
-/// `fifo`, the chat, and `commit`, the playlist of three-phase commit.
-#[must_use]
-pub fn types() -> Vec<AgentType> {
-    let groups = [
-        AgentType::group::<Chat>("fifo"),
-        AgentType::group::<Commit>("commit"),
-    ];
-    chatroom_agents::types().into_iter().chain(groups).collect()
-}
-
-/// Returns the types as servers run them: a panic of an agent ends none.
-pub(crate) fn guarded(types: &[AgentType]) -> Vec<AgentType> {
-    types.iter().map(|it| it.guarded(process::guard)).collect()
-}
-
-/// Parses the name of a zone.
-pub(crate) fn zone(name: &str) -> Result<String, String> {
-    match name.len() {
-        0..=MAX_NAME => Ok(name.to_owned()),
-        _ => Err(format!("expected at most {MAX_NAME} bytes")),
-    }
 }
 
 /// Returns the commands `serve`, `replay` and `grid`.

@@ -67,7 +67,6 @@ macro_rules! choice {
             }
 
             /// Returns the options of `chatroom serve` that it has, but not all others.
-            #[cfg(unix)]
             pub(crate) const fn options(self) -> &'static [&'static str] {
                 match self {
                     $(Self::$variant => &$options,)*
@@ -83,6 +82,12 @@ impl Choice {
     #[doc(hidden)]
     #[allow(non_upper_case_globals, reason = "it was a variant")]
     pub const KeyValue: Self = Self::Kv;
+
+    /// Returns whether its servers have files, and so the option `--state`.
+    #[must_use]
+    pub fn stores(self) -> bool {
+        self.options().contains(&"state")
+    }
 
     /// Returns whether its clients use the commands of the chat.
     #[must_use]

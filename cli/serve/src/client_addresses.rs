@@ -4,7 +4,7 @@ use crate::choice::Choice;
 use crate::failure::Failure;
 use crate::grid_command::alone;
 use crate::grid_file::GridFile;
-use crate::protocols::Frame;
+use crate::protocol_options::Frame;
 use chatroom_driver::Remote;
 use chatroom_tls::{Files, NodeNames};
 use std::net::SocketAddr;

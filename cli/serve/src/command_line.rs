@@ -4,7 +4,6 @@ use crate::failure::Failure;
 use crate::output;
 use crate::protocols::check_options;
 use crate::serve::Serve;
-use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, FromArgMatches};
 use std::env;
 use std::ffi::OsStr;
@@ -28,15 +27,6 @@ pub fn without_empty_variables(program: Command) -> Command {
 /// The options conflict, or the system denied a resource.
 pub fn run(program: impl Fn() -> Command) -> Result<ExitCode, Failure> {
     read(program, |given, in_file| check_options(given, in_file))?.run()
-}
-
-/// Returns whether an option comes from the command line or the environment.
-pub(crate) fn is_given(matches: &ArgMatches, option: &str) -> bool {
-    let source = matches.value_source(option);
-    matches!(
-        source,
-        Some(ValueSource::CommandLine | ValueSource::EnvVariable)
-    )
 }
 
 /// Reads the options of the subcommand `serve` of `program`, and ends the process if they are invalid.

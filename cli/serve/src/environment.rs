@@ -1,7 +1,8 @@
 //! Detects misspelt environment variables, which would otherwise be ignored silently.
 
 use crate::failure::Failure;
-use clap::Command;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Command};
 use std::env;
 
 const PREFIX: &str = "CHATROOM_";
@@ -126,6 +127,15 @@ fn distance(a: &str, b: &str) -> usize {
         }
     }
     row[b.len()]
+}
+
+/// Returns whether an option comes from the command line or the environment.
+pub(crate) fn is_given(matches: &ArgMatches, option: &str) -> bool {
+    let source = matches.value_source(option);
+    matches!(
+        source,
+        Some(ValueSource::CommandLine | ValueSource::EnvVariable)
+    )
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ pub struct GridCommand {
     #[command(subcommand)]
     what: What,
     /// The types of agents that the program knows.
-    #[arg(skip = crate::agents::types())]
+    #[arg(skip = crate::agent_types::types())]
     pub(crate) types: Vec<AgentType>,
     /// What `check --simulate` and `what-if` call, if the program has a simulator.
     #[arg(skip)]

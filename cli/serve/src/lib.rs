@@ -30,6 +30,8 @@ pub mod switch;
 #[cfg(unix)]
 mod agent_tables;
 #[cfg(unix)]
+mod agent_types;
+#[cfg(unix)]
 mod changes;
 #[cfg(unix)]
 mod client_addresses;
@@ -53,6 +55,8 @@ pub mod metrics;
 mod observer;
 #[cfg(unix)]
 pub mod process;
+#[cfg(unix)]
+mod protocol_options;
 #[cfg(unix)]
 mod protocols;
 #[cfg(unix)]

@@ -7,7 +7,7 @@
 use crate::grid::{PeerTracker, StartConfig};
 use crate::hints::{self, ServerInfo};
 use crate::metrics::Metrics;
-use crate::server::{AnyServer, TextEvent};
+use crate::server::{AnyServer, TextEvent, is_logged};
 use crate::window_counter::{ClosedWindow, WindowCounter};
 use chatroom_core::{CloseReason, NodeEvent, Warning};
 use chatroom_driver::Observer;
@@ -141,15 +141,6 @@ impl Drop for Reporter {
         let server = self.server;
         self.kinds
             .end_all(self.now, |ended| log_suppressed(server, &ended));
-    }
-}
-
-/// Returns whether the log includes events of `level`.
-pub(crate) fn is_logged(level: Level) -> bool {
-    match level {
-        Level::Debug => tracing::enabled!(tracing::Level::DEBUG),
-        Level::Info => tracing::enabled!(tracing::Level::INFO),
-        Level::Warn => tracing::enabled!(tracing::Level::WARN),
     }
 }
 

@@ -109,7 +109,7 @@ pub(crate) fn check<P: Protocol>(
 ) -> Result<(), Failure> {
     let ids = given.ids().map(|id| id.as_str());
     let mut foreign = ids.filter(|id| is_foreign::<P>(id));
-    match foreign.find(|id| command_line::is_given(given, id) || in_file(id)) {
+    match foreign.find(|id| crate::environment::is_given(given, id) || in_file(id)) {
         None => Ok(()),
         Some(option) => Err(Failure::usage(
             format!("--{option} is an option of `chatroom serve`, not of this program"),

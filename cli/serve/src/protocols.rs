@@ -1,10 +1,11 @@
 //! Runs a server of each protocol with its options.
 
 use crate::choice::Choice;
-use crate::command_line::is_given;
 use crate::commit_by::CommitBy;
+use crate::environment::is_given;
 use crate::failure::Failure;
 use crate::order::Order;
+use crate::protocol_options::{Frame, VoteBy};
 use crate::serve::{Serve, Service};
 use crate::settings;
 use chatroom_agents::Agents;
@@ -18,35 +19,6 @@ use chatroom_paxos::{
 };
 use clap::{ArgMatches, ValueEnum};
 use std::process::ExitCode;
-
-/// How a server of `--protocol commit` votes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum VoteBy {
-    /// YES, unless a master sent `vote NO` before.
-    Command,
-    /// Also NO if a URL is longer than the server's id plus 5.
-    Length,
-}
-
-/// How replies to a master are delimited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Frame {
-    /// Each ends in a newline.
-    Lines,
-    /// Each begins with its length and a hyphen, as in `10-ack commit`.
-    Length,
-}
-
-/// Where data must be stored before it is acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Durability {
-    /// On the disks of a majority, which survives a crash of all servers.
-    Disk,
-    /// In the memory of a majority, which survives a crash of a minority. A restarted server has
-    /// lost everything, and votes again once it has caught up. If a majority fails at the same
-    /// time, the group halts until all its servers are restarted.
-    Memory,
-}
 
 macro_rules! servers {
     ($($(#[$about:meta])* $variant:ident: $name:literal, $type:ty, $options:expr, $server:expr, $simulation:expr;)*) => {
@@ -239,7 +211,7 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
             "use --grid with a file that has some, as in docs/COMPOSING.md",
         ));
     };
-    let mut composition = file.all_agents(&crate::agents::guarded(&serve.types))?;
+    let mut composition = file.all_agents(&crate::agent_types::guarded(&serve.types))?;
     composition.own_zone = serve.zone.clone().unwrap_or_default();
     let fixed = Some("the replicas of its agents are on the servers that it started with");
     let has_groups = composition.services(0).is_some();

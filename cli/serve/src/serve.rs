@@ -13,7 +13,7 @@ use crate::metrics::{self, Metrics, Ready};
 use crate::observer::Reporter;
 use crate::order::Order;
 use crate::process::{self, CRASHED, Runtime, UNFINISHED};
-use crate::protocols::{Durability, Frame, VoteBy};
+use crate::protocol_options::{Durability, Frame, VoteBy};
 use crate::reload;
 use crate::server::{AnyServer, NodeWrapper};
 use crate::settings::{self, Settings};
@@ -178,7 +178,7 @@ pub struct Serve {
     #[arg(skip)]
     pub(crate) file: Option<GridFile>,
     /// The types of the agents that the file may have.
-    #[arg(skip = crate::agents::types())]
+    #[arg(skip = crate::agent_types::types())]
     pub(crate) types: Vec<AgentType>,
     /// Whether the routes come from the command line or the environment, not from the file.
     #[arg(skip)]
@@ -191,7 +191,7 @@ pub struct Serve {
     ///
     /// For surroundings that decide where a server runs, such as Kubernetes. If one server has this
     /// option, all need it.
-    #[arg(long, env = "CHATROOM_ZONE", value_name = "NAME", value_parser = crate::agents::zone)]
+    #[arg(long, env = "CHATROOM_ZONE", value_name = "NAME", value_parser = crate::agent_types::zone)]
     pub(crate) zone: Option<String>,
     /// The order in which servers deliver messages (--protocol chat only).
     #[arg(

@@ -2,7 +2,6 @@
 //! compiled once and not per protocol.
 
 use crate::metrics::Measurement;
-use crate::observer::is_logged;
 use chatroom_core::{Counters, Node, NodeEvent, Protocol, Warning};
 use chatroom_machine::{Event, Level, Machine, Mapped};
 use chatroom_record::Recorder;
@@ -106,5 +105,14 @@ impl<M: NodeWrapper> Server for Mapped<M, NodeEvent<TextEvent>> {
 
     fn warnings(&self) -> Vec<Warning> {
         self.machine().node().warnings()
+    }
+}
+
+/// Returns whether the log includes events of `level`.
+pub(crate) fn is_logged(level: Level) -> bool {
+    match level {
+        Level::Debug => tracing::enabled!(tracing::Level::DEBUG),
+        Level::Info => tracing::enabled!(tracing::Level::INFO),
+        Level::Warn => tracing::enabled!(tracing::Level::WARN),
     }
 }

@@ -45,10 +45,12 @@ pub struct Foreign {
 
 /// Returns the questions to the servers of a lab. In the lab of the playlist there is none for all songs.
 const fn questions(protocol: Protocol) -> &'static [&'static str] {
-    match protocol {
-        Protocol::Paxos => &["get chatLog"],
-        Protocol::Chat | Protocol::Ordered => &["get", "alive"],
-        Protocol::Commit | Protocol::Kv | Protocol::Agents | Protocol::Chain => &[],
+    if protocol.is_chat() {
+        &["get", "alive"]
+    } else if matches!(protocol, Protocol::Paxos) {
+        &["get chatLog"]
+    } else {
+        &[]
     }
 }
 

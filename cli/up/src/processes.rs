@@ -251,7 +251,7 @@ fn options(started: &Started, protocol: Protocol, base: u16) -> Vec<OsString> {
     options.push("--protocol");
     options.extend(protocol.name().split(' '));
     let mut options: Vec<OsString> = options.into_iter().map(OsString::from).collect();
-    if !matches!(protocol, Protocol::Chat | Protocol::Chain) {
+    if protocol.stores() {
         options.extend(["--state".into(), started.state.clone().into()]);
     }
     options

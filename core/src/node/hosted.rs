@@ -4,7 +4,7 @@
 use super::{Node, Phase};
 use crate::counters::{NamedGauge, ProtocolGauge};
 use crate::protocol::Protocol;
-use crate::services::ServiceEvent;
+use crate::service_event::ServiceEvent;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{Instant, Machine, Mapped};

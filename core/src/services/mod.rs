@@ -8,11 +8,9 @@
 
 mod channels;
 mod clients;
-mod event;
 mod journal;
 mod options;
 
-pub use event::ServiceEvent;
 pub use options::ServiceList;
 
 use crate::config::{Config, ConfigError, Limits};
@@ -20,6 +18,7 @@ use crate::counters::{NamedGauge, ProtocolGauge};
 use crate::event::CloseReason;
 use crate::node::{Hosted, LINKS, MASTERS, Node};
 use crate::protocol::{ClientCall, Context, Protocol, Receipt};
+use crate::service_event::ServiceEvent;
 use crate::warning::Warning;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;

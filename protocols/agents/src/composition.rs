@@ -1,17 +1,13 @@
 //! The agents as the grid's file has them, and every mistake that it can contain.
 
 use crate::agent::AgentType;
-use crate::server::Agents;
+use crate::keys::BUCKETS;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use chatroom_core::ServiceList;
 use core::fmt;
 
-/// The maximum number of shards of an agent, and the number of its buckets if it has any: each key
-/// belongs to a bucket, and each bucket to a shard.
-pub const BUCKETS: u16 = 1_024;
 /// The maximum number of agents.
 pub const MAX_AGENTS: usize = 1 << 16;
 /// The maximum length of names in bytes.
@@ -177,11 +173,11 @@ impl Composition {
         self.types.iter().find(|kind| kind.name == name)
     }
 
-    fn is_group(&self, agent: &AgentSpec) -> bool {
+    pub(crate) fn is_group(&self, agent: &AgentSpec) -> bool {
         self.kind(&agent.kind).is_some_and(AgentType::is_group)
     }
 
-    /// Returns it without its [group agents](AgentType::group), as [`Agents`] runs it.
+    /// Returns it without its [group agents](AgentType::group), as [`Agents`](crate::Agents) runs it.
     #[must_use]
     pub fn without_groups(&self) -> Self {
         let others = self.agents.iter().filter(|it| !self.is_group(it));
@@ -189,22 +185,6 @@ impl Composition {
             agents: others.cloned().collect(),
             ..self.clone()
         }
-    }
-
-    /// Returns the services of a server, if any server has a [group agent](AgentType::group): all other
-    /// agents as one, then those groups that this server is in.
-    #[must_use]
-    pub fn services(&self, server: u32) -> Option<ServiceList> {
-        self.agents.iter().find(|it| self.is_group(it))?;
-        let mut list = ServiceList::new()
-            .with::<Agents>(".agents", self.without_groups())
-            .essential();
-        for agent in self.agents.iter().filter(|it| it.may_use(server)) {
-            if let Some(add) = self.kind(&agent.kind).and_then(|it| it.service) {
-                list = add(list, &agent.name);
-            }
-        }
-        Some(list)
     }
 
     /// Returns the failure domain of a server.

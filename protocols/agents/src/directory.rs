@@ -1,9 +1,9 @@
 //! One version of the table, as a server looks things up in it.
 
 use crate::agent::{AgentType, Key, Place};
-use crate::composition::BUCKETS;
+use crate::keys::{BUCKETS, GroupId, hash};
 use crate::settings::{Settings, Target};
-use crate::table::{Group, GroupId, Listed, Register, TABLE, Table};
+use crate::table::{Group, Listed, Register, TABLE, Table};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -40,17 +40,6 @@ pub(crate) struct Directory {
     pub(crate) register: Option<usize>,
     /// The groups that are chains, and should have other members.
     pub(crate) open_chains: Vec<usize>,
-}
-
-/// Returns a number that depends on all bytes (FNV-1a, with a final mix).
-pub(crate) fn hash(bytes: &[u8]) -> u64 {
-    let mut hash = 0xcbf2_9ce4_8422_2325;
-    for byte in bytes {
-        hash = (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    }
-    hash ^= hash >> 32;
-    hash = hash.wrapping_mul(0xd6e8_feb8_6659_fd93);
-    hash ^ hash >> 32
 }
 
 impl Directory {

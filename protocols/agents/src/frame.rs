@@ -1,8 +1,8 @@
 //! What a frame between two servers consists of.
 
 use crate::codec::{Read, Write};
+use crate::keys::GroupId;
 use crate::parcel::Parcel;
-use crate::table::GroupId;
 use alloc::string::String;
 use alloc::vec::Vec;
 

@@ -3,9 +3,8 @@
 
 use crate::agent::{Address, Origin, Place};
 use crate::codec::Write;
-use crate::letter::{Entry, Letter, Party, Position};
+use crate::letter::{Entry, Letter, Party, Position, RESEND};
 use crate::parcel::{Content, Parcel};
-use crate::replica::RESEND;
 use crate::window::{Window, find};
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -5,9 +5,15 @@
 
 use crate::agent::{Address, Origin, Place};
 use crate::codec::{Read, Write};
+use crate::keys::GroupId;
 use crate::settings::{Orders, Settings};
-use crate::table::GroupId;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
+use chatroom_machine::Duration;
+
+/// How long a letter may wait for its effect before everything that waits is sent again. The pause
+/// doubles.
+pub(crate) const RESEND: Duration = Duration::from_millis(300);
 
 /// The sender of a stream of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -233,6 +239,58 @@ impl<'a> Entry<'a> {
                 bytes: from.bytes()?,
             }),
             5 => Self::Gave(from.small()?, from.number()?),
+            _ => return None,
+        })
+    }
+}
+
+/// What an agent sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Mail {
+    /// A message for an agent, after its port and that for answers.
+    Message(Box<str>, Box<str>, Vec<u8>),
+    /// The answer to a client's request, by its server's incarnation and number. `None` if the agent
+    /// has no answer.
+    Answer(u64, u64, Option<Vec<u8>>),
+}
+
+impl Mail {
+    /// Returns what it answers, and how, if it is an answer.
+    pub(crate) fn into_answer(self) -> Option<(u64, u64, Option<Vec<u8>>)> {
+        match self {
+            Self::Answer(incarnation, request, text) => Some((incarnation, request, text)),
+            Self::Message(..) => None,
+        }
+    }
+
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Message(port, answers, body) => {
+                out.push(0);
+                out.bytes(port.as_bytes());
+                out.bytes(answers.as_bytes());
+                out.bytes(body);
+            }
+            Self::Answer(incarnation, request, text) => {
+                out.push(if text.is_some() { 2 } else { 1 });
+                out.number(*incarnation);
+                out.number(*request);
+                if let Some(text) = text {
+                    out.bytes(text);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
+        Some(match from.byte()? {
+            0 => Self::Message(
+                from.text()?.into(),
+                from.text()?.into(),
+                from.bytes()?.into(),
+            ),
+            1 => Self::Answer(from.number()?, from.number()?, None),
+            2 => Self::Answer(from.number()?, from.number()?, Some(from.bytes()?.into())),
             _ => return None,
         })
     }

@@ -40,6 +40,7 @@ mod frame;
 mod gateway;
 pub mod harness;
 mod journal;
+mod keys;
 mod letter;
 mod parcel;
 mod proposals;
@@ -55,8 +56,9 @@ mod types;
 mod window;
 
 pub use agent::{Address, Agent, AgentType, Guard, Key, MAX_MESSAGE, Output, Turn};
-pub use composition::{AgentSpec, BUCKETS, Composition, MAX_AGENTS, Mistake};
+pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
 pub use event::AgentsEvent;
+pub use keys::BUCKETS;
 pub use reference::{Answer, Fault, Reference, Unfinished};
 #[doc(hidden)]
 pub use server::flaws;

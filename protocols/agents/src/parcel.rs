@@ -3,8 +3,7 @@
 
 use crate::agent::Place;
 use crate::codec::{Read, Write};
-use crate::letter::{Party, Position};
-use crate::state::Mail;
+use crate::letter::{Mail, Party, Position};
 use alloc::vec::Vec;
 
 /// How often a parcel may be forwarded. Its sender repeats it if it does not arrive.

@@ -7,11 +7,12 @@
 
 use crate::agent::{Address, AnyAgent, Origin, Output, Place, Turn};
 use crate::composition::{Composition, Mistake};
-use crate::directory::{Agent, Directory, hash};
+use crate::directory::{Agent, Directory};
 use crate::event::AgentsEvent;
+use crate::keys::{GroupId, hash};
 use crate::settings::Settings;
 use crate::state::Observed;
-use crate::table::{GroupId, Table};
+use crate::table::Table;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;

@@ -9,11 +9,12 @@ use crate::codec::{Read, Write};
 use crate::consensus_codec::{read_message, read_record, write_message, write_record};
 use crate::event::AgentsEvent;
 use crate::journal::ToStore;
-use crate::letter::{Entry, Letter, Party, Position};
+use crate::keys::{GroupId, mix};
+use crate::letter::{Entry, Letter, Mail, Party, Position, RESEND};
 use crate::parcel::{Content, Parcel};
 use crate::proposals::Proposals;
-use crate::state::{ALL, Effects, Mail, Scope, State, place};
-use crate::table::{Chain, GroupId, TABLE, mix};
+use crate::state::{ALL, Effects, Scope, State, place};
+use crate::table::{Chain, TABLE};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -26,10 +27,6 @@ use chatroom_machine::{Duration, Instant};
 use core::ops::Range;
 use rule::Rule;
 use snapshots::Snapshots;
-
-/// How long a letter may wait for its effect before everything that waits is sent again. The pause
-/// doubles.
-pub(crate) const RESEND: Duration = Duration::from_millis(300);
 
 /// The usual size in bytes of a record, without its value.
 const HEAD: usize = 24;

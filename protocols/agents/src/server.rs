@@ -19,11 +19,12 @@ use crate::event::AgentsEvent;
 use crate::frame::{Hello, Item};
 use crate::gateway::{Gateway, Replies, Reply};
 use crate::journal::{Journal, Owner, Recovery, ToStore};
+use crate::keys::{GroupId, mix};
 use crate::letter::Party;
 use crate::parcel::{Content, Parcel};
 use crate::replica::{Here, NO_QUORUM, Replica, ToReplica, Wishes};
 use crate::state::Scope;
-use crate::table::{GroupId, Table, mix};
+use crate::table::Table;
 use crate::trace;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -33,7 +34,7 @@ use alloc::vec::Vec;
 use chatroom_consensus::{Disk, PAUSE};
 use chatroom_core::{
     CloseReason, Config, Context, ErrorCode, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt,
-    Refusal, Times,
+    Refusal, ServiceList, Times,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
 use versions::{Versions, owner};
@@ -991,5 +992,23 @@ impl Protocol for Agents {
             .chain(self.ticks_at)
             .chain(self.works_at)
             .min()
+    }
+}
+
+impl Composition {
+    /// Returns the services of a server, if any server has a [group agent](crate::AgentType::group): all other
+    /// agents as one, then those groups that this server is in.
+    #[must_use]
+    pub fn services(&self, server: u32) -> Option<ServiceList> {
+        self.agents.iter().find(|it| self.is_group(it))?;
+        let mut list = ServiceList::new()
+            .with::<Agents>(".agents", self.without_groups())
+            .essential();
+        for agent in self.agents.iter().filter(|it| it.may_use(server)) {
+            if let Some(add) = self.kind(&agent.kind).and_then(|it| it.service) {
+                list = add(list, &agent.name);
+            }
+        }
+        Some(list)
     }
 }

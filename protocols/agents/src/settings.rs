@@ -2,7 +2,7 @@
 //! log.
 
 use crate::codec::{Read, Write};
-use crate::table::GroupId;
+use crate::keys::GroupId;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;

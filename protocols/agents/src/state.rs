@@ -11,11 +11,11 @@ pub(crate) use writer::Writer;
 
 use crate::agent::{Address, AgentType, AnyAgent, Origin, Output, Place, Turn};
 use crate::codec::{Read, Write};
-use crate::composition::BUCKETS;
 use crate::directory::{Agent, Directory};
-use crate::letter::{Entry, Letter, Party, Position};
+use crate::keys::{BUCKETS, GroupId};
+use crate::letter::{Entry, Letter, Mail, Party, Position};
 use crate::settings::{Orders, Settings};
-use crate::table::{Group, GroupId, Listed};
+use crate::table::{Group, Listed};
 use crate::trace;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -95,16 +95,6 @@ pub(crate) struct Stream {
     /// The last message.
     last: Position,
     pub(crate) waiting: VecDeque<Mail>,
-}
-
-/// What an agent sent.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Mail {
-    /// A message for an agent, after its port and that for answers.
-    Message(Box<str>, Box<str>, Vec<u8>),
-    /// The answer to a client's request, by its server's incarnation and number. `None` if the agent
-    /// has no answer.
-    Answer(u64, u64, Option<Vec<u8>>),
 }
 
 /// What follows from entries that were applied, for the replica.
@@ -646,48 +636,6 @@ impl Bucket {
             bucket.outbox.insert(party, Stream { last, waiting });
         }
         Some(bucket)
-    }
-}
-
-impl Mail {
-    /// Returns what it answers, and how, if it is an answer.
-    pub(crate) fn into_answer(self) -> Option<(u64, u64, Option<Vec<u8>>)> {
-        match self {
-            Self::Answer(incarnation, request, text) => Some((incarnation, request, text)),
-            Self::Message(..) => None,
-        }
-    }
-
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Message(port, answers, body) => {
-                out.push(0);
-                out.bytes(port.as_bytes());
-                out.bytes(answers.as_bytes());
-                out.bytes(body);
-            }
-            Self::Answer(incarnation, request, text) => {
-                out.push(if text.is_some() { 2 } else { 1 });
-                out.number(*incarnation);
-                out.number(*request);
-                if let Some(text) = text {
-                    out.bytes(text);
-                }
-            }
-        }
-    }
-
-    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        Some(match from.byte()? {
-            0 => Self::Message(
-                from.text()?.into(),
-                from.text()?.into(),
-                from.bytes()?.into(),
-            ),
-            1 => Self::Answer(from.number()?, from.number()?, None),
-            2 => Self::Answer(from.number()?, from.number()?, Some(from.bytes()?.into())),
-            _ => return None,
-        })
     }
 }
 

@@ -22,8 +22,8 @@ pub(crate) use register::{Register, put};
 pub(crate) use steps::servers;
 
 use crate::codec::Write;
-use crate::composition::{AgentSpec, BUCKETS, Composition};
-use crate::directory::hash;
+use crate::composition::{AgentSpec, Composition};
+use crate::keys::{BUCKETS, GroupId, hash};
 use crate::settings::{Orders, Settings, Target};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -35,9 +35,6 @@ use core::ops::Range;
 pub(crate) const TABLE: &str = ".table";
 /// How many replicas that agent has, if there are so many zones.
 const VOTERS: usize = 3;
-
-/// The identity of a group, which no earlier or later one has.
-pub(crate) type GroupId = u64;
 
 /// One version of the table of a grid's agents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -117,11 +114,6 @@ pub(crate) struct Seat {
     /// The version since which the server has a replica, if it has. One that gets a replica again is
     /// another voter, since it has forgotten its promises.
     pub(crate) since: Option<u64>,
-}
-
-/// Returns a number that depends on both, and is none of those that have a meaning of their own.
-pub(crate) fn mix(a: u64, b: u64) -> u64 {
-    hash([a, b].map(u64::to_le_bytes).as_flattened()).clamp(2, u64::MAX - 1)
 }
 
 /// Returns the servers with replicas of a group: in as many zones as possible, and otherwise those with

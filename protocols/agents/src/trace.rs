@@ -6,8 +6,8 @@
 
 use crate::agent::{Address, Origin, Output, Place};
 use crate::codec::{Read, Write};
-use crate::directory::hash;
 use crate::event::AgentsEvent;
+use crate::keys::hash;
 use crate::settings::Settings;
 use crate::state::{Observed, Scope, place};
 use crate::table::Table;

@@ -7,15 +7,13 @@ use crate::round::{PendingRound, Report, Round};
 use crate::rules::{Defect, Rules};
 use crate::servers::Servers;
 use crate::transaction::{Op, Rank, Txn};
+use crate::words::OP_OVERHEAD;
 use crate::{Commit, CommitEvent, Cx, ErrorCode, REQUESTS_MAX, ROUND_MAX, send_to};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
-
-/// The maximum size of an operation in a message, without its words.
-pub(crate) const OP_OVERHEAD: usize = " not delete  ".len();
 
 /// The origin of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

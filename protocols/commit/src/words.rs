@@ -1,7 +1,6 @@
 //! Parses the words of messages and records. Whatever was written is read back unchanged; anything
 //! else gives `None`.
 
-use crate::coordinator::OP_OVERHEAD;
 use crate::round::{PendingRound, Report, Round};
 use crate::servers::Servers;
 use crate::transaction::{Decision, Op, Pending, Rank, Txn};
@@ -11,6 +10,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt::{Display, Write};
 use core::str::FromStr;
+
+/// The maximum size of an operation in a message, without its words.
+pub(crate) const OP_OVERHEAD: usize = " not delete  ".len();
 
 /// Formats a message or a record. Faster than `format!`, whose text grows in small steps.
 pub(crate) fn to_line(it: &impl Display) -> String {

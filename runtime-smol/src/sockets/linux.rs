@@ -1,6 +1,6 @@
 //! A poller that a task can wait for: async-io watches its descriptor.
 
-use crate::reactor::check_descriptors;
+use crate::alarm::check_descriptors;
 use async_io::Async;
 use chatroom_driver::{Error, Poller, Stop};
 use std::future::Future;

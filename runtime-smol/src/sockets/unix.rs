@@ -1,7 +1,7 @@
 //! A poller that a task can wait for, on systems where it has no descriptor: async-io watches every
 //! source. Each wait examines all of them, as in the driver's poller for these systems.
 
-use crate::reactor::check_descriptors;
+use crate::alarm::check_descriptors;
 use async_io::Async;
 use chatroom_driver::{Error, Events, Interest, PollMode, Poller, Source, Stop};
 use smol::future;

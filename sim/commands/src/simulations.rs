@@ -156,6 +156,6 @@ fn agents(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
 fn defect_of_paxos(flaw: Option<Flaw>) -> Option<paxos::Defect> {
     match flaw {
         Some(Flaw::Paxos(defect)) => Some(defect),
-        Some(Flaw::Agents(_) | Flaw::Chain(_) | Flaw::Chat(_) | Flaw::Commit(_)) | None => None,
+        _ => None,
     }
 }

@@ -3,9 +3,9 @@
 use super::{Agents, Cx};
 use crate::agent::Place;
 use crate::frame::Item;
+use crate::keys::GroupId;
 use crate::letter::{Entry, Party};
 use crate::parcel::{Content, MAX_HOPS, Parcel};
-use crate::table::GroupId;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;

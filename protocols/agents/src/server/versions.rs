@@ -6,13 +6,14 @@
 use super::{Agents, Cx, DISK, LOG, TABLE_RECORD};
 use crate::agent::{Agent, Place};
 use crate::codec::{PIECE, Read, Write};
-use crate::directory::{Directory, hash};
+use crate::directory::Directory;
 use crate::event::AgentsEvent;
 use crate::frame::{Hello, Item};
 use crate::gateway::Reply;
 use crate::journal::{Owner, Recovered, ToStore};
+use crate::keys::{GroupId, hash, mix};
 use crate::replica::{Here, Replica, Wishes};
-use crate::table::{GroupId, Register, Table, mix, put};
+use crate::table::{Register, Table, put};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};

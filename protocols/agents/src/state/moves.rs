@@ -6,9 +6,8 @@
 
 use super::{Bucket, Effects, Scope, State, Writer};
 use crate::codec::{Read, Write};
-use crate::directory::hash;
+use crate::keys::{GroupId, hash};
 use crate::letter::Part;
-use crate::table::GroupId;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -270,7 +270,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::composition::BUCKETS;
+    use crate::keys::BUCKETS;
     use crate::types;
 
     fn goal(lines: &[&str]) -> Composition {

@@ -2,7 +2,8 @@
 
 use super::{Chain, Group, Listed, Seat, Stage, Table};
 use crate::codec::{Read, Write};
-use crate::composition::{AgentSpec, BUCKETS};
+use crate::composition::AgentSpec;
+use crate::keys::BUCKETS;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 

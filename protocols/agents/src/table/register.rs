@@ -2,7 +2,7 @@
 
 use crate::agent::{Agent, Turn};
 use crate::codec::{PIECE, Read, Write};
-use crate::directory::hash;
+use crate::keys::hash;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;

@@ -1,7 +1,7 @@
 //! The flaws that concern changes of the table.
 
 use super::{Agents, Cx, Flaw, Flawed};
-use crate::directory::hash;
+use crate::keys::hash;
 use crate::letter::{Entry, Part, Party};
 use crate::parcel::{Content, Parcel};
 use crate::replica::Replica;
