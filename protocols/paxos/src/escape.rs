@@ -61,9 +61,15 @@ fn split_bytes(mut rest: &[u8]) -> Option<(&[u8], &[u8])> {
 #[inline]
 pub(crate) fn next_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     let Some(rest) = bytes.strip_prefix(b"\n") else {
+        // One pass over a usual word.
+        let end = bytes.iter().position(|byte| matches!(byte, b' ' | b'%'))?;
+        if let (word, [b' ', rest @ ..]) = bytes.split_at(end) {
+            *bytes = rest;
+            return Some(word.into());
+        }
         let (word, rest) = split_word(bytes)?;
         *bytes = rest;
-        return unescape(word);
+        return replace_escapes(word).map(Cow::Owned);
     };
     let (word, rest) = split_bytes(rest)?;
     *bytes = rest.strip_prefix(b" ")?;

@@ -182,19 +182,21 @@ impl KeyValue {
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Outcome {
         // Most puts fit whatever they replace, and search the store once.
-        let more = size(key, value);
-        if self.used() + more > MAX_SIZE && self.used() + more - self.used_by(key) > MAX_SIZE {
+        let at_most = "%XX".len() * (key.len() + value.len()) + 2;
+        if self.used() + at_most > MAX_SIZE
+            && self.used() + size(key, value) - self.used_by(key) > MAX_SIZE
+        {
             return Err(Self::FULL.into());
         }
-        self.set(key, value, more, None);
+        self.set(key, value, None);
         Ok("ok".into())
     }
 
-    /// Writes a pair of the [`size`] `more`, for which there is room.
-    fn set(&mut self, key: &[u8], value: &[u8], more: usize, lease: Option<u64>) {
-        self.size += more;
-        if let Some(before) = self.pairs.insert(key, value.into()) {
-            self.size -= size(key, &before);
+    /// Writes a pair for which there is room.
+    fn set(&mut self, key: &[u8], value: &[u8], lease: Option<u64>) {
+        match self.pairs.replace(key, value, escaped_len) {
+            Some(before) => self.size = self.size - before + escaped_len(value),
+            None => self.size += size(key, value),
         }
         if self.is_upgraded {
             self.leases.assign(key, lease);

@@ -5,7 +5,7 @@
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
-use core::mem::{replace, take};
+use core::mem::take;
 use core::ops::ControlFlow;
 
 /// The maximum number of pairs in a leaf, and of children in any other node.
@@ -66,14 +66,34 @@ fn split<T>(items: &mut Vec<T>) -> Option<Vec<T>> {
     })
 }
 
+/// Replaces a value, without an allocation if it has the same length and no clone shares it.
+fn overwrite(stored: &mut Arc<[u8]>, value: &[u8]) {
+    if stored.len() == value.len()
+        && let Some(stored) = Arc::get_mut(stored)
+    {
+        stored.copy_from_slice(value);
+    } else {
+        *stored = value.into();
+    }
+}
+
 impl Node {
-    /// Adds a pair, or returns the value that it replaces.
-    fn insert(&mut self, key: &[u8], value: Arc<[u8]>) -> Result<Split, Arc<[u8]>> {
+    /// Adds a pair, or returns what `read` makes of the value that it replaces.
+    fn insert<T>(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Split, T> {
         match self {
             Self::Leaf(pairs) => {
                 match find(pairs, key) {
-                    Ok(at) => return Err(replace(&mut pairs[at].1, value)),
-                    Err(at) => pairs.insert(at, (key.into(), value)),
+                    Ok(at) => {
+                        let before = read(&pairs[at].1);
+                        overwrite(&mut pairs[at].1, value);
+                        return Err(before);
+                    }
+                    Err(at) => pairs.insert(at, (key.into(), value.into())),
                 }
                 let second = split(pairs);
                 Ok(second.map(|second| Child {
@@ -85,7 +105,7 @@ impl Node {
             Self::Inner(children) => {
                 let at = child_of(children, key);
                 let child = &mut children[at];
-                let second = Arc::make_mut(&mut child.node).insert(key, value)?;
+                let second = Arc::make_mut(&mut child.node).insert(key, value, read)?;
                 child.count += 1;
                 if let Some(second) = second {
                     child.count -= second.count;
@@ -189,9 +209,19 @@ impl Pairs {
         }
     }
 
-    /// Adds a pair. Returns the value that it replaces, if there is one.
-    pub(crate) fn insert(&mut self, key: &[u8], value: Arc<[u8]>) -> Option<Arc<[u8]>> {
-        let second = match Arc::make_mut(&mut self.root).insert(key, value) {
+    /// Adds a pair. Returns whether its key is new.
+    pub(crate) fn insert(&mut self, key: &[u8], value: &[u8]) -> bool {
+        self.replace(key, value, |_| ()).is_none()
+    }
+
+    /// Adds a pair. Returns what `read` makes of the value that it replaces, if there is one.
+    pub(crate) fn replace<T>(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Option<T> {
+        let second = match Arc::make_mut(&mut self.root).insert(key, value, read) {
             Ok(second) => second,
             Err(before) => return Some(before),
         };
@@ -328,7 +358,7 @@ mod tests {
                 assert_eq!(removed.as_deref(), model.remove(&key).as_deref());
             } else {
                 let value = format!("{round}").into_bytes();
-                let replaced = pairs.insert(&key, (*value).into());
+                let replaced = pairs.replace(&key, &value, <[u8]>::to_vec);
                 assert_eq!(
                     replaced.as_deref(),
                     model.insert(key.clone(), value).as_deref()
@@ -346,7 +376,7 @@ mod tests {
         }
         let mut again = Pairs::default();
         for (key, value) in &model {
-            again.insert((**key).into(), (**value).into());
+            again.insert(key, value);
         }
         assert_eq!(hash(&again), hash(&pairs));
         for key in model.keys() {

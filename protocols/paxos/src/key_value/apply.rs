@@ -102,7 +102,7 @@ impl KeyValue {
         }
         for write in &all.writes {
             if let Some(value) = write.value {
-                self.set(write.key, value, size(write.key, value), write.lease);
+                self.set(write.key, value, write.lease);
             } else {
                 self.remove(write.key);
             }

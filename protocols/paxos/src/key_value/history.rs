@@ -44,7 +44,7 @@ impl History {
             let key = numbered(self.revision + 1, key);
             let change = value.map_or_else(Vec::new, |value| [b"=", value].concat());
             self.size += size(&key, &change);
-            self.changes.insert(&key, change.into());
+            self.changes.insert(&key, &change);
         }
     }
 

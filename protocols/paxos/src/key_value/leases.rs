@@ -7,7 +7,6 @@ use super::{numbered, split_numbered};
 use crate::escape::escaped_len;
 use crate::pairs::Pairs;
 use alloc::collections::BTreeMap;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
@@ -109,8 +108,8 @@ impl Leases {
         if let Some(id) = to
             && let Some(lease) = self.all.get_mut(&id)
         {
-            self.holders.insert(key, numbered(id, b"").into());
-            self.held.insert(&numbered(id, key), Arc::default());
+            self.holders.insert(key, &numbered(id, b""));
+            self.held.insert(&numbered(id, key), b"");
             let size = held_size(key);
             (lease.size, self.size) = (lease.size + size, self.size + size);
         }

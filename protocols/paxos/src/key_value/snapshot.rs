@@ -79,10 +79,7 @@ impl KeyValue {
         while (self.pairs.len() as u64) < count {
             let (key, value) = (next_word(rest)?, next_word(rest)?);
             self.size += size(&key, &value);
-            self.pairs
-                .insert(&key, (*value).into())
-                .is_none()
-                .then_some(())?;
+            self.pairs.insert(&key, &value).then_some(())?;
             if snapshot.len() - rest.len() >= end && !rest.is_empty() {
                 return Some(snapshot.len() - rest.len());
             }
@@ -113,7 +110,7 @@ impl KeyValue {
         read_table(rest, |key, change| {
             history.size += size(key, change);
             split_numbered(key).is_some_and(|(revision, _)| kept.contains(&revision))
-                && history.changes.insert(key, change.into()).is_none()
+                && history.changes.insert(key, change)
         })?;
         rest.is_empty().then_some(())
     }
