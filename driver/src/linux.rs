@@ -145,7 +145,7 @@ impl Poller {
     }
 
     /// Waits until a source is ready, for at most `timeout` if given, and replaces the contents of
-    /// `events`. May return early without any events.
+    /// `events`, in the order of their keys. May return early without any events.
     ///
     /// # Errors
     /// The system's error. Nothing that happens on a connection is an error.
@@ -155,9 +155,13 @@ impl Poller {
         events.list.reserve(events.capacity);
         let room = rustix::buffer::spare_capacity(&mut events.list);
         match epoll::wait(&self.epoll, room, timeout.as_ref()) {
-            Ok(_) | Err(Errno::INTR) => Ok(()),
-            Err(error) => Err(error.into()),
+            Ok(_) | Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
         }
+        // Older connections have lower keys, and those of peers are usually the oldest. So an answer to a
+        // client includes what they have sent by then.
+        events.list.sort_unstable_by_key(|event| event.data.u64());
+        Ok(())
     }
 }
 

@@ -68,11 +68,9 @@ use smol::LocalExecutor;
 use smol::future;
 use std::thread;
 
-/// How long a turn waits in the private poller at most. Longer than the default interval between
+/// How long after the last input turns wait in the private poller. Longer than the default interval between
 /// heartbeats, so a server normally waits only there.
 const LINGER: Duration = Duration::from_millis(1000);
-/// The precision of that wait. Async-io waits for timeouts that are nearer.
-const TICK: Duration = Duration::from_millis(1);
 /// How long a turn of the deputy waits at most, before it looks whether it is still needed.
 const GLANCE: Duration = Duration::from_millis(5);
 
@@ -133,8 +131,8 @@ fn block_on<T>(task: impl Future<Output = T>) -> T {
 /// Takes a turn while the event loop's thread hangs in a commit. Returns whether there may be another one:
 /// the end of a run, and its errors, are left to that thread.
 fn stand_in<M: Machine, O: Observer<M>>(Server { reactor, driver }: &mut Server<'_, M, O>) -> bool {
-    let left = driver.deadline().since(driver.clock().now());
-    let turn = reactor.turn(driver, &mut Events::with_capacity(TURN), left.min(GLANCE));
+    let until = driver.deadline().min(driver.clock().now() + GLANCE);
+    let turn = reactor.turn(driver, &mut Events::with_capacity(TURN), Some(until));
     driver.expire();
     reactor.apply_changes(driver);
     turn.is_ok() && driver.outcome().is_none()
@@ -154,11 +152,10 @@ async fn serve<'a, M: Machine, O: Observer<M>>(
     }
     reactor.apply_changes(driver);
     let mut events = Events::with_capacity(TURN);
-    // How long the next turn may wait.
-    let mut linger = Duration::ZERO;
+    // Until when the next turn may wait, and since when no socket was ready.
+    let (mut until, mut quiet_since) = (None, driver.clock().now());
     loop {
-        let load = reactor.turn(driver, &mut events, linger)?;
-        let is_quiet = load == Load::Idle && linger == LINGER;
+        let load = reactor.turn(driver, &mut events, until)?;
         if let Some(commits) = &mut commits {
             commits.report(driver)?;
         }
@@ -192,12 +189,14 @@ async fn serve<'a, M: Machine, O: Observer<M>>(
             }
         }
         let now = driver.clock().now();
-        let left = driver.deadline().since(now);
-        linger = Duration::ZERO;
+        if load != Load::Idle {
+            quiet_since = now;
+        }
+        until = None;
         if load == Load::Busy {
             future::yield_now().await;
-        } else if left >= TICK && !is_quiet {
-            linger = left.min(LINGER);
+        } else if now < quiet_since + LINGER {
+            until = Some(driver.deadline().min(quiet_since + LINGER));
         } else {
             alarm.set(driver.deadline());
             reactor.wait(&mut alarm).await?;

@@ -3,10 +3,9 @@
 use crate::alarm::Alarm;
 use crate::sockets::Sockets;
 use chatroom_driver::{
-    Change, Driver, Error, Events, Interest, Observer, PollMode, Progress, Readiness, Stop,
+    Change, Driver, Error, Events, Interest, Observer, PollMode, Progress, Readiness, Stop, Timer,
 };
-use chatroom_machine::Duration;
-use chatroom_machine::{Conn, ListenerId, Machine};
+use chatroom_machine::{Conn, Instant, ListenerId, Machine};
 use smol::future;
 use std::future::Future;
 use std::io::Read;
@@ -34,6 +33,9 @@ pub(crate) enum Load {
 /// Finds out which sockets are ready, and waits for the events that the driver requests.
 pub(crate) struct Reactor<'a> {
     sockets: Sockets,
+    /// Ends a wait. A time limit for each wait would cost the kernel a timer for each.
+    timer: Timer,
+    armed: Option<Instant>,
     stop: &'a Stop,
     commits: Option<Arc<UnixStream>>,
     listeners: Vec<Arc<TcpListener>>,
@@ -53,6 +55,7 @@ struct Connection {
 /// The source of an event.
 #[derive(Clone, Copy)]
 enum Key {
+    Timer,
     Stop,
     Commits,
     ListenerId(ListenerId),
@@ -60,33 +63,31 @@ enum Key {
 }
 
 impl Key {
-    const LISTENERS: u32 = 2;
-    const CONNS: u32 = Self::LISTENERS + 256;
+    // Slots are small, so the highest numbers are free for sources that are not connections.
+    const TIMER: u32 = u32::MAX;
+    const STOP: u32 = u32::MAX - 1;
+    const COMMITS: u32 = u32::MAX - 2;
+    const LISTENERS: u32 = u32::MAX - 3;
 
-    /// The slots of connections are small and dense, which leaves room for the other keys below
-    /// them.
     fn value(self) -> u64 {
-        let (low, high) = match self {
-            Self::Stop => (0, 0),
-            Self::Commits => (1, 0),
-            Self::ListenerId(listener) => (u64::from(Self::LISTENERS) + u64::from(listener.0), 0),
-            Self::Conn(conn) => {
-                let slot = u64::from(Self::CONNS) + conn.slot() as u64;
-                (slot, u64::from(conn.generation()))
-            }
+        let (high, low) = match self {
+            Self::Timer => (Self::TIMER, 0),
+            Self::Stop => (Self::STOP, 0),
+            Self::Commits => (Self::COMMITS, 0),
+            Self::ListenerId(listener) => (Self::LISTENERS, listener.0.into()),
+            Self::Conn(conn) => (conn.slot() as u32, conn.generation()),
         };
-        high << 32 | low
+        u64::from(high) << 32 | u64::from(low)
     }
 
     fn of(value: u64) -> Self {
-        let (low, high) = (value as u32, (value >> 32) as u32);
-        match low {
-            0 => Self::Stop,
-            1 => Self::Commits,
-            Self::LISTENERS..Self::CONNS => {
-                Self::ListenerId(ListenerId((low - Self::LISTENERS) as u8))
-            }
-            _ => Self::Conn(Conn::new(low - Self::CONNS, high)),
+        let (high, low) = ((value >> 32) as u32, value as u32);
+        match high {
+            Self::TIMER => Self::Timer,
+            Self::STOP => Self::Stop,
+            Self::COMMITS => Self::Commits,
+            Self::LISTENERS => Self::ListenerId(ListenerId(low as u8)),
+            _ => Self::Conn(Conn::new(high, low)),
         }
     }
 }
@@ -98,6 +99,8 @@ impl<'a> Reactor<'a> {
         stop: &'a Stop,
     ) -> Result<Self, Error> {
         let sockets = Sockets::new(stop)?;
+        let timer = sockets.timer(Key::Timer.value());
+        let timer = timer.map_err(Error::system("create a timer"))?;
         let always = PollMode::Level;
         sockets
             .add(stop.source(), Key::Stop.value(), Interest::READ, always)
@@ -116,6 +119,8 @@ impl<'a> Reactor<'a> {
         }
         Ok(Self {
             sockets,
+            timer,
+            armed: None,
             stop,
             commits: None,
             listeners,
@@ -151,21 +156,30 @@ impl<'a> Reactor<'a> {
         waited.await.map_err(Error::system("wait for sockets"))
     }
 
-    /// Serves up to `TURN` ready sockets, each for a limited amount. If none is ready, waits at most
-    /// `linger` for the first.
+    /// Serves up to `TURN` ready sockets, each for a limited amount. If none is ready, waits for the
+    /// first, at most `until` then.
     pub(crate) fn turn<M: Machine, O: Observer<M>>(
         &mut self,
         driver: &mut Driver<M, O>,
         events: &mut Events,
-        linger: Duration,
+        until: Option<Instant>,
     ) -> Result<Load, Error> {
-        let wait = StdDuration::from_micros(linger.as_micros());
+        // A later time costs at most one unnecessary turn, which is cheaper than setting the timer.
+        if let Some(until) = until.filter(|until| self.armed.is_none_or(|armed| *until < armed)) {
+            let set = self.timer.set(driver.clock().until(until));
+            set.map_err(Error::system("set a timer"))?;
+            self.armed = Some(until);
+        }
         self.sockets
-            .wait(events, Some(wait))
+            .wait(events, until.is_none().then_some(StdDuration::ZERO))
             .map_err(Error::system("poll the sockets"))?;
-        let mut busy = false;
+        let mut load = Load::Idle;
         for event in events.iter() {
             let progress = match Key::of(event.key) {
+                Key::Timer => {
+                    self.armed = None;
+                    continue;
+                }
                 Key::Stop => {
                     // The source stays readable, but one request is enough.
                     let _ = self.sockets.delete(self.stop.source(), Key::Stop.value());
@@ -182,14 +196,13 @@ impl<'a> Reactor<'a> {
                 Key::ListenerId(listener) => driver.accept(listener),
                 Key::Conn(conn) => self.serve(driver, conn, event),
             };
-            busy |= progress == Progress::More;
+            load = match progress == Progress::More || load == Load::Busy {
+                true => Load::Busy,
+                false => Load::Light,
+            };
             self.apply_changes(driver);
         }
-        Ok(match events.len() {
-            0 => Load::Idle,
-            _ if busy => Load::Busy,
-            _ => Load::Light,
-        })
+        Ok(load)
     }
 
     /// Waits from now on for the events that `driver` requests.

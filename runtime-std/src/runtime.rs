@@ -16,10 +16,11 @@ use std::thread::Scope;
 /// Only touched pages use memory.
 const STACK: usize = 256 * 1024;
 /// A connection is busy, and gets its own thread, after this many events that are less than
-/// [`PAUSE`] apart. Handshakes have fewer, and heartbeats are further apart. It also gets one as soon
-/// as it sends more than is read at once, or something to store, which its own thread can commit.
+/// [`PAUSE`] apart. Handshakes have fewer, and a thread that runs less often has left the processor's
+/// caches when it wakes. It also gets one as soon as it sends more than is read at once, or something to
+/// store, which its own thread can commit.
 const BUSY: u32 = 10;
-const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_millis(1);
 /// The time between two attempts to start a reader for a connection.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a reader may commit before the polling thread reads from its connection.

@@ -48,12 +48,16 @@ fn expect_echo(socket: &mut TcpStream) {
     assert_eq!(&back, b"word");
 }
 
+fn chatter(socket: &mut TcpStream) {
+    (0..20).for_each(|_| expect_echo(socket));
+}
+
 /// Sends and receives without a pause until the process has `count` threads.
 fn keep_busy(sockets: &mut [TcpStream], count: usize) {
     let begin = StdInstant::now();
     while threads() != count {
         assert!(begin.elapsed() < LONG, "{} instead of {count}", threads());
-        sockets.iter_mut().for_each(expect_echo);
+        sockets.iter_mut().for_each(chatter);
     }
 }
 
@@ -138,7 +142,7 @@ fn only_busy_connections_use_threads() {
     let begin = StdInstant::now();
     let failed = || counts.handle_accept_failed.load(Relaxed);
     while failed() / 2 + threads() - (before + 1) < 11 {
-        busy.iter_mut().for_each(expect_echo);
+        busy.iter_mut().for_each(chatter);
         assert!(begin.elapsed() < LONG, "reported {} times", failed());
     }
     assert!((2..=22).contains(&failed()), "reported {} times", failed());

@@ -5,9 +5,9 @@
     python3 tools/bench/order.py --check     exit 1 if too many of them are no longer in the program
 
 ./build has the linker place these functions next to each other. The kernel maps a program in blocks of
-64 KiB and more, so a chat server then has less than half as much resident memory. The functions that an
-idle server calls come first, then those for a request: when either wakes it, they are no longer in the
-processor's caches. The names contain hashes, which change with the compiler and with dependencies: a list
+64 KiB and more, so a chat server then has less than half as much resident memory. The functions for a
+chat's broadcast and `get` come first, then those of an idle server: when either wakes it, they are no longer
+in the processor's caches. The names contain hashes, which change with the compiler and with dependencies: a list
 that another compiler made is not compared. Needs x86-64 Linux and a program that ./build made.
 """
 import argparse
@@ -42,6 +42,9 @@ RUNS = [
     (["--state", "."], False, "agent store\nput key value\nget key"),
     (["--state", ".", "--runtime", "smol"], False, "agent store\nput key value\nget key"),
 ]
+# The first functions are those that these call each time.
+NO_HEARTBEATS = ["--heartbeat", "30000", "--suspicion", "60000"]
+REQUESTS = [(["--runtime", runtime, *NO_HEARTBEATS], None, "broadcast a message\nget") for runtime in ("std", "smol")]
 STORE = '[agent.store]\ntype = "kv"\nvoters = 3\n'
 # How long a grid runs after its clients have been answered, and then idle, in seconds.
 RUN_SECONDS = 2
@@ -162,7 +165,8 @@ class Recorder:
 
 
 def record(program, options, is_secured, commands):
-    """Runs a grid. Returns the names of the functions that its servers called, first those of an idle grid."""
+    """Runs a grid. Returns the names of the functions that its servers called for a repeated request, and those
+    of all that they called, first those of an idle grid."""
     with Servers(SERVERS) as grid:
         if is_secured is not None:
             (grid.secure if is_secured else grid.write)()
@@ -185,11 +189,11 @@ def record(program, options, is_secured, commands):
             recorder.run_for(RUN_SECONDS)
             return recorder.restart()
 
-        first, again = serve(), serve()
+        first, again = {**serve(), **serve()}, serve()
         recorder.run_for(RUN_SECONDS)
         idle = recorder.restart()
         recorder.stop()
-        return {**idle, **again, **first, **recorder.called}
+        return again, {**idle, **again, **first, **recorder.called}
 
 
 def compiler():
@@ -209,8 +213,10 @@ def check(program):
 
 def write(program):
     called = {}
+    for run in REQUESTS:
+        called.update(record(program, *run)[0])
     for run in RUNS:
-        called.update(record(program, *run))
+        called.update(record(program, *run)[1])
     ORDER.write_text("\n".join(["# " + compiler(), *called]) + "\n")
     # Cargo does not know that the program depends on the list.
     os.utime(ROOT / "src/main.rs")

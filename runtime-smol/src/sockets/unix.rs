@@ -3,7 +3,7 @@
 
 use crate::alarm::check_descriptors;
 use async_io::Async;
-use chatroom_driver::{Error, Events, Interest, PollMode, Poller, Source, Stop};
+use chatroom_driver::{Error, Events, Interest, PollMode, Poller, Source, Stop, Timer};
 use smol::future;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -80,6 +80,11 @@ impl Sockets {
     pub(crate) fn delete<S: Source>(&self, source: &Arc<S>, key: u64) -> io::Result<()> {
         self.watched.borrow_mut().remove(&key);
         self.poller.delete(source, key)
+    }
+
+    /// Like [`Poller::timer`]. It ends only a [`wait`](Self::wait).
+    pub(crate) fn timer(&self, key: u64) -> io::Result<Timer> {
+        self.poller.timer(key)
     }
 
     /// Like [`Poller::wait`].
