@@ -12,8 +12,8 @@ use std::rc::Rc;
 /// The shortest commit on a healthy disk, and how much longer one may take, in microseconds.
 const LATENCY: u64 = 50;
 const JITTER: u64 = 450;
-/// The calls of a commit that creates a segment, replaces a snapshot and removes another segment.
-const COMMIT_CALLS: u64 = 11;
+/// The calls of a commit that creates a segment, replaces a snapshot and erases a spare file.
+const COMMIT_CALLS: u64 = 13;
 
 /// A simulated directory of files, shared by the engine and the incarnation that uses it.
 ///

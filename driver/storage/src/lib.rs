@@ -7,7 +7,8 @@
 //! A log `NAME` consists of segments, `NAME-NUMBER.log`, where `NUMBER` is the number of the
 //! segment's first record, in 20 digits. Only the last segment is written to, and only at its end;
 //! once it has [`SEGMENT_SIZE`] bytes, the next batch begins a new one. Segments whose records were
-//! all discarded are removed. A snapshot `NAME` is one file, `NAME.snapshot`; a new one is written
+//! all discarded are removed; up to four are erased instead, as `NAME-NUMBER.log.new`, and become later
+//! segments. A snapshot `NAME` is one file, `NAME.snapshot`; a new one is written
 //! to `NAME.snapshot.new`, synced and renamed over it. A large one is written and synced in pieces, with
 //! records of logs in between, and its first block last. A segment with a torn end is replaced in the
 //! same way.
@@ -75,6 +76,7 @@ mod disk;
 mod error;
 mod extent;
 mod format;
+mod spares;
 mod store;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -17,6 +17,7 @@ use crate::extent::{self, Extent};
 use crate::format::{
     BLOCK_SIZE, Damage, Header, NAME_MAX, Scan, encode_batch, encode_blocks, encode_header,
 };
+use crate::spares::Spares;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -64,9 +65,10 @@ pub struct Store<D> {
     /// By volume. A snapshot has no segments.
     logs: Vec<Log>,
     segment: u64,
-    /// The segments to remove, whose records were all discarded.
-    unneeded: VecDeque<String>,
-    /// Whether a segment was removed since the names were last synced.
+    /// The names and lengths of the segments to remove, whose records were all discarded.
+    unneeded: VecDeque<(String, u64)>,
+    spares: Spares,
+    /// Whether a segment was removed, or became a spare, since the names were last synced.
     removed: bool,
 }
 
@@ -75,6 +77,8 @@ pub struct Store<D> {
 struct Log {
     /// The number of the first record in each.
     segments: VecDeque<u64>,
+    /// The length of each one's file but the last, in bytes.
+    lengths: VecDeque<u64>,
     /// The name of the last segment's file.
     name: String,
     /// Whether the last segment can be appended to.
@@ -88,6 +92,13 @@ struct Log {
 }
 
 impl Log {
+    fn push_segment(&mut self, first: u64) {
+        if !self.segments.is_empty() {
+            self.lengths.push_back(self.reserved);
+        }
+        self.segments.push_back(first);
+    }
+
     fn extent(&self) -> Extent {
         Extent {
             first: self.segments.front().copied().unwrap_or(0),
@@ -143,6 +154,7 @@ impl<D: Disk> Store<D> {
             logs: Vec::new(),
             segment: SEGMENT_SIZE,
             unneeded: VecDeque::new(),
+            spares: Spares::default(),
             removed: false,
         };
         let mut names = store.disk.list().map_err(Error::Disk)?;
@@ -274,7 +286,8 @@ impl<D: Disk> Store<D> {
                     what: "it ends within a batch, but another file follows",
                 }));
             }
-            log.segments.push_back(*first);
+            log.push_segment(*first);
+            log.reserved = bytes.len() as u64;
             log.length = scan.intact_len() as u64;
             log.next = scan.number();
             log.batches = scan.batches();
@@ -282,7 +295,6 @@ impl<D: Disk> Store<D> {
                 check_end(name, log.next, known)?;
                 log.open = true;
                 log.name.clone_from(name);
-                log.reserved = bytes.len() as u64;
                 // Of the same length: a shorter file would have lost something.
                 let (length, is_torn) = (scan.intact_len(), scan.is_torn());
                 let mut bytes = bytes;
@@ -420,13 +432,44 @@ impl<D: Disk> Store<D> {
             self.write_extents(is_new || discards)?;
         }
         // One at a time: the removal of a large file takes longer than a sync, and the next batch waits.
-        if let Some(name) = self.unneeded.pop_front() {
-            // Removals may become durable in any order. If only the later one did, records would be
-            // missing between two files.
-            if core::mem::replace(&mut self.removed, true) {
-                self.disk.sync_names().map_err(Error::Disk)?;
+        match self.unneeded.pop_front() {
+            Some((name, length)) => self.retire(&name, length),
+            None => self.erase_spare(batch),
+        }
+        .map_err(Error::Disk)
+    }
+
+    /// Removes a segment, or keeps its file as a spare.
+    fn retire(&mut self, name: &str, length: u64) -> Result<(), D::Error> {
+        // Removals may become durable in any order. If only the later one did, records would be
+        // missing between two files.
+        if core::mem::replace(&mut self.removed, true) {
+            self.disk.sync_names()?;
+        }
+        if !self.spares.has_room() {
+            return self.disk.remove(name);
+        }
+        let spare = format!("{name}{NEW}");
+        self.disk.rename(name, &spare)?;
+        self.spares.add(spare, length);
+        Ok(())
+    }
+
+    /// Writes the zeros that are due after a batch to a spare.
+    fn erase_spare(&mut self, batch: &Batch) -> Result<(), D::Error> {
+        let logs = batch
+            .parts
+            .iter()
+            .filter(|part| part.kind == VolumeKind::Log);
+        let appended = logs.map(|part| part.bytes.len().next_multiple_of(BLOCK_SIZE));
+        let appended = appended.sum::<usize>() as u64;
+        if let Some(piece) = reserve_for(appended).map(|piece| piece.min(self.segment))
+            && self.spares.is_due(appended, piece)
+        {
+            if core::mem::take(&mut self.removed) {
+                self.disk.sync_names()?;
             }
-            self.disk.remove(&name).map_err(Error::Disk)?;
+            self.spares.erase(&mut self.disk, piece)?;
         }
         Ok(())
     }
@@ -488,10 +531,14 @@ impl<D: Disk> Store<D> {
         let created = log.segments.back() != Some(&segment);
         if created {
             encode_header(volume, segment, &mut bytes);
-            log.segments.push_back(segment);
+            log.push_segment(segment);
             log.name = segment_name(volume, segment);
             log.open = true;
             (log.length, log.reserved, log.batches) = (0, 0, 1);
+            if let Some((spare, length)) = self.spares.take() {
+                self.disk.rename(&spare, &log.name).map_err(Error::Disk)?;
+                log.reserved = length;
+            }
         }
         encode_batch(log.batches, &part.bytes, &mut bytes);
         let offset = log.length;
@@ -499,8 +546,7 @@ impl<D: Disk> Store<D> {
         log.batches += 1;
         if log.length > log.reserved {
             log.reserved = log.length;
-            let is_enough = |reserve: &u64| bytes.len() as u64 <= reserve / 4;
-            if let Some(reserve) = RESERVES.into_iter().find(is_enough) {
+            if let Some(reserve) = reserve_for(bytes.len() as u64) {
                 log.reserved += reserve.min(self.segment.saturating_sub(log.length));
                 bytes.resize((log.reserved - offset) as usize, 0);
             }
@@ -518,10 +564,16 @@ impl<D: Disk> Store<D> {
             && *next <= through.saturating_add(1)
         {
             let name = segment_name(&self.volumes[volume.index()], *first);
-            self.unneeded.push_back(name);
+            self.unneeded
+                .extend(log.lengths.pop_front().map(|length| (name, length)));
             log.segments.pop_front();
         }
     }
+}
+
+/// Returns how many zeros are written at once for batches of this size.
+fn reserve_for(bytes: u64) -> Option<u64> {
+    RESERVES.into_iter().find(|reserve| bytes <= reserve / 4)
 }
 
 fn segment_name(volume: &Volume, first: u64) -> String {

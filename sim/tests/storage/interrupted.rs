@@ -4,7 +4,7 @@ use chatroom_machine::{Action, Incoming, Instant, ListenerId, Machine};
 use chatroom_sim::disk::SimDisk;
 use chatroom_sim::random::Choice;
 use chatroom_storage::testing::{Counter, CounterConfig};
-use chatroom_storage::{Batcher, Recovered, Store};
+use chatroom_storage::{Batcher, Disk, Recovered, Store};
 
 const NOW: Instant = Instant::ZERO;
 
@@ -45,8 +45,8 @@ impl Process {
     }
 
     /// Adds until the process dies, after `left` commits and in the middle of the next. Returns how
-    /// many additions were acknowledged.
-    fn add(mut self, disk: &SimDisk, mut left: u64) -> u64 {
+    /// many additions were acknowledged, and counts the files that were `reused`.
+    fn add(mut self, disk: &SimDisk, mut left: u64, reused: &mut u64) -> u64 {
         let client = self
             .counter
             .handle_accepted(NOW, ListenerId(0), Incoming::default())
@@ -72,7 +72,11 @@ impl Process {
                 return self.counter.sum().count;
             }
             left -= 1;
+            let before = self.store.disk().list().unwrap();
             self.store.commit(&batch).unwrap();
+            let after = self.store.disk().list().unwrap();
+            let is_reused = |name: &String| name.ends_with(".log.new") && !after.contains(name);
+            *reused += u64::from(before.iter().any(is_reused));
             for (volume, count) in self.batcher.finish(batch) {
                 self.counter.handle_stored(NOW, volume, count).unwrap();
                 self.batcher.recheck(&self.counter, volume);
@@ -83,6 +87,7 @@ impl Process {
 
 #[test]
 fn interrupted_recoveries_lose_nothing() {
+    let mut reused = 0;
     for seed in 0..super::seeds(1_000) {
         let choice = Choice::seed(seed);
         let disk = SimDisk::new(choice.on("disk"));
@@ -101,7 +106,8 @@ fn interrupted_recoveries_lose_nothing() {
             let process = Process::start(&disk, choice.on("segment").below(4_000));
             let found = process.counter.sum().count;
             assert!(found >= acknowledged, "seed {seed}: {found} left");
-            acknowledged = process.add(&disk, choice.on("commits").below(30));
+            acknowledged = process.add(&disk, choice.on("commits").below(30), &mut reused);
         }
     }
+    assert!(reused > super::seeds(1_000), "{reused} files were reused");
 }
