@@ -246,7 +246,7 @@ impl Poller {
     }
 
     /// Waits until a source is ready, for at most `timeout` if given, and replaces the contents of
-    /// `events`. May return early without any events.
+    /// `events`, in the order of their keys. May return early without any events.
     ///
     /// # Errors
     /// The system's error. Nothing that happens on a connection is an error.

@@ -23,9 +23,8 @@ fn poll_now(poller: &Poller) -> Vec<Event> {
     let mut events = Events::with_capacity(8);
     poller.wait(&mut events, Some(Duration::ZERO)).unwrap();
     assert_eq!(events.is_empty(), events.iter().next().is_none());
-    let mut found = all(&events);
+    let found = all(&events);
     assert_eq!(found.len(), events.len());
-    found.sort_by_key(|&(key, ..)| key);
     found
 }
 
@@ -51,6 +50,22 @@ fn all(events: &Events) -> Vec<Event> {
     let all = events.iter();
     all.map(|event| (event.key, event.ready, event.broken))
         .collect()
+}
+
+#[test]
+fn events_are_in_the_order_of_their_keys() {
+    let poller = Poller::new().unwrap();
+    let _sockets = [7, 2, 5].map(|key| {
+        let (here, mut there) = pair();
+        let (read, level) = (Interest::READ, PollMode::Level);
+        poller.add(&here, key, read, level).unwrap();
+        there.write_all(b"x").unwrap();
+        (here, there)
+    });
+    assert_eq!(
+        poll_now(&poller),
+        [2, 5, 7].map(|key| event(key, Interest::READ))
+    );
 }
 
 #[test]

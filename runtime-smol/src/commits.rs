@@ -16,6 +16,10 @@ use std::time::{Duration, Instant};
 const QUICK: Duration = Duration::from_micros(500);
 const SMALL: usize = 4 << 10;
 
+fn is_quick(last: Duration, bytes: usize) -> bool {
+    last <= QUICK && bytes <= SMALL
+}
+
 /// A batch, with the files to which it goes.
 pub(crate) struct Commit(Files, Batch);
 
@@ -107,7 +111,7 @@ impl Commits {
     }
 
     pub(crate) fn is_quick(&self, Commit(_, batch): &Commit) -> bool {
-        self.took <= QUICK && batch.bytes() <= SMALL
+        is_quick(self.took, batch.bytes())
     }
 
     /// Starts a commit on the thread.
@@ -149,5 +153,17 @@ impl Commits {
         if self.files.is_none() {
             drop(self.done.recv());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_is_quick_up_to_both_bounds() {
+        let step = Duration::from_micros(1);
+        assert!(is_quick(QUICK - step, SMALL - 1) && is_quick(QUICK, SMALL));
+        assert!(!is_quick(QUICK + step, SMALL) && !is_quick(QUICK, SMALL + 1));
     }
 }
