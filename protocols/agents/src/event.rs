@@ -82,6 +82,16 @@ pub enum AgentsEvent {
         /// The answer without its last newline, or the reason for the error.
         text: Vec<u8>,
     },
+    /// A replica on this server answered a local read by its state after so many messages. A client that
+    /// traces is not told.
+    Read {
+        /// The client.
+        client: Conn,
+        /// The name of the agent.
+        agent: Arc<str>,
+        /// The message.
+        observed: Observed,
+    },
     /// A replica on this server handled a message.
     Handled {
         /// The name of the agent.
@@ -100,6 +110,7 @@ impl Event for AgentsEvent {
             | Self::Restored { .. }
             | Self::Asked { .. }
             | Self::Answered { .. }
+            | Self::Read { .. }
             | Self::Handled { .. } => Level::Debug,
             Self::Table(_) => Level::Info,
             Self::Lost { .. }
@@ -124,6 +135,7 @@ impl Event for AgentsEvent {
             Self::Restored { .. } => ("restored", None),
             Self::Asked { .. } => ("asked", None),
             Self::Answered { .. } => ("answered", None),
+            Self::Read { .. } => ("read", None),
             Self::Handled { .. } => ("handled", None),
         }
     }
@@ -180,6 +192,13 @@ impl fmt::Display for AgentsEvent {
             } => {
                 let what = if *is_error { "an error" } else { "an answer" };
                 write!(f, "{} gets {what}", sender.describe())
+            }
+            Self::Read {
+                agent, observed, ..
+            } => {
+                let (index, sender) = (observed.index, observed.sender.describe());
+                let message = String::from_utf8_lossy(&observed.message);
+                write!(f, "{sender} reads {agent} after {index} messages: {message}")
             }
             Self::Handled {
                 agent,

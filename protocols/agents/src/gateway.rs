@@ -204,6 +204,12 @@ impl Gateway {
         self.complete(request, reply)
     }
 
+    /// Does the same for an answer that needs no log. Returns the number of the request too.
+    pub(crate) fn answer(&mut self, conn: Conn, text: Vec<u8>) -> (u64, Replies) {
+        let request = self.begin(Some(conn), None);
+        (request, self.complete(request, Reply::Text(Some(text))))
+    }
+
     pub(crate) fn refuse(&mut self, conn: Conn, code: ErrorCode, why: String) -> Replies {
         self.reply(conn, Reply::Error(code, why))
     }

@@ -5,6 +5,8 @@
 //! replicas report, and knows thereby what it sent, to whom, and what clients are answered. The work is
 //! linear in the number of messages.
 
+mod reads;
+
 use crate::agent::{Address, AnyAgent, Origin, Output, Place, Turn};
 use crate::composition::{Composition, Mistake};
 use crate::directory::{Agent, Directory};
@@ -22,7 +24,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration};
 
-/// How many messages from one sender to a receiver are kept although they arrived.
+/// How many messages from one sender to a receiver are kept although they arrived, and how many states for
+/// local reads.
 const KEPT: u64 = 1_000;
 
 /// What the agents of a grid must do, according to their own code.
@@ -108,6 +111,8 @@ struct Life {
     now: Duration,
     /// A sum of every message, and the number of the event.
     handled: Vec<(u64, u64)>,
+    /// With local reads: the states before its last messages, each after its index and with its settings.
+    past: VecDeque<(u64, Arc<Settings>, Arc<dyn AnyAgent>)>,
     /// By time and order, after the number of the event.
     timers: BTreeMap<(Duration, u64), (u64, Vec<u8>)>,
     timers_set: u64,
@@ -142,9 +147,14 @@ struct Gateway {
     forgotten: u64,
     /// The requests of each client that are not answered, in order.
     clients: BTreeMap<Conn, VecDeque<u64>>,
+    /// The newest state that each client was told about, of places with local reads.
+    told: BTreeMap<(Conn, Place), Seen>,
     /// Whether the process has ended.
     is_over: bool,
 }
+
+/// A state by its epoch and its number of messages.
+type Seen = (u64, u64);
 
 /// Who answered, and how many states its group had lost before.
 type Author = (Place, usize);
@@ -160,6 +170,8 @@ struct Request {
     message: Vec<u8>,
     /// Whether the client was sent an error. The message may take effect nevertheless.
     is_over: bool,
+    /// With local reads: the state after it, and whether it is such a read.
+    seen: Option<(Seen, bool)>,
     /// What the agents answered so far. `None` if one handled the message without an answer.
     answers: Vec<(Author, Option<Vec<u8>>)>,
 }
@@ -234,6 +246,8 @@ impl Reference {
     pub const ONCE: &'static str = "once";
     /// No timer fires early, nor after a later message.
     pub const TIMERS: &'static str = "timers";
+    /// A local read shows no older state than what its client was told before.
+    pub const READS: &'static str = "reads";
     /// Every answer is that of the agents' code, and a client's answers are in the order of its messages.
     pub const ANSWERS: &'static str = "answers";
 
@@ -342,6 +356,7 @@ impl Reference {
         let mut gateways = self.gateways.range_mut((server, 0)..=(server, u64::MAX));
         if let Some((_, gateway)) = gateways.next_back() {
             gateway.clients.remove(&client);
+            gateway.told.retain(|(of, _), _| *of != client);
         }
     }
 
@@ -371,6 +386,11 @@ impl Reference {
             AgentsEvent::Handled {
                 agent, observed, ..
             } => self.handled(step, server, agent, observed)?,
+            AgentsEvent::Read {
+                client,
+                agent,
+                observed,
+            } => self.read(step, *client, agent, observed)?,
             AgentsEvent::Disagreement { agent, slot } => {
                 return check(false, Self::AGREEMENT, [step], || {
                     format!("server {server} has another value for slot {slot} of {agent}")
@@ -430,6 +450,7 @@ impl Reference {
                 agent,
                 message: message.into(),
                 is_over: false,
+                seen: None,
                 answers: Vec::new(),
             });
         }
@@ -485,7 +506,9 @@ impl Reference {
             let (sender, message) = (sender.describe(), echo(&found.message));
             format!("{sender}, {message}, is answered, though no agent has answered it")
         })?;
-        gateway.remove(request);
+        if let Some(request) = gateway.remove(request) {
+            gateway.tell(step, &request)?;
+        }
         Ok(Answer::Text(texts))
     }
 
@@ -559,6 +582,9 @@ impl Reference {
                 )
             },
         )?;
+        if spec.local_reads {
+            life.keep_state(observed.index);
+        }
         if life.settings.1.kind != spec.settings.kind
             && let Some(upgraded) = spec.kind.upgrade(&*life.agent)
         {
@@ -832,6 +858,9 @@ impl Reference {
             {
                 request.answers.push((author, answer));
                 request.advanced = step;
+                if to == *sender && spec.local_reads {
+                    request.seen = Some(((observed.epoch, observed.index + 1), false));
+                }
             }
         }
     }
@@ -964,6 +993,7 @@ impl Life {
             settings: (first.version, Arc::clone(&agent.settings)),
             now: Duration::ZERO,
             handled: Vec::new(),
+            past: VecDeque::new(),
             timers: BTreeMap::new(),
             timers_set: 0,
             sent: BTreeMap::new(),

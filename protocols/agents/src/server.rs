@@ -867,9 +867,13 @@ impl Protocol for Agents {
             return self.reply(cx, replies);
         };
         let replies = if let Some(place) = self.directory.place(agent, message.as_bytes()) {
-            if let Some(answer) = self.read_here(client, agent, place, message.as_bytes()) {
-                let replies = self.gateway.reply(client, Reply::Text(Some(answer)));
-                return self.reply(cx, replies);
+            if self.directory.agents[agent].local_reads
+                && !self.gateway.owes(client)
+                && self
+                    .read_here(cx, client, (agent, place), message.as_bytes())
+                    .is_some()
+            {
+                return;
             }
             let request = self.submit(cx, (Some(client), message.as_bytes()), place);
             if trace::observes(cx) {

@@ -433,8 +433,14 @@ impl State {
         }
     }
 
-    /// Returns the answer to a client's message that changes nothing. `None` if the state is unknown.
-    pub(crate) fn peek(&mut self, scope: Scope<'_>, id: u16, message: &[u8]) -> Option<Vec<u8>> {
+    /// Returns the answer to a client's message that changes nothing, and which state it shows. `None` if
+    /// the state is unknown.
+    pub(crate) fn peek(
+        &mut self,
+        scope: Scope<'_>,
+        id: u16,
+        message: &[u8],
+    ) -> Option<(Vec<u8>, Observed)> {
         if !self.has_begun() || !self.holds(scope, id) {
             return None;
         }
@@ -445,23 +451,20 @@ impl State {
             Some(bucket) => bucket,
             None => new.insert(Bucket::new(kind, self.epoch)),
         };
-        let mut outputs = Vec::new();
-        let mut turn = Turn {
+        let at = Observed {
+            epoch: bucket.epoch,
+            version: self.orders.version,
+            bucket: id,
             index: bucket.handled,
             now: Duration::from_micros(self.now.wrapping_add(bucket.offset)),
-            port: "",
-            sender: &Address(Origin::Timer),
-            attributes: &self.settings.attributes,
-            outputs: &mut outputs,
-            is_heard: true,
+            port: Box::default(),
+            sender: Address(Origin::Timer),
+            sent_in: 0,
+            message: Vec::new(),
+            marks: Vec::new(),
         };
-        // If it panics, the log will show that to all replicas alike.
-        kind.handle(bucket.agent_mut(), &mut turn, message)
-            .then_some(())?;
-        outputs.into_iter().find_map(|output| match output {
-            Output::Answer(_, text) => Some(text),
-            Output::Send(..) | Output::Wake(..) => None,
-        })
+        let answer = read((kind, &self.settings), bucket.agent_mut(), &at, message)?;
+        Some((answer, at))
     }
 
     /// Sends an answer, and keeps it until it arrived.
@@ -645,6 +648,32 @@ pub(crate) const fn place(scope: Scope<'_>, bucket: u16) -> Place {
         agent: scope.agent.id,
         bucket,
     }
+}
+
+/// Returns an agent's answer to a message that changes nothing. If it panics, there is none, and the log will
+/// show that to all replicas alike.
+pub(crate) fn read(
+    (kind, settings): (&AgentType, &Settings),
+    agent: &mut dyn AnyAgent,
+    at: &Observed,
+    message: &[u8],
+) -> Option<Vec<u8>> {
+    let mut outputs = Vec::new();
+    let mut turn = Turn {
+        index: at.index,
+        now: at.now,
+        port: "",
+        sender: &Address(Origin::Timer),
+        attributes: &settings.attributes,
+        outputs: &mut outputs,
+        is_heard: true,
+    };
+    kind.handle(agent, &mut turn, message).then_some(())?;
+    let answers = outputs.into_iter().filter_map(|output| match output {
+        Output::Answer(_, text) => Some(text),
+        Output::Send(..) | Output::Wake(..) => None,
+    });
+    answers.reduce(|lines, line| [lines, line].join(&b'\n'))
 }
 
 #[cfg(test)]

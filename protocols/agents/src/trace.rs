@@ -175,6 +175,7 @@ impl AgentsEvent {
             | Self::Outdated
             | Self::Panicked { .. }
             | Self::Differs { .. }
+            | Self::Read { .. }
             | Self::Restored { .. } => return None,
         }
         Some(out)

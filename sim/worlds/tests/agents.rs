@@ -55,7 +55,7 @@ fn a_server_hands_its_leaders_over_before_it_ends() {
 }
 
 /// Each flaw with the property that it breaks on its shrunk plan.
-const FLAWS: [(Flaw, &str); 40] = [
+const FLAWS: [(Flaw, &str); 41] = [
     (Flaw::GapAdmitted, Reference::DELIVERY),
     (Flaw::InboxForgotten, Reference::AGREEMENT),
     (Flaw::OutboxForgotten, Reference::DELIVERY),
@@ -96,6 +96,7 @@ const FLAWS: [(Flaw, &str); 40] = [
     (Flaw::UpgradedEmpty, Reference::ANSWERS),
     (Flaw::TableKeptSecret, PROGRESS),
     (Flaw::JoinedEarly, Reference::AGREEMENT),
+    (Flaw::ReadOvertakes, Reference::READS),
 ];
 
 /// Returns the properties that the broken servers and those that ship violate.

@@ -131,6 +131,8 @@ flaws! {
     TableKeptSecret: "table-kept-secret",
     /// A replica that joins a chain counts as complete before it has caught up.
     JoinedEarly: "joined-early",
+    /// A local read does not wait for the earlier messages of its client.
+    ReadOvertakes: "read-overtakes",
 }
 
 /// The options of [`Flawed`].
@@ -160,6 +162,14 @@ impl Flawed {
 
     fn replicas(&mut self) -> impl Iterator<Item = &mut Replica> {
         self.agents.replicas.iter_mut().flatten()
+    }
+
+    fn read_at_once(&mut self, cx: &mut Cx<'_>, client: Conn, message: &[u8]) -> Option<()> {
+        let directory = &self.agents.directory;
+        let agent = directory.find(self.agents.gateway.agent_of(client)?);
+        let agent = agent.filter(|it| directory.agents[*it].local_reads)?;
+        let place = directory.place(agent, message)?;
+        self.agents.read_here(cx, client, (agent, place), message)
     }
 
     /// Changes what a peer sent.
@@ -407,6 +417,12 @@ impl Protocol for Flawed {
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
+        if let Command::Message(message) = &command
+            && self.has(Flaw::ReadOvertakes)
+            && self.read_at_once(cx, client, message.as_bytes()).is_some()
+        {
+            return;
+        }
         self.agents.command(cx, client, command);
     }
 

@@ -1,29 +1,29 @@
 //! Local reads: answers of this server's own replica to messages that change nothing.
 
-use super::Agents;
+use super::{Agents, Cx};
 use crate::agent::Place;
+use crate::event::AgentsEvent;
 use crate::letter::Party;
 use crate::state::Scope;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use chatroom_machine::Conn;
 
 impl Agents {
-    /// Answers a client's message by the replica on this server, if the grid's file allows that. Its state
+    /// Answers a client's message by the replica on this server, if it changes nothing. Its state
     /// may be older than that of the leader, but has everything that this client was told here: this server
-    /// answers what its replica has applied.
+    /// answers what its replica has applied. The client must not wait for any other answer.
     pub(super) fn read_here(
         &mut self,
+        cx: &mut Cx<'_>,
         client: Conn,
-        agent: usize,
-        place: Place,
+        (agent, place): (usize, Place),
         message: &[u8],
-    ) -> Option<Vec<u8>> {
-        let agent = &self.directory.agents[agent];
-        if !agent.local_reads || (agent.kind.changes)(message) || self.gateway.owes(client) {
+    ) -> Option<()> {
+        let directory = Arc::clone(&self.directory);
+        let agent = &directory.agents[agent];
+        if (agent.kind.changes)(message) {
             return None;
         }
-        let directory = Arc::clone(&self.directory);
         let group = self.group_of(Party::Agent(place))?;
         let (scope, state) = (
             Scope::new(&directory, group),
@@ -33,7 +33,20 @@ impl Agents {
         let is_steady = !scope.group.is_changing
             && state.orders.version == scope.group.version
             && state.orders.steady.contains(&self.id);
-        is_steady.then(|| state.peek(scope, place.bucket, message))?
+        let (answer, mut observed) =
+            is_steady.then(|| state.peek(scope, place.bucket, message))??;
+        let (request, replies) = self.gateway.answer(client, answer);
+        if cx.observes() {
+            (observed.sender, observed.message) = (self.gateway.sender(request), message.into());
+            let agent = Arc::clone(&agent.name);
+            cx.emit(AgentsEvent::Read {
+                client,
+                agent,
+                observed,
+            });
+        }
+        self.reply(cx, replies);
+        Some(())
     }
 }
 
@@ -42,6 +55,7 @@ mod tests {
     use super::*;
     use crate::{Agent, AgentSpec, AgentType, Composition, Turn, types};
     use alloc::string::String;
+    use alloc::vec::Vec;
     use chatroom_core::{Config, MASTERS, Node, Protocol};
     use chatroom_machine::{Action, Incoming, Instant, Machine, gather};
     use std::borrow::ToOwned;

@@ -76,6 +76,10 @@ impl Agent for Till {
         let open = open.collect::<Option<_>>()?;
         Some(Self { sales, open })
     }
+
+    fn changes(message: &[u8]) -> bool {
+        message != b"sales"
+    }
 }
 
 impl Agent for Stock {
@@ -142,6 +146,10 @@ impl Agent for Stock {
         let at = usize::from(words.next() == Some(b"reserve"));
         Key::One(words.nth(at).unwrap_or_default())
     }
+
+    fn changes(message: &[u8]) -> bool {
+        !message.starts_with(b"count ")
+    }
 }
 
 impl Agent for Depot {
@@ -167,6 +175,10 @@ impl Agent for Depot {
 
     fn key(message: &[u8]) -> Key<'_> {
         Stock::key(message)
+    }
+
+    fn changes(message: &[u8]) -> bool {
+        Stock::changes(message)
     }
 }
 
@@ -212,6 +224,10 @@ impl Agent for Ledger {
             u64::from_le_bytes(sum.try_into().ok()?),
         );
         Some(Self { pages, sum })
+    }
+
+    fn changes(message: &[u8]) -> bool {
+        message != b"pages"
     }
 }
 

@@ -72,6 +72,7 @@ impl Judge {
         let mut sometimes = Sometimes::new();
         for name in [
             "answered",
+            "read locally",
             "an error instead of an answer",
             "judged progress",
             "went on with a peer's state",
@@ -154,6 +155,8 @@ impl Judge {
     ) -> Result<(), Violation> {
         if let AgentsEvent::Restored { .. } = event {
             self.sometimes.hit("went on with a peer's state");
+        } else if let AgentsEvent::Read { .. } = event {
+            self.sometimes.hit("read locally");
         } else if let AgentsEvent::Lost { .. } = event {
             self.sometimes.hit("lost a state that was not stored");
         } else if let AgentsEvent::Table(table) = event {

@@ -30,12 +30,15 @@ const CHANGES: &str = "changes";
 
 /// The note of plans in which some agents are replicated by chains, with a bit for each that may be.
 const CHAINS: &str = "chains";
+/// The note of plans in which agents have local reads.
+const READS: &str = "reads";
 
-/// Lets some agents of a plan with a table be replicated by chains.
-fn with_chains(mut composition: Composition, plan: &Plan) -> Composition {
+/// Lets some agents of a plan be replicated by chains, and read locally.
+fn with_notes(mut composition: Composition, plan: &Plan) -> Composition {
     let bits = plan.notes.get(CHAINS).and_then(|it| it.parse().ok());
     for (bit, agent) in composition.agents.iter_mut().enumerate() {
         agent.by_chain = agent.durable && bits.is_some_and(|bits: u64| bits >> bit & 1 == 1);
+        agent.local_reads = plan.notes.contains_key(READS) && agent.name != "locks";
     }
     composition
 }
@@ -118,8 +121,11 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             None => {
                 let variant = choice.on("variant").below(1_000_000);
                 plan.notes.insert(VARIANT.into(), variant.to_string());
+                if choice.on("has local reads").chance(250) {
+                    plan.notes.insert(READS.into(), "local".into());
+                }
                 if !choice.on("has a table").chance(750) {
-                    return vec![chain(variant, plan.hosts)];
+                    return vec![with_notes(chain(variant, plan.hosts), plan)];
                 }
                 let changes = choice.on("changes").between(1, 5);
                 plan.notes.insert(CHANGES.into(), changes.to_string());
@@ -129,8 +135,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
                 }
                 // Some changes take the ones before them back.
                 let number = |at| at * u64::from(!choice.on("back").at(at).chance(200));
-                let changed =
-                    |at| with_chains(changed_chain(variant, plan.hosts, number(at)), plan);
+                let changed = |at| with_notes(changed_chain(variant, plan.hosts, number(at)), plan);
                 (0..=changes).map(changed).collect()
             }
         })
@@ -142,13 +147,11 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             None if plan.notes.get(SHOP.0).is_some_and(|it| it == SHOP.1) => shop(plan.hosts),
             None => {
                 let variant = plan.notes.get(VARIANT).and_then(|it| it.parse().ok());
-                match plan.notes.contains_key(CHANGES) {
-                    true => with_chains(
-                        changed_chain(variant.unwrap_or_default(), plan.hosts, 0),
-                        plan,
-                    ),
+                let first = match plan.notes.contains_key(CHANGES) {
+                    true => changed_chain(variant.unwrap_or_default(), plan.hosts, 0),
                     false => chain(variant.unwrap_or_default(), plan.hosts),
-                }
+                };
+                with_notes(first, plan)
             }
         };
         let is_ephemeral = plan

@@ -1,0 +1,115 @@
+//! Checks local reads: each shows a state that the agent has had, and a client's states never go back.
+
+use super::{Fault, Gateway, KEPT, Life, Reference, Request, check, echo};
+use crate::agent::{Origin, Place};
+use crate::directory::Agent;
+use crate::state::{self, Observed};
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use chatroom_machine::Conn;
+
+impl Life {
+    /// Called before the message with this index is handled.
+    pub(super) fn keep_state(&mut self, index: u64) {
+        if self.past.len() as u64 == KEPT {
+            self.past.pop_front();
+        }
+        let settings = Arc::clone(&self.settings.1);
+        self.past
+            .push_back((index, settings, self.agent.duplicate()));
+    }
+
+    /// Returns the answer to a read, or `None` if its state is not kept.
+    fn read(&self, spec: &Agent, at: &Observed) -> Option<Option<Vec<u8>>> {
+        let (settings, mut agent) = if at.index == self.handled.len() as u64 {
+            (&self.settings.1, self.agent.duplicate())
+        } else {
+            let (_, settings, agent) = self.past.iter().rfind(|it| it.0 == at.index)?;
+            (settings, agent.duplicate())
+        };
+        if settings.kind != spec.settings.kind
+            && let Some(upgraded) = spec.kind.upgrade(&*agent)
+        {
+            agent = upgraded.into();
+        }
+        let agent = Arc::get_mut(&mut agent)?;
+        Some(state::read(
+            (&spec.kind, &spec.settings),
+            agent,
+            at,
+            &at.message,
+        ))
+    }
+}
+
+impl Gateway {
+    /// Called when a client is sent the answer to a request.
+    pub(super) fn tell(&mut self, step: u64, request: &Request) -> Result<(), Fault> {
+        let (Some((seen, is_read)), Some((name, place))) = (request.seen, &request.agent) else {
+            return Ok(());
+        };
+        let told = self.told.insert((request.client, *place), seen);
+        let (epoch, count) = told.unwrap_or(seen);
+        let is_new = !is_read || epoch != seen.0 || count <= seen.1;
+        check(is_new, Reference::READS, [request.step, step], || {
+            let (message, index) = (echo(&request.message), seen.1);
+            format!(
+                "{message} shows {name} after {index} messages, to a client that has seen {count}"
+            )
+        })
+    }
+}
+
+impl Reference {
+    /// Notes what a client must be answered. That is open for a read which is far behind, or from before its
+    /// agent had local reads.
+    pub(super) fn read(
+        &mut self,
+        step: u64,
+        client: Conn,
+        agent: &str,
+        at: &Observed,
+    ) -> Result<(), Fault> {
+        let version = self.versions.get(&at.version);
+        let directory = version.map(|(_, it)| Arc::clone(it)).unwrap_or_default();
+        let Some(spec) = directory.find(agent).map(|it| &directory.agents[it]) else {
+            return check(false, Self::AGREEMENT, [step], || {
+                format!("{agent} is read by a table that nobody has decided")
+            });
+        };
+        let place = Place {
+            agent: spec.id,
+            bucket: at.bucket,
+        };
+        let mut lives = self.buckets.get(&place).into_iter().flatten();
+        let life = lives.find(|it| it.epoch == at.epoch);
+        let length = life.map_or(0, |it| it.handled.len() as u64);
+        check(at.index <= length, Self::AGREEMENT, [step], || {
+            format!(
+                "{agent} is read after {} messages, though it had only {length}",
+                at.index
+            )
+        })?;
+        let answer = match life {
+            Some(life) => life.read(spec, at),
+            None => Life::new(at, spec).read(spec, at),
+        };
+        let author = (place, self.epochs(place));
+        if let Some(answer) = answer
+            && let Origin::Client {
+                server,
+                incarnation,
+                request,
+            } = at.sender.0
+        {
+            self.ask(step, client, &at.sender, agent, &at.message);
+            let gateway = self.gateways.get_mut(&(server, incarnation));
+            if let Some(request) = gateway.and_then(|it| it.get(request)) {
+                request.answers.push((author, answer));
+                request.seen = Some(((at.epoch, at.index), true));
+            }
+        }
+        Ok(())
+    }
+}
