@@ -1,5 +1,4 @@
-//! The `chatroom` program: parses the command line and runs a subcommand, each of which has its own
-//! file.
+//! The command line of `chatroom`, also for a program with own agents. Each subcommand has its own file.
 #![forbid(unsafe_code)]
 // These macros panic if the stream is closed. Use `output` to print.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -81,7 +80,21 @@ fn run() -> Result<ExitCode, Failure> {
     command.run()
 }
 
-fn main() -> ExitCode {
+/// Runs the command line in a program of this name that also knows these types of agents.
+#[cfg(all(unix, feature = "tools"))]
+#[must_use]
+pub fn main_with(
+    program: &str,
+    types: impl IntoIterator<Item = chatroom_agents::AgentType>,
+) -> ExitCode {
+    chatroom_sim_commands::set_program(program);
+    chatroom_serve::agents::register(types);
+    main()
+}
+
+/// Runs the command line.
+#[must_use]
+pub fn main() -> ExitCode {
     let outcome = match env::args_os().nth(1) {
         #[cfg(unix)]
         Some(word) if word == "serve" => chatroom_serve::run(Arguments::<Server>::command),

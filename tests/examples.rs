@@ -96,7 +96,10 @@ fn the_shop_sells_what_it_has_although_a_server_dies() {
         let mut client = Master::connect((host, master_port(id)), TIMEOUT);
         client.ask(&format!("agent {agent}\n{message}"))
     };
-    assert_eq!(ask(0, "stock", "add tea 2"), "2 tea");
+    assert_eq!(ask(0, "stock", "add tea 1"), "1 tea");
+    // The program has all commands of `chatroom`.
+    let added = run("shop", &format!("ask --grid {file} stock add tea 1"));
+    assert_eq!(text(&added.stdout), "2 tea\n", "{added:?}");
     assert_eq!(ask(1, "till", "buy tea"), "receipt 1: tea, come again");
     drop(servers.remove(2));
     assert!(ask(0, "till", "buy tea").starts_with("receipt "));

@@ -112,8 +112,8 @@ fn main() -> ExitCode {
         AgentType::of::<Till>("till"),
         AgentType::of::<Stock>("stock"),
     ];
-    // The same as `chatroom_serve::agents::main`, with a simulator.
-    chatroom_sim_commands::main("shop", types)
+    // All commands of `chatroom`. `chatroom_serve::agents::main` has only those of a server.
+    chatroom::main_with("shop", types)
 }
 
 #[cfg(test)]

@@ -1,12 +1,20 @@
-//! The types of agents that every program knows, and the names of zones.
+//! The types of agents that a program knows, and the names of zones.
 
 use crate::process;
 use chatroom_agents::AgentType;
 use chatroom_chat::Chat;
 use chatroom_commit::Commit;
 use chatroom_core::MAX_NAME;
+use std::sync::OnceLock;
 
-/// Returns the types that every program knows: [those of agents](chatroom_agents::types), and the group agents
+static OWN_TYPES: OnceLock<Vec<AgentType>> = OnceLock::new();
+
+/// Lets all commands of this program know further types. Only the first call counts.
+pub fn register(types: impl IntoIterator<Item = AgentType>) {
+    let _ = OWN_TYPES.set(types.into_iter().collect());
+}
+
+/// Returns the types that this program knows: the [registered](register) ones, [those of agents](chatroom_agents::types), and the group agents
 /// `fifo`, the chat, and `commit`, the playlist of three-phase commit.
 #[must_use]
 pub fn types() -> Vec<AgentType> {
@@ -14,7 +22,8 @@ pub fn types() -> Vec<AgentType> {
         AgentType::group::<Chat>("fifo"),
         AgentType::group::<Commit>("commit"),
     ];
-    chatroom_agents::types().into_iter().chain(groups).collect()
+    let own = OWN_TYPES.get().into_iter().flatten().copied();
+    own.chain(chatroom_agents::types()).chain(groups).collect()
 }
 
 /// Returns the types as servers run them: a panic of an agent ends none.

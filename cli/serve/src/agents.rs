@@ -1,6 +1,6 @@
 //! The command line of a program with own agents.
 
-pub use crate::agent_types::types;
+pub use crate::agent_types::{register, types};
 
 use crate::agent_types::guarded;
 use crate::command_line;
@@ -18,7 +18,7 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Runs the whole command line of a program that knows these types of agents, besides those of
+/// Runs the command line of a server that knows these types of agents, besides those of
 /// [`types`]: `serve` runs one server of a grid whose file has the agents, `grid` checks that
 /// file, and `replay` repeats what a server recorded.
 ///
@@ -104,26 +104,13 @@ pub fn run(
     given: (&str, &ArgMatches),
     types: impl IntoIterator<Item = AgentType>,
 ) -> Result<ExitCode, Failure> {
-    run_with(program, given, types, |grid| grid)
-}
-
-/// Does the same as [`run`], and lets `equip` give the command `grid` a [simulator](GridCommand::with_simulator).
-///
-/// # Errors
-/// As `run`.
-pub fn run_with(
-    program: impl Fn() -> Command,
-    given: (&str, &ArgMatches),
-    types: impl IntoIterator<Item = AgentType>,
-    equip: fn(GridCommand) -> GridCommand,
-) -> Result<ExitCode, Failure> {
     let types = types.into_iter().chain(self::types());
     let types: Vec<_> = types.collect();
     if let ("grid", given) = given {
         let grid = GridCommand::from_arg_matches(given);
         let mut grid = grid.unwrap_or_else(|error| output::exit_with(&error));
         grid.types = types;
-        return equip(grid).run();
+        return grid.run();
     }
     if let ("replay", given) = given {
         let path: &PathBuf = given.get_one("grid").expect("clap requires it");

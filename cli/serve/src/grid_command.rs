@@ -106,7 +106,7 @@ impl GridCommand {
         self.simulator.ok_or_else(|| {
             Failure::usage(
                 "this program has no simulator",
-                "one with own agents gets it by calling chatroom_sim_commands::main",
+                "one with own agents gets it by calling chatroom::main_with",
             )
         })
     }

@@ -1,9 +1,9 @@
 //! Simulates the agents of a grid's file.
 
-use crate::{Sim, program};
-use chatroom_agents::{AgentType, Composition};
+use crate::program;
+use chatroom_agents::Composition;
 use chatroom_cli::failure::Failure;
-use chatroom_cli::output::{exit_with, print_line};
+use chatroom_cli::output::print_line;
 use chatroom_cli::output_format::OutputFormat;
 use chatroom_cli::sim::{read_plan, report_failure};
 use chatroom_serve::{GridFile, agents};
@@ -13,11 +13,9 @@ use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{Sweep, SweepReport};
 use chatroom_sim::view::Page;
 use chatroom_worlds::agents::AgentServers;
-use clap::{Args, Command, FromArgMatches};
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 /// What may go wrong in the simulated grids, in turn.
@@ -28,38 +26,10 @@ const PROFILES: [Profile; 4] = [
     Profile::Calm,
 ];
 
-/// The types of a program with own agents.
-static OWN_TYPES: OnceLock<Vec<AgentType>> = OnceLock::new();
-
 /// Reads the agents of a grid's file, as servers that can be simulated.
 pub(crate) fn read(path: &Path) -> Result<AgentServers, Failure> {
-    let own = OWN_TYPES.get().into_iter().flatten().copied();
-    let types: Vec<_> = own.chain(agents::types()).collect();
     let file = GridFile::read(path)?;
-    servers(path, file.agents(&types)?, file.servers())
-}
-
-/// Runs the whole command line of a program that knows these types of agents, as
-/// [`chatroom_serve::agents::main`] does, with the simulator: `sim`, `grid check --simulate` and
-/// `grid what-if`.
-#[must_use]
-pub fn main(program: &'static str, types: impl IntoIterator<Item = AgentType>) -> ExitCode {
-    let types: Vec<_> = types.into_iter().collect();
-    let _ = crate::OWN_PROGRAM.set(format!("{program} sim"));
-    let _ = OWN_TYPES.set(types.clone());
-    let sim = || Sim::augment_args(Command::new("sim")).after_long_help(None);
-    let command = || agents::command(program).subcommand(sim());
-    let matches = command().try_get_matches();
-    let matches = matches.unwrap_or_else(|error| exit_with(&error));
-    let result = match matches.subcommand().expect("clap requires a command") {
-        ("sim", given) => Sim::from_arg_matches(given)
-            .unwrap_or_else(|error| exit_with(&error))
-            .run(),
-        given => agents::run_with(command, given, types, |grid| {
-            grid.with_simulator(simulate, crate::what_if)
-        }),
-    };
-    result.unwrap_or_else(|failure| failure.report())
+    servers(path, file.agents(&agents::types())?, file.servers())
 }
 
 /// Returns the number of hosts for the servers of a grid's file, if it can be simulated.
@@ -81,12 +51,8 @@ pub(crate) fn hosts(path: &Path, agents: &Composition, servers: u32) -> Result<u
     Ok(hosts)
 }
 
-fn servers(path: &Path, mut agents: Composition, servers: u32) -> Result<AgentServers, Failure> {
+fn servers(path: &Path, agents: Composition, servers: u32) -> Result<AgentServers, Failure> {
     let (hosts, path) = (hosts(path, &agents, servers)?, path.display());
-    // Only the log tells the judge which state an answer should show.
-    for agent in &mut agents.agents {
-        agent.local_reads = false;
-    }
     Ok(AgentServers::new(agents, hosts, format!(" --grid {path}")))
 }
 

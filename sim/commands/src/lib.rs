@@ -14,7 +14,7 @@ mod simulations;
 mod what_if;
 
 #[cfg(unix)]
-pub use crate::composition::{main, simulate};
+pub use crate::composition::simulate;
 use crate::simulations::Simulation;
 #[cfg(unix)]
 pub use crate::what_if::what_if;
@@ -384,6 +384,12 @@ impl ServerOptions {
 
 /// What [`program`] returns in a program with own agents.
 static OWN_PROGRAM: OnceLock<String> = OnceLock::new();
+
+/// Names the program whose command `sim` this is, for the commands that it suggests. Only the first call
+/// counts.
+pub fn set_program(name: &str) {
+    let _ = OWN_PROGRAM.set(format!("{name} sim"));
+}
 
 /// Returns the text before the name of a command.
 fn program() -> &'static str {

@@ -1,0 +1,5 @@
+//! The `chatroom` program.
+
+fn main() -> std::process::ExitCode {
+    chatroom::main()
+}
