@@ -367,17 +367,23 @@ impl State {
             return;
         };
         let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
-        let mut outputs = core::mem::take(&mut effects.outputs);
-        let is_elsewhere =
-            |server| server != effects.server && self.orders.steady.contains(&server);
+        // A server with a steady replica answers its clients by itself.
+        let steady = match sender.0 {
+            Origin::Client {
+                server,
+                incarnation,
+                request,
+            } if self.orders.steady.contains(&server) => Some((server, incarnation, request)),
+            Origin::Client { .. } | Origin::Timer | Origin::Agent(..) => None,
+        };
         let mut turn = Turn {
             index: bucket.handled,
             now,
             port,
             sender,
             attributes: &self.settings.attributes,
-            outputs: &mut outputs,
-            is_heard: !matches!(sender.0, Origin::Client { server, .. } if is_elsewhere(server)),
+            outputs: &mut effects.outputs,
+            is_heard: steady.is_none_or(|(server, ..)| server == effects.server),
         };
         effects.panicked |= !{ &scope.agent.kind }.handle(bucket.agent_mut(), &mut turn, message);
         if let Some(observed) = &mut effects.observed {
@@ -391,10 +397,37 @@ impl State {
                 sender: sender.clone(),
                 sent_in,
                 message: message.into(),
-                marks: trace::marks((scope, &self.settings, id), (sender, message), &outputs),
+                marks: trace::marks(
+                    (scope, &self.settings, id),
+                    (sender, message),
+                    &effects.outputs,
+                ),
             });
         }
         bucket.handled += 1;
+        let answer = match effects.outputs.is_empty() {
+            true => None,
+            false => self.carry_out(scope, id, sender, effects),
+        };
+        match steady {
+            Some((server, incarnation, request)) if server == effects.server => {
+                effects.answers.push((incarnation, request, answer));
+            }
+            None if is_client(sender) => self.answer(id, sender, answer, effects),
+            Some(_) | None => {}
+        }
+    }
+
+    /// Does what a bucket asked for in its turn. Returns the answer to a client that sent the message.
+    #[inline(never)]
+    fn carry_out(
+        &mut self,
+        scope: Scope<'_>,
+        id: u16,
+        sender: &Address,
+        effects: &mut Effects,
+    ) -> Option<Vec<u8>> {
+        let mut outputs = core::mem::take(&mut effects.outputs);
         // Several answers to one client are one, so that each of its requests gets one.
         let mut answer: Option<Vec<u8>> = None;
         for output in outputs.drain(..) {
@@ -418,19 +451,7 @@ impl State {
             }
         }
         effects.outputs = outputs;
-        match sender.0 {
-            Origin::Client {
-                server,
-                incarnation,
-                request,
-            } if self.orders.steady.contains(&server) => {
-                if server == effects.server {
-                    effects.answers.push((incarnation, request, answer));
-                }
-            }
-            Origin::Client { .. } => self.answer(id, sender, answer, effects),
-            Origin::Timer | Origin::Agent(..) => {}
-        }
+        answer
     }
 
     /// Returns the answer to a client's message that changes nothing, and which state it shows. `None` if
