@@ -45,6 +45,8 @@ RUNS = [
 # The first functions are those that these call each time.
 NO_HEARTBEATS = ["--heartbeat", "30000", "--suspicion", "60000"]
 REQUESTS = [(["--runtime", runtime, *NO_HEARTBEATS], None, "broadcast a message\nget") for runtime in ("std", "smol")]
+# Those of these follow all that a chat calls without TLS.
+PUTS = [(["--runtime", runtime, "--protocol", "kv", "--state", "."], None, "put key value") for runtime in ("std", "smol")]
 STORE = '[agent.store]\ntype = "kv"\nvoters = 3\n'
 # How long a grid runs after its clients have been answered, and then idle, in seconds.
 RUN_SECONDS = 2
@@ -213,10 +215,11 @@ def check(program):
 
 def write(program):
     called = {}
-    for run in REQUESTS:
-        called.update(record(program, *run)[0])
-    for run in RUNS:
-        called.update(record(program, *run)[1])
+    for repeated, whole in [(REQUESTS, RUNS[:3]), (PUTS, RUNS[3:])]:
+        for run in repeated:
+            called.update(record(program, *run)[0])
+        for run in whole:
+            called.update(record(program, *run)[1])
     ORDER.write_text("\n".join(["# " + compiler(), *called]) + "\n")
     # Cargo does not know that the program depends on the list.
     os.utime(ROOT / "src/main.rs")
