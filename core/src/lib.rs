@@ -125,6 +125,7 @@ mod frame;
 mod gate;
 mod link;
 mod mesh;
+mod newlines;
 mod node;
 mod outputs;
 mod protocol;

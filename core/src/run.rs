@@ -3,7 +3,12 @@
 //! A run ends before any line that needs a decision, such as the one after which an `ack` is due.
 //! So it changes nothing but the speed.
 
+use crate::newlines::has_newline;
 use memchr::memchr;
+
+/// Up to this length in bytes, a message is first tried with the length of the one before it. The processor
+/// then goes on to the next message while it checks this one, but it must wait for a search.
+const GUESSED: usize = 128;
 
 /// The next messages of one peer, each as valid as the body in
 /// [`Protocol::message`](crate::Protocol::message). Iterating takes them: see
@@ -18,6 +23,8 @@ pub struct Run<'a> {
     prefix_len: usize,
     longest: usize,
     taken: u64,
+    /// The length of the last message.
+    last: usize,
 }
 
 impl<'a> Run<'a> {
@@ -35,6 +42,7 @@ impl<'a> Run<'a> {
             prefix_len: prefix.len(),
             longest,
             taken: 0,
+            last: usize::MAX,
         })
     }
 
@@ -54,15 +62,40 @@ impl<'a> Run<'a> {
 impl<'a> Iterator for Run<'a> {
     type Item = &'a [u8];
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<&'a [u8]> {
         if u128::from_le_bytes(*self.rest.first_chunk()?) & self.mask != self.prefix {
             return None;
         }
         let after = &self.rest[self.prefix_len..];
-        let length = memchr(b'\n', after).filter(|length| (1..=self.longest).contains(length))?;
+        let is_alike = self.last <= GUESSED
+            && after.get(self.last) == Some(&b'\n')
+            && !has_newline(&after[..self.last]);
+        if !is_alike {
+            self.last =
+                memchr(b'\n', after).filter(|length| (1..=self.longest).contains(length))?;
+        }
+        let length = self.last;
         self.rest = &after[length + 1..];
         self.taken += 1;
         Some(&after[..length])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::format;
+    use alloc::vec::Vec;
+
+    #[test]
+    fn two_messages_are_not_taken_for_one_as_long_as_the_last() {
+        for length in [12, 64, GUESSED - 1, GUESSED, GUESSED + 1] {
+            let (long, rest) = ("x".repeat(length), "y".repeat(length - "a\nm 0 ".len()));
+            let bodies: [&str; 5] = [&long, &long, "a", &rest, &long];
+            let lines = bodies.map(|body| format!("m 0 {body}\n")).concat() + &long;
+            let run = Run::new(lines.as_bytes(), b"m 0 ", 1_000).expect("the prefix is short");
+            assert_eq!(Vec::from_iter(run), bodies.map(str::as_bytes));
+        }
     }
 }

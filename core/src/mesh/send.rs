@@ -10,28 +10,12 @@
 use super::Mesh;
 use crate::counters::Session;
 use crate::event::CloseReason;
+use crate::newlines::has_newline;
 use crate::outputs::Outputs;
 use crate::wire;
 use alloc::vec::Vec;
 use chatroom_machine::Instant;
 use chatroom_machine::{ApiMisuse, Conn};
-
-/// Returns whether there is a newline. For texts of usual length this takes a third of the
-/// instructions of `memchr`, and each broadcast needs it.
-fn has_newline(bytes: &[u8]) -> bool {
-    fn any<const N: usize>(piece: &[u8; N]) -> bool {
-        piece.iter().fold(false, |any, byte| any | (*byte == b'\n'))
-    }
-    /// The last piece may overlap the one before.
-    fn in_pieces<const N: usize>(bytes: &[u8]) -> Option<bool> {
-        let last = bytes.last_chunk::<N>()?;
-        let (pieces, rest) = bytes.as_chunks::<N>();
-        Some(pieces.iter().any(any) || !rest.is_empty() && any(last))
-    }
-    in_pieces::<64>(bytes)
-        .or_else(|| in_pieces::<16>(bytes))
-        .unwrap_or_else(|| bytes.contains(&b'\n'))
-}
 
 impl Mesh {
     /// Sends `body` to every peer that is up.
@@ -244,23 +228,5 @@ impl Mesh {
             .map(|(link, lag)| link.may_block_until(lag > near, self.times.overdue()))
             .filter(|&until| until > self.stalls_checked)
             .max()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::has_newline;
-
-    #[test]
-    fn newline_is_found_at_every_position() {
-        for length in 0..200 {
-            let mut text = std::vec![b'x'; length];
-            assert!(!has_newline(&text));
-            for at in 0..length {
-                text[at] = b'\n';
-                assert!(has_newline(&text), "{at} of {length}");
-                text[at] = b'x';
-            }
-        }
     }
 }
