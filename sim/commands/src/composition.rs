@@ -128,7 +128,7 @@ fn draw(subject: &dyn AnySubject, path: &Path) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chatroom_agents::{Agent, Turn};
+    use chatroom_agents::{Agent, AgentType, Turn};
 
     /// A counter that its snapshots leave out.
     #[derive(Clone, Debug, Default, Hash)]
