@@ -299,6 +299,8 @@ pub fn kill_9_loses_no_acknowledged_record<R: Runtime>() {
         ledger.check(&found);
         assert!(found.len() >= round * 100, "so much was acknowledged");
         let host = server.host;
+        // However slow the machine is, each round has something to lose.
+        ledger.add_until(host, 100);
         thread::scope(|scope| {
             let adding = scope.spawn(|| ledger.add_until(host, u64::MAX));
             // Kill the server while it is busy, at a different time in each round.
