@@ -5,7 +5,7 @@ use crate::sockets::Sockets;
 use chatroom_driver::{
     Change, Driver, Error, Events, Interest, Observer, PollMode, Progress, Readiness, Stop, Timer,
 };
-use chatroom_machine::{Conn, Instant, ListenerId, Machine};
+use chatroom_machine::{Conn, Duration, Instant, ListenerId, Machine};
 use smol::future;
 use std::future::Future;
 use std::io::Read;
@@ -18,6 +18,9 @@ use std::time::Duration as StdDuration;
 
 /// The maximum number of sockets served in one turn. The others are served in the next.
 pub(crate) const TURN: usize = 256;
+/// The timer is left as it is if it fires less than this too early. A busy server moves its deadline with each
+/// turn, and an idle one must not wake for nothing.
+const EARLY: Duration = Duration::from_millis(100);
 
 /// The result of a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,8 +167,11 @@ impl<'a> Reactor<'a> {
         events: &mut Events,
         until: Option<Instant>,
     ) -> Result<Load, Error> {
-        // A later time costs at most one unnecessary turn, which is cheaper than setting the timer.
-        if let Some(until) = until.filter(|until| self.armed.is_none_or(|armed| *until < armed)) {
+        let is_set = |until| {
+            self.armed
+                .is_some_and(|armed| (armed..armed + EARLY).contains(&until))
+        };
+        if let Some(until) = until.filter(|until| !is_set(*until)) {
             let set = self.timer.set(driver.clock().until(until));
             set.map_err(Error::system("set a timer"))?;
             self.armed = Some(until);
