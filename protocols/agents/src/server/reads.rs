@@ -134,6 +134,35 @@ mod tests {
         assert_eq!(handled, 3);
     }
 
+    #[derive(Clone, Debug, Default, Hash)]
+    struct Talkative;
+
+    impl Agent for Talkative {
+        const MESSAGES: &'static [&'static str] = &["read"];
+
+        fn handle(&mut self, turn: &mut Turn<'_>, _: &[u8]) {
+            turn.reply("one");
+            turn.reply("two");
+        }
+
+        fn snapshot(&self, _: &mut Vec<u8>) {}
+
+        fn restore(_: &[u8]) -> Option<Self> {
+            Some(Self)
+        }
+
+        fn changes(message: &[u8]) -> bool {
+            message != b"read"
+        }
+    }
+
+    #[test]
+    fn a_local_read_has_all_lines_of_its_answer() {
+        let types = [AgentType::of::<Talkative>("kv")].into();
+        let answered = ask_of(types, true, &["write\n", "read\n"]);
+        assert_eq!(answered, ("one\ntwo\n".repeat(2), 1));
+    }
+
     #[test]
     fn local_reads_do_without_the_log() {
         let lines = ["put a 1\n", "get a\n", "get b\n", "delete a\n", "get a\n"];
