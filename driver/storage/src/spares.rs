@@ -1,7 +1,7 @@
 //! Files of discarded segments, which become later segments.
 //!
 //! Blocks that a file already has are much faster to write than new ones, above all on virtual disks, and
-//! removing a file stalls the disk. Under full load this gives the replicated store a fifth more puts.
+//! removing a file stalls the disk. Under full load this gives the replicated store a tenth more puts.
 //!
 //! A file is used only once it is all zeros on the disk, so recovery can't tell it from a new one. Until
 //! then it has the name of an unfinished file, which every release removes when it starts.

@@ -1,6 +1,6 @@
 //! The replicated state: that of the service, and the progress of each server's commands.
 
-use crate::audit::{self};
+use crate::audit;
 use crate::message::LogSum;
 use crate::numbers::number;
 use crate::state_machine::{Origin, Reply, StateMachine, write_all};
