@@ -1071,7 +1071,8 @@ class Master(object):
             if server.group_exists():
                 server.signal(signal.SIGKILL)
                 retry_on_eintr(server.process.wait)
-            if not forced and not left and server.process.poll() not in (0, -signal.SIGTERM):
+            # One that was told to crash may have closed its links, but not ended yet.
+            if not (forced or left or server.armed) and server.process.poll() not in (0, -signal.SIGTERM):
                 self.fail("Master or testcase error!",
                           "server %d ended with %s after SIGTERM" % (server.pid, server.exit_status()))
             self.forget(server)

@@ -226,3 +226,4 @@ class Chain(Master):
         server = self.replica(command.n)
         self.send(server, command.text)
         self.armed[server.pid] = command.text
+        server.armed = True

@@ -54,7 +54,6 @@ class Paxos(Master):
         self.awaited = {}       # message: the server that it is sent to again, or -1
         self.acknowledged = set()
         self.settled_at = 0     # when servers that others wrote have had time to start
-        self.armed = set()      # servers that are to crash at some step
         self.logs = {}          # server: the last log that it reported
         self.agreed_at = 0      # when all servers must agree
 
@@ -161,14 +160,13 @@ class Paxos(Master):
 
     def start(self, command):
         server = self.servers.get(command.pid)
-        if server is not None and command.pid in self.armed and not self.wait(server.ended, self.limit(LEAVE_LIMIT)):
+        if server is not None and server.armed and not self.wait(server.ended, self.limit(LEAVE_LIMIT)):
             raise still_runs(server, LEAVE_LIMIT)
         if server is not None and not server.ended():
             raise LabError(("Invalid pid: %d" % command.pid).encode("ascii"),
                            "server %d is already running: crash it first" % command.pid)
         if server is not None:
             self.forget(server)
-        self.armed.discard(command.pid)
         self.start_server(command)
         if self.sent:       # otherwise there is nothing to learn
             self.agreed_at = max(self.agreed_at, now() + LEARN_LIMIT)
@@ -258,7 +256,7 @@ class Paxos(Master):
             pause(0.005)
         server = self.server(command.pid)
         self.send(command.pid, command.text)
-        self.armed.add(command.pid)
+        server.armed = True
         try:
             self.ask_log(command.pid)   # it must know this before anything happens elsewhere
         except LabError:
@@ -270,6 +268,6 @@ class Paxos(Master):
         """Waits for the last messages, and finds servers that ended without having been told to."""
         self.await_acks()
         for pid in sorted(self.servers):
-            if pid in self.armed and self.servers[pid].ended():
+            if self.servers[pid].armed and self.servers[pid].ended():
                 self.forget(self.servers[pid])
         Master.finish(self)

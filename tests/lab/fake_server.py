@@ -19,6 +19,7 @@ list-dead-servers  reports dead servers as alive for ever
 ignore-sigterm     ignores SIGTERM
 contract-only      knows the commands of the lab commit, and exits with status 9 on any other
 framed             the same, and each reply follows its length
+crash-late         like contract-only, and exits with status 7 on SIGTERM
 ignore-crash       ignores the command `crash` of the later labs
 ack-again          acknowledges a message of the lab paxos once it has come twice
 ack-with-peer      acknowledges the messages of the lab paxos once another server runs
@@ -72,7 +73,7 @@ class Fake(object):
                 return b"", False
             self.waiting.append(b"ack " + line.split()[1] + b" 0\n")
             return self.acknowledge(), False
-        if self.mode in ("contract-only", "framed"):
+        if self.mode in ("contract-only", "framed", "crash-late"):
             answer = self.change(line.split())
             return (str(len(answer)).encode("ascii") + b"-" + answer if answer and self.mode == "framed"
                     else answer and answer + b"\n"), False
@@ -156,7 +157,7 @@ def main():
         sys.exit(3)
     if mode == "ignore-sigterm":
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    if mode == "fail-on-sigterm":
+    if mode in ("fail-on-sigterm", "crash-late"):
         signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
     if mode == "slow-start":
         time.sleep(0.3)

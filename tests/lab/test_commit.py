@@ -41,6 +41,10 @@ class Foreign(Bench):
         self.assertEqual(status, 3)
         self.assertIn(b"line 3: server 0 was told to crash, but still runs after 0.3 s\n", err)
 
+    def test_a_server_may_still_be_crashing_at_the_end(self):
+        script = b"0 start 2 10000\n1 start 2 10001\n1 crashBeforeVote\n"
+        self.assertEqual(self.play(script, "0:contract-only,1:crash-late"), (0, b"", b""))
+
     def test_a_crash_that_did_not_happen_is_an_error(self):
         arm = b"0 start 2 10000\n1 start 2 10001\n%d crashAfterVote\n-1 add a A\n"
         status, _, err = self.play(arm.replace(b"%d", b"1"), "0:contract-only,1:contract-only")
