@@ -11,19 +11,20 @@ fn any<const N: usize>(piece: &[u8; N]) -> bool {
 pub(crate) fn has_newline(bytes: &[u8]) -> bool {
     /// The last piece may overlap the one before.
     #[inline(always)]
-    fn in_pieces<const N: usize>(bytes: &[u8]) -> Option<bool> {
-        let last = bytes.last_chunk::<N>()?;
+    fn in_pieces<const N: usize>(bytes: &[u8]) -> bool {
         let (pieces, rest) = bytes.as_chunks::<N>();
         for piece in pieces {
             if any(piece) {
-                return Some(true);
+                return true;
             }
         }
-        Some(!rest.is_empty() && any(last))
+        !rest.is_empty() && bytes.last_chunk::<N>().is_some_and(any)
     }
-    in_pieces::<64>(bytes)
-        .or_else(|| in_pieces::<16>(bytes))
-        .unwrap_or_else(|| bytes.contains(&b'\n'))
+    match bytes.len() {
+        64.. => in_pieces::<64>(bytes),
+        16.. => in_pieces::<16>(bytes),
+        _ => bytes.contains(&b'\n'),
+    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ const GUESSED: usize = 128;
 /// The next messages of one peer, each as valid as the body in
 /// [`Protocol::message`](crate::Protocol::message). Iterating takes them: see
 /// [`Protocol::messages`](crate::Protocol::messages).
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Run<'a> {
     /// The input after the messages that were taken.
     rest: &'a [u8],

@@ -18,8 +18,8 @@ pub(crate) enum Notification {
 }
 
 impl Notification {
-    pub(crate) const fn delivered(sender: u32, text: &[u8]) -> Self {
-        let length = text.len() as u64;
+    pub(crate) const fn delivered(sender: u32, length: usize) -> Self {
+        let length = length as u64;
         Self::Delivered { sender, length }
     }
 
@@ -114,6 +114,18 @@ impl History {
         };
     }
 
+    #[inline]
+    pub(crate) fn push_times(&mut self, notification: Notification, count: usize) {
+        let end = self.next + count;
+        match self.entries.get_mut(self.next..end) {
+            Some(oldest) if end < HISTORY => {
+                oldest.fill(Entry::new(notification));
+                self.next = end;
+            }
+            _ => (0..count).for_each(|_| self.push(notification)),
+        }
+    }
+
     /// Returns the last `count` lines, or as many of them as fit into `bytes`. `log` must end with
     /// the last text that was pushed.
     pub(crate) fn last(&self, log: &Log, count: usize, bytes: usize) -> Vec<u8> {
@@ -151,7 +163,7 @@ mod tests {
 
     fn deliver(history: &mut History, log: &mut Log, sender: u32, text: &str) {
         log.append(text.as_bytes());
-        history.push(Notification::delivered(sender, text.as_bytes()));
+        history.push(Notification::delivered(sender, text.len()));
     }
 
     #[test]
@@ -175,6 +187,19 @@ mod tests {
         }
         assert_eq!(last(9, whole.len() - 1), whole["delivered 1 a,b\n".len()..]);
         assert_eq!(last(9, 3), "");
+    }
+
+    #[test]
+    fn pushing_many_is_pushing_each() {
+        for count in [1, 100, 333] {
+            let (mut many, mut each, log) = (History::default(), History::default(), Log::default());
+            for peer in 0..(2 * HISTORY / count + 2) as u32 {
+                many.push_times(Notification::Up(peer), count);
+                (0..count).for_each(|_| each.push(Notification::Up(peer)));
+            }
+            let [many, each] = [many, each].map(|it| it.last(&log, usize::MAX, usize::MAX));
+            assert!(many == each, "{count}");
+        }
     }
 
     #[test]

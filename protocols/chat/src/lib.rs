@@ -237,7 +237,7 @@ fn announce(history: &mut History, cx: &mut Cx<'_>, sender: u32, conn: Option<Co
         let text = text.into();
         cx.emit(ChatEvent::Delivered { sender, conn, text });
     }
-    notify(history, cx, Notification::delivered(sender, text), text);
+    notify(history, cx, Notification::delivered(sender, text.len()), text);
 }
 
 /// Sends a line to the current watchers and records it for later ones.
@@ -341,10 +341,13 @@ impl Protocol for Chat {
         let (log, history) = (&mut self.log, &mut self.history);
         // Decided once for the run, which keeps the usual loop short.
         if cx.observes() || cx.has_subscribers() {
-            log.extend(run, |text| announce(history, cx, peer, Some(conn), text));
+            for text in run {
+                log.append(text);
+                announce(history, cx, peer, Some(conn), text);
+            }
         } else {
-            log.extend(run, |text| {
-                history.push(Notification::delivered(peer, text))
+            log.extend(run, |length, count| {
+                history.push_times(Notification::delivered(peer, length), count);
             });
         }
     }

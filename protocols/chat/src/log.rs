@@ -78,47 +78,51 @@ impl Log {
         self.count += 1;
     }
 
-    /// Appends texts, and calls `each` after every one.
+    /// Appends texts, and tells `appended` of them in order: a length, and how many in a row have it.
     #[inline]
     pub(crate) fn extend<'a>(
         &mut self,
-        texts: &mut impl Iterator<Item = &'a [u8]>,
-        mut each: impl FnMut(&[u8]),
+        texts: &mut (impl Iterator<Item = &'a [u8]> + Clone),
+        mut appended: impl FnMut(usize, usize),
     ) {
-        while let Some(text) = self.fill_pages(texts, &mut each) {
-            self.append(text);
-            each(text);
+        let mut next = texts.next();
+        while let Some(first) = next {
+            self.append(first);
+            let count;
+            (count, next) = self.fill_pages(texts, first.len());
+            appended(first.len(), 1 + count);
         }
     }
 
-    /// Appends texts for as long as they fit into a last block that came from outside, whose address
-    /// would otherwise cost a call for each. Returns the text that is next.
+    /// Appends texts for as long as they have this length and fit into a last block that came from outside,
+    /// whose address would otherwise cost a call for each. Returns their number, and the text that is next.
+    ///
+    /// The log is not in the processor's caches, and other writes would queue up behind those to it. So the
+    /// loop changes only local variables.
     #[inline]
     fn fill_pages<'a>(
         &mut self,
-        texts: &mut impl Iterator<Item = &'a [u8]>,
-        each: &mut impl FnMut(&[u8]),
-    ) -> Option<&'a [u8]> {
-        let Some(Block::Outside { pages, len }) = self.blocks.last_mut() else {
-            return texts.next();
+        texts: &mut (impl Iterator<Item = &'a [u8]> + Clone),
+        length: usize,
+    ) -> (usize, Option<&'a [u8]>) {
+        let mut next = texts.next();
+        let (Some(Block::Outside { pages, len }), true) = (self.blocks.last_mut(), next.is_some_and(|it| it.len() == length)) else {
+            return (0, next);
         };
-        let (bytes, mut end, mut count) = (pages.bytes_mut(), *len, 0);
-        let next = loop {
-            let Some(text) = texts.next() else {
-                break None;
+        let (mut rest, mut count) = (texts.clone(), 0);
+        for place in pages.bytes_mut()[*len..].chunks_exact_mut(1 + length) {
+            let Some(text) = next.filter(|text| text.len() == length) else {
+                break;
             };
-            let Some([comma, place @ ..]) = bytes.get_mut(end..end + 1 + text.len()) else {
-                break Some(text);
-            };
-            *comma = b',';
-            place.copy_from_slice(text);
-            (end, count) = (end + 1 + text.len(), count + 1);
-            each(text);
-        };
-        self.len += (end - *len) as u64;
-        self.count += count;
-        *len = end;
-        next
+            place[0] = b',';
+            place[1..].copy_from_slice(text);
+            (next, count) = (rest.next(), count + 1);
+        }
+        *texts = rest;
+        *len += count * (1 + length);
+        self.len += (count * (1 + length)) as u64;
+        self.count += count as u64;
+        (count, next)
     }
 
     #[cold]
@@ -252,11 +256,11 @@ mod tests {
                 log.use_memory(memory);
                 for run in texts.chunks(run) {
                     log.append(&run[0]);
-                    seen.push(run[0].clone());
+                    seen.push(run[0].len());
                     let mut rest = run[1..].iter().map(Vec::as_slice);
-                    log.extend(&mut rest, |text| seen.push(text.to_vec()));
+                    log.extend(&mut rest, |length, count| seen.extend(vec![length; count]));
                 }
-                assert!(seen == texts);
+                assert!(seen.into_iter().eq(texts.iter().map(Vec::len)));
                 assert_eq!(
                     (log.len(), log.count()),
                     (whole.len() as u64, texts.len() as u64)
