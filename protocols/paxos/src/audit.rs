@@ -213,8 +213,8 @@ fn knows_sums(cx: &Cx<'_>, peer: u32) -> bool {
     cx.version_of(peer) >= 1
 }
 
-/// The release of this program.
-const RELEASE: &str = env!("CARGO_PKG_VERSION");
+/// The release of this program, and a number that grows whenever a build of it writes states differently.
+const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "+1");
 
 fn outvoted(from: u64, to: u64) -> String {
     format!(

@@ -9,9 +9,6 @@ use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Words of up to so many bytes are always text, which people and earlier releases can read.
-const SHORT: usize = 16;
-
 /// Returns whether all bytes are of a kind. A piece of a fixed length, without an early exit, takes a few
 /// vector instructions; the last one overlaps, so that no bytes are left to a slow loop.
 #[inline]
@@ -36,19 +33,16 @@ pub(crate) fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&bytes[..end], &bytes[end + 1..]))
 }
 
-/// Appends a word.
+/// A single hyphen as a word of bytes. A bare `-` may have a special meaning.
+pub(crate) const HYPHEN: &[u8] = b"\n1 -";
+
+/// Appends a word, without `%XX`.
 pub(crate) fn push_word(word: &[u8], out: &mut Vec<u8>) {
-    if is_plain(word) {
-        out.extend_from_slice(word);
-    } else if word.len() <= SHORT {
-        let mut text = String::new();
-        escape(word, false, &mut text);
-        out.extend_from_slice(text.as_bytes());
-    } else {
+    if !is_plain(word) {
         out.push(b'\n');
         push_number(out, word.len() as u64);
-        out.extend_from_slice(word);
     }
+    out.extend_from_slice(word);
 }
 
 /// Parses what follows the newline that begins a word of bytes. Returns the word, and what is behind it.
@@ -95,7 +89,10 @@ pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
     while let Some(at) = next {
         let behind = &rest[at + 1..];
         let (word, behind) = split_bytes(behind).unwrap_or((b"\n", behind));
-        escape(word, false, text.to_mut());
+        match word {
+            b"-" => text.to_mut().push_str("%2d"),
+            _ => escape(word, false, text.to_mut()),
+        }
         (next, rest) = (split(behind), behind);
         let plain = String::from_utf8_lossy(&rest[..next.unwrap_or(rest.len())]);
         text.to_mut().push_str(&plain);

@@ -1,7 +1,7 @@
 //! The framing of replies, and the conversion of clients' frames to lines.
 
 use crate::Cx;
-use crate::escape::push_word;
+use crate::escape::{HYPHEN, push_word};
 use crate::numbers::push_number_text;
 use crate::state_machine::StateMachine;
 use crate::value::Entry;
@@ -68,7 +68,7 @@ impl Framing {
 }
 
 /// Returns the command that a client's frame contains, in which a word written `LENGTH-BYTES` is encoded
-/// by [`push_word`]. A single hyphen becomes `%2d`, because a bare `-` may have a special meaning.
+/// by [`push_word`], or is [`HYPHEN`].
 pub(crate) fn decode(mut frame: &[u8]) -> Result<Vec<u8>, String> {
     let mut line = Vec::with_capacity(frame.len());
     loop {
@@ -86,7 +86,7 @@ pub(crate) fn decode(mut frame: &[u8]) -> Result<Vec<u8>, String> {
                 ));
             };
             match word {
-                b"-" => line.extend_from_slice(b"%2d"),
+                b"-" => line.extend_from_slice(HYPHEN),
                 _ => push_word(word, &mut line),
             }
             frame = after;
@@ -123,21 +123,17 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn words_with_special_bytes_are_escaped() {
+    fn words_with_special_bytes_get_their_length() {
         for (frame, read) in [
-            (&b"status"[..], "status"),
-            (b"put 1-a 4-b\n c", "put a b%0a%20c"),
-            (b"put 1-a 0-", "put a "),
-            (b"cas 1-a - 1--", "cas a - %2d"),
-            (b"@5 1 get 2-%\xff", "@5 1 get %25%ff"),
-            (b"scan 0- 1-a", "scan  a"),
-            (
-                b"put a 17-seventeen letters",
-                "put a \n17 seventeen letters",
-            ),
-            (b"", ""),
+            (&b"status"[..], &b"status"[..]),
+            (b"put 1-a 4-b\n c", b"put a \n4 b\n c"),
+            (b"put 1-a 0-", b"put a "),
+            (b"cas 1-a - 1--", b"cas a - \n1 -"),
+            (b"@5 1 get 2-%\xff", b"@5 1 get \n2 %\xff"),
+            (b"scan 0- 1-a", b"scan  a"),
+            (b"", b""),
         ] {
-            assert_eq!(decode(frame).as_deref(), Ok(read.as_bytes()));
+            assert_eq!(decode(frame).as_deref(), Ok(read));
         }
         for (frame, error) in [
             (

@@ -8,7 +8,7 @@ mod snapshot;
 mod update;
 
 use crate::escape::{
-    escape, escaped_len, last_word, next_word, push_word, split_word, to_text, unescape,
+    HYPHEN, escape, escaped_len, last_word, next_word, push_word, split_word, to_text, unescape,
 };
 use crate::numbers::number;
 use crate::pairs::Pairs;
@@ -115,7 +115,7 @@ impl<'a> Change<'a> {
             command.push(b' ');
             match word {
                 None => command.push(b'-'),
-                Some(word) if ***word == *b"-" => command.extend_from_slice(b"%2d"),
+                Some(word) if ***word == *b"-" => command.extend_from_slice(HYPHEN),
                 Some(word) => push_word(word, &mut command),
             }
         }
@@ -329,12 +329,17 @@ impl StateMachine for KeyValue {
 
     fn parse_bytes(line: &[u8], max_len: usize) -> Result<Request<'_, [u8]>, String> {
         let change = Change::parse(line);
-        let command = match &change {
+        let mut command = match &change {
             // A line has %XX where the log has bytes.
             Some(change) if change.has_escapes() => Some(change.encode().into()),
             Some(_) => Some(Cow::Borrowed(line)),
             None => update::from_line(line).transpose()?.map(Cow::Owned),
         };
+        if change.is_some() && command.as_ref().is_some_and(|it| it.len() > max_len) {
+            // The length of a word can take more room than its few escapes.
+            let text = to_text(line).into_owned().into_bytes();
+            command = command.filter(|_| text.len() > max_len).or(Some(text.into()));
+        }
         let length = command.as_deref().unwrap_or(line).len();
         if length > max_len && !(line.starts_with(b"restore ") && length <= max_len + RESTORE_SLACK)
         {
@@ -545,10 +550,10 @@ mod tests {
     fn log_has_bytes_instead_of_escapes() {
         let bytes = "%00".repeat(20);
         for (line, command) in [
-            ("put a%41 b c", &b"put aA b%20c"[..]),
-            ("put a %25 b", b"put a %25%20b"),
-            ("cas a %2d %2d", b"cas a %2d %2d"),
-            ("cas a - %2d", b"cas a - %2d"),
+            ("put a%41 b c", &b"put aA \n3 b c"[..]),
+            ("put a %25 b", b"put a \n3 % b"),
+            ("cas a %2d %2d", b"cas a \n1 - \n1 -"),
+            ("cas a - %2d", b"cas a - \n1 -"),
             (
                 &format!("delete {bytes}"),
                 b"delete \n20 \0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
@@ -557,6 +562,22 @@ mod tests {
             let parsed = KeyValue::parse_bytes(line.as_bytes(), 40).expect("it is valid");
             assert_eq!(parsed, Request::Command(command.into()), "{line}");
         }
+    }
+
+    #[test]
+    fn command_fits_if_its_line_does() {
+        let line = format!("put a %00{}", "x".repeat(20));
+        let parse = |most| KeyValue::parse_bytes(line.as_bytes(), most);
+        assert!(parse(line.len() - 1).is_err());
+        assert_eq!(parse(line.len()), Ok(Request::Command(line.as_bytes().into())));
+        let bytes = format!("put a \n21 \0{}", "x".repeat(20)).into_bytes();
+        assert_eq!(parse(bytes.len()), Ok(Request::Command(bytes.into())));
+    }
+
+    #[test]
+    fn hyphen_stays_a_value_for_earlier_releases() {
+        let parsed = KeyValue::parse("cas a %2d %00", 40);
+        assert_eq!(parsed, Ok(Request::Command("cas a %2d %00".into())));
     }
 
     /// Reads all pairs page by page, as clients do, and counts the work instead of the time.
