@@ -16,14 +16,18 @@ impl Clients {
     /// Gives a place to a client that has sent a valid command. If all are taken, the client waits
     /// until one is free or [`PLACE_TIMEOUT`] has passed. Returns whether its commands can be
     /// executed: a client that will send no more needs no place.
+    #[inline]
     pub(crate) fn request_place<E>(&mut self, out: &mut Outputs<E>, conn: Conn) -> bool {
-        let now = out.now;
         let served = |client: &&mut Client| client.placed || client.finished;
         if let Some(client) = self.get_mut(conn).filter(served) {
-            client.last_active = now;
+            client.last_active = out.now;
             return true;
         }
-        let free = self.has_place();
+        self.request_new_place(out, conn)
+    }
+
+    fn request_new_place<E>(&mut self, out: &mut Outputs<E>, conn: Conn) -> bool {
+        let (now, free) = (out.now, self.has_place());
         let Some(client) = self.get_mut(conn) else {
             return false;
         };

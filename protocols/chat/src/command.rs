@@ -37,7 +37,17 @@ pub(crate) const fn longest_delivered(text: usize) -> usize {
 ///
 /// # Errors
 /// A description of the fault in one line, for an `error` reply.
+#[inline]
 pub(crate) fn parse(line: &str, text_limit: usize) -> Result<Command<'_>, String> {
+    if let Some(text) = line.strip_prefix("broadcast ")
+        && text.len() <= text_limit
+    {
+        return Ok(Command::Broadcast(text));
+    }
+    parse_rare(line, text_limit)
+}
+
+fn parse_rare(line: &str, text_limit: usize) -> Result<Command<'_>, String> {
     // The first word is short, so this takes a third of the instructions of `split_once`.
     let (word, argument) = match line.bytes().position(|byte| byte == b' ') {
         Some(end) => (&line[..end], Some(&line[end + 1..])),
@@ -63,14 +73,10 @@ pub(crate) fn parse(line: &str, text_limit: usize) -> Result<Command<'_>, String
             };
         }
         "broadcast" => {
-            let text = argument.ok_or("broadcast needs a text")?;
-            if text.len() > text_limit {
-                let length = text.len();
-                return Err(format!(
-                    "a text of {length} bytes: expected at most {text_limit}"
-                ));
-            }
-            return Ok(Command::Broadcast(text));
+            let length = argument.ok_or("broadcast needs a text")?.len();
+            return Err(format!(
+                "a text of {length} bytes: expected at most {text_limit}"
+            ));
         }
         _ => {
             let echo: String = line.chars().take(ECHO).collect();

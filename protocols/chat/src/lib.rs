@@ -288,6 +288,7 @@ impl Protocol for Chat {
         command::longest_delivered(limits.text)
     }
 
+    #[inline]
     fn parse<'a>(limits: &Limits, line: &'a str) -> Result<Command<'a>, String> {
         command::parse(line, limits.text)
     }
