@@ -73,6 +73,7 @@ mod storage;
 mod system;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod token;
 
 pub use addresses::Addresses;
 pub use clock::Clock;
@@ -90,3 +91,4 @@ pub use socket::connect;
 pub use stop::{Stop, Stopper};
 pub use storage::Files;
 pub use system::{Events, Poller, Timer};
+pub use token::Token;

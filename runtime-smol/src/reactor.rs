@@ -4,6 +4,7 @@ use crate::alarm::Alarm;
 use crate::sockets::Sockets;
 use chatroom_driver::{
     Change, Driver, Error, Events, Interest, Observer, PollMode, Progress, Readiness, Stop, Timer,
+    Token,
 };
 use chatroom_machine::{Conn, Duration, Instant, ListenerId, Machine};
 use smol::future;
@@ -55,46 +56,6 @@ struct Connection {
     watched: Interest,
 }
 
-/// The source of an event.
-#[derive(Clone, Copy)]
-enum Key {
-    Timer,
-    Stop,
-    Commits,
-    ListenerId(ListenerId),
-    Conn(Conn),
-}
-
-impl Key {
-    // Slots are small, so the highest numbers are free for sources that are not connections.
-    const TIMER: u32 = u32::MAX;
-    const STOP: u32 = u32::MAX - 1;
-    const COMMITS: u32 = u32::MAX - 2;
-    const LISTENERS: u32 = u32::MAX - 3;
-
-    fn value(self) -> u64 {
-        let (high, low) = match self {
-            Self::Timer => (Self::TIMER, 0),
-            Self::Stop => (Self::STOP, 0),
-            Self::Commits => (Self::COMMITS, 0),
-            Self::ListenerId(listener) => (Self::LISTENERS, listener.0.into()),
-            Self::Conn(conn) => (conn.slot() as u32, conn.generation()),
-        };
-        u64::from(high) << 32 | u64::from(low)
-    }
-
-    fn of(value: u64) -> Self {
-        let (high, low) = ((value >> 32) as u32, value as u32);
-        match high {
-            Self::TIMER => Self::Timer,
-            Self::STOP => Self::Stop,
-            Self::COMMITS => Self::Commits,
-            Self::LISTENERS => Self::ListenerId(ListenerId(low as u8)),
-            _ => Self::Conn(Conn::new(high, low)),
-        }
-    }
-}
-
 impl<'a> Reactor<'a> {
     /// Starts to wait for the listeners of `driver`, and for `stop`.
     pub(crate) fn new<M: Machine, O: Observer<M>>(
@@ -102,18 +63,18 @@ impl<'a> Reactor<'a> {
         stop: &'a Stop,
     ) -> Result<Self, Error> {
         let sockets = Sockets::new(stop)?;
-        let timer = sockets.timer(Key::Timer.value());
+        let timer = sockets.timer(Token::Timer.key());
         let timer = timer.map_err(Error::system("create a timer"))?;
         let always = PollMode::Level;
         sockets
-            .add(stop.source(), Key::Stop.value(), Interest::READ, always)
+            .add(stop.source(), Token::Stop.key(), Interest::READ, always)
             .map_err(Error::system("watch for a request to stop"))?;
         let mut listeners = Vec::new();
         for (listener, socket) in driver.listeners() {
             sockets
                 .add(
                     socket,
-                    Key::ListenerId(listener).value(),
+                    Token::Listener(listener).key(),
                     Interest::READ,
                     always,
                 )
@@ -133,7 +94,7 @@ impl<'a> Reactor<'a> {
 
     /// Adds the socket that becomes readable when a commit has ended.
     pub(crate) fn add_commits(&mut self, source: &Arc<UnixStream>) -> Result<(), Error> {
-        let key = Key::Commits.value();
+        let key = Token::Wake.key();
         let added = self
             .sockets
             .add(source, key, Interest::READ, PollMode::Level);
@@ -181,26 +142,26 @@ impl<'a> Reactor<'a> {
             .map_err(Error::system("poll the sockets"))?;
         let mut load = Load::Idle;
         for event in events.iter() {
-            let progress = match Key::of(event.key) {
-                Key::Timer => {
+            let progress = match Token::of(event.key) {
+                Token::Timer => {
                     self.armed = None;
                     continue;
                 }
-                Key::Stop => {
+                Token::Stop => {
                     // The source stays readable, but one request is enough.
-                    let _ = self.sockets.delete(self.stop.source(), Key::Stop.value());
+                    let _ = self.sockets.delete(self.stop.source(), Token::Stop.key());
                     driver.stop();
                     Progress::Over
                 }
-                Key::Commits => {
+                Token::Wake => {
                     // The main loop checks for finished commits after each turn.
                     if let Some(mut ended) = self.commits.as_deref() {
                         let _ = ended.read(&mut [0; 8]);
                     }
                     Progress::Wait
                 }
-                Key::ListenerId(listener) => driver.accept(listener),
-                Key::Conn(conn) => self.serve(driver, conn, event),
+                Token::Listener(listener) => driver.accept(listener),
+                Token::Conn(conn) => self.serve(driver, conn, event),
             };
             load = match progress == Progress::More || load == Load::Busy {
                 true => Load::Busy,
@@ -320,7 +281,7 @@ impl<'a> Reactor<'a> {
         if connection.wanted == connection.watched {
             return true;
         }
-        let (key, wanted) = (Key::Conn(conn).value(), connection.wanted);
+        let (key, wanted) = (Token::Conn(conn).key(), connection.wanted);
         let updated = if connection.watched.is_none() {
             self.sockets
                 .add(&connection.socket, key, wanted, PollMode::Level)
@@ -345,7 +306,7 @@ impl<'a> Reactor<'a> {
         let Some(socket) = self.listeners.get(usize::from(listener.0)) else {
             return;
         };
-        let key = Key::ListenerId(listener).value();
+        let key = Token::Listener(listener).key();
         let interest = if open { Interest::READ } else { Interest::NONE };
         // This cannot fail. Removing the listener and adding it again could, for lack of the same
         // resource that made it pause.

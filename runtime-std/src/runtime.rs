@@ -1,9 +1,9 @@
 //! The threads, and the state that they share under a lock.
 
-use crate::waiting::{BATCH, Token, Waiting, stays, until_readable};
+use crate::waiting::{BATCH, Waiting, stays, until_readable};
 use chatroom_driver::{
     self as driver, Change, Driver, Error, Events, Files, Interest, Observer, Outcome, Progress,
-    Stop,
+    Stop, Token,
 };
 use chatroom_machine::{Conn, Machine};
 use chatroom_machine::{Duration, Instant};
@@ -180,7 +180,9 @@ where
                 match Token::of(event.key) {
                     Token::Timer => state.armed = NEVER,
                     Token::Stop => state.driver.stop(),
-                    Token::ListenerId(listener) => {
+                    // Readers wake it by the timer.
+                    Token::Wake => {}
+                    Token::Listener(listener) => {
                         // The next wait reports any connections that are left.
                         let _ = state.driver.accept(listener);
                     }
@@ -193,7 +195,7 @@ where
         state.ended = true;
         self.stores.notify_one();
         for (listener, _) in state.driver.listeners() {
-            self.waiting.forget(Token::ListenerId(listener));
+            self.waiting.forget(Token::Listener(listener));
         }
         let outcome = state.driver.finish();
         self.settle(&mut state);

@@ -1,7 +1,7 @@
 //! The calls in which threads wait: one for all events of the polling thread, and one for a single
 //! socket.
 
-use chatroom_driver::{Error, Events, Interest, PollMode, Poller, Stop, Timer};
+use chatroom_driver::{Error, Events, Interest, PollMode, Poller, Stop, Timer, Token};
 use chatroom_machine::{Conn, ListenerId};
 use rustix::io::Errno;
 use rustix::net::RecvFlags;
@@ -12,15 +12,6 @@ use std::time::Duration;
 
 /// The maximum number of events per wait.
 pub(crate) const BATCH: usize = 64;
-
-/// The source of an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Token {
-    Timer,
-    Stop,
-    ListenerId(ListenerId),
-    Conn(Conn),
-}
 
 /// The poller of the polling thread. Any thread may add sources to it.
 #[derive(Debug)]
@@ -48,7 +39,7 @@ impl Waiting {
         listener: ListenerId,
         socket: &Arc<TcpListener>,
     ) -> Result<(), Error> {
-        let (key, always) = (Token::ListenerId(listener).key(), PollMode::Level);
+        let (key, always) = (Token::Listener(listener).key(), PollMode::Level);
         self.poller
             .add(socket, key, Interest::READ, always)
             .map_err(Error::system("wait for connections"))
@@ -61,7 +52,7 @@ impl Waiting {
         open: bool,
     ) -> io::Result<()> {
         let interest = if open { Interest::READ } else { Interest::NONE };
-        let (key, always) = (Token::ListenerId(listener).key(), PollMode::Level);
+        let (key, always) = (Token::Listener(listener).key(), PollMode::Level);
         self.poller.modify(socket, key, interest, always)
     }
 
@@ -108,37 +99,6 @@ impl Waiting {
             if !events.is_empty() {
                 return Ok(());
             }
-        }
-    }
-}
-
-impl Token {
-    // Slots are small, so the highest numbers are free for sources that are not connections.
-    const TIMER: u32 = u32::MAX;
-    const STOP: u32 = u32::MAX - 1;
-    const LISTENERS: u32 = u32::MAX - 2;
-
-    fn key(self) -> u64 {
-        let (slot, generation) = match self {
-            Self::Timer => (Self::TIMER, 0),
-            Self::Stop => (Self::STOP, 0),
-            Self::ListenerId(ListenerId(i)) => (Self::LISTENERS, u32::from(i)),
-            Self::Conn(conn) => (
-                u32::try_from(conn.slot()).expect("slots are 32 bits wide"),
-                conn.generation(),
-            ),
-        };
-        u64::from(slot) << 32 | u64::from(generation)
-    }
-
-    pub(crate) fn of(key: u64) -> Self {
-        let slot = (key >> 32) as u32;
-        let generation = (key & u64::from(u32::MAX)) as u32;
-        match slot {
-            Self::TIMER => Self::Timer,
-            Self::STOP => Self::Stop,
-            Self::LISTENERS => Self::ListenerId(ListenerId(generation as u8)),
-            _ => Self::Conn(Conn::new(slot, generation)),
         }
     }
 }
