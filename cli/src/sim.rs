@@ -5,10 +5,13 @@
 //! further commands uses them individually.
 
 use crate::failure::Failure;
+use crate::failures::replay;
+pub use crate::failures::{Failures, report_failure, write_error};
 use crate::input;
 pub use crate::input::duration;
 use crate::output::{print, print_error, print_line};
 use crate::output_format::OutputFormat;
+pub use crate::sweep::range;
 use crate::sweep::{Merge, SweepSeeds};
 use chatroom_sim::failure::Failure as Broken;
 use chatroom_sim::generate::Profile;
@@ -19,25 +22,11 @@ use chatroom_sim::subject::{AnySubject, Subject, judge, record, run_seed, shrink
 use chatroom_sim::trace::Recorder;
 use chatroom_sim::view::Page;
 use clap::{Args, Subcommand};
+use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use std::{fs, io};
-
-/// Returns the command that replays a plan, without the plan's path. `program` is the text before a
-/// command's name, as in `chatroom sim`.
-fn replay(program: &str, subject: &dyn AnySubject) -> String {
-    format!("{program} replay{}", subject.options())
-}
-
-/// Where plans of failing runs are saved.
-#[derive(Debug, Args)]
-pub struct Failures {
-    /// The folder for plans of failing runs.
-    #[arg(long, value_name = "FOLDER", default_value = "sim-failures")]
-    pub failures: PathBuf,
-}
 
 /// Run one seed.
 #[derive(Debug, Args)]
@@ -143,22 +132,6 @@ impl<S: Subject + Args + Sync> Commands<S> {
     }
 }
 
-/// Parses a range of seeds, as in `0..10000`.
-///
-/// # Errors
-/// If `text` is not a range, or the range is empty.
-pub fn range(text: &str) -> Result<Range<u64>, String> {
-    let (from, to) = text
-        .split_once("..")
-        .ok_or("expected two seeds as in 0..10000")?;
-    let read = |text: &str| text.parse::<u64>().map_err(|e| format!("{text:?}: {e}"));
-    let range = read(from)?..read(to)?;
-    if range.is_empty() {
-        return Err("the range is empty".to_owned());
-    }
-    Ok(range)
-}
-
 /// Reads a plan and prints the subject's warnings about it.
 ///
 /// # Errors
@@ -187,49 +160,6 @@ fn invalid_plan(path: &Path, program: &str, error: impl std::fmt::Display) -> Fa
             program
         ),
     )
-}
-
-/// The error for a file that cannot be written.
-#[must_use]
-pub fn write_error(path: &Path, error: &io::Error) -> Failure {
-    Failure::denied(
-        format!("cannot write {}: {error}", path.display()),
-        "give a path that can be written to",
-    )
-}
-
-/// Saves the plan of a failing seed and prints the failure.
-///
-/// # Errors
-/// The plan cannot be saved, or the failure does not recur.
-pub fn report_failure(
-    subject: &dyn AnySubject,
-    program: &str,
-    seed: u64,
-    profile: Profile,
-    folder: &Path,
-) -> Result<ExitCode, Failure> {
-    match Broken::of_seed(
-        subject,
-        seed,
-        profile,
-        Budget::default(),
-        &replay(program, subject),
-    ) {
-        Some(mut broken) => {
-            broken.save(folder).map_err(|e| write_error(folder, &e))?;
-            print_line(&broken)?;
-            let options = subject.options();
-            print_line(format_args!(
-                "full plan: {program} run{options} --seed {seed} --profile {profile} --save FILE"
-            ))?;
-            Ok(ExitCode::FAILURE)
-        }
-        None => Err(Failure::denied(
-            format!("seed {seed} violated a property, but passed when it ran again"),
-            format!("the run is not deterministic: `{program} check-determinism` finds such seeds"),
-        )),
-    }
 }
 
 impl Run {

@@ -2,9 +2,9 @@
 //! them, [`Merge`] combines the reports of all shards.
 
 use crate::failure::Failure;
-use crate::input;
+use crate::failures::{Failures, report_failure};
+use crate::input::{self, duration};
 use crate::output::print_line;
-use crate::sim::{Failures, duration, range, report_failure};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::subject::{AnySubject, sweep_seed};
 use chatroom_sim::sweep::{SEEDS_FOR_ALL_CASES, Sweep, SweepReport};
@@ -386,6 +386,22 @@ fn verdict(mut reports: Vec<ShardReport>) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::FAILURE);
     }
     sum.print_verdict()
+}
+
+/// Parses a range of seeds, as in `0..10000`.
+///
+/// # Errors
+/// If `text` is not a range, or the range is empty.
+pub fn range(text: &str) -> Result<Range<u64>, String> {
+    let (from, to) = text
+        .split_once("..")
+        .ok_or("expected two seeds as in 0..10000")?;
+    let read = |text: &str| text.parse::<u64>().map_err(|e| format!("{text:?}: {e}"));
+    let range = read(from)?..read(to)?;
+    if range.is_empty() {
+        return Err("the range is empty".to_owned());
+    }
+    Ok(range)
 }
 
 #[cfg(test)]

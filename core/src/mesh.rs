@@ -19,7 +19,6 @@ use crate::event::{CloseReason, NodeEvent};
 use crate::frame::Framer;
 use crate::link::{Link, Role, Stream};
 use crate::outputs::Outputs;
-use crate::protocol::Protocol;
 use crate::rng::Rng;
 use crate::send_log::SendLog;
 use crate::slots::Owner;
@@ -186,21 +185,28 @@ pub(crate) struct Mesh {
     unfinished: bool,
 }
 
+/// What links need to know of a protocol: its constants with these names.
+pub(crate) struct Dialect {
+    pub(crate) word: &'static str,
+    pub(crate) version: u32,
+    pub(crate) bytes: bool,
+    pub(crate) resumes: bool,
+}
+
 impl Mesh {
-    pub(crate) fn new<P: Protocol>(config: &Config<P::Options>) -> Self {
-        // Services have witnesses of their own.
-        let stores = !config.ephemeral && !P::VOLUMES.is_empty() && !P::HOSTS;
-        let stores = stores && config.incarnation != 0;
+    /// `has_files` is whether peers are to be witnesses of the age of this server's files.
+    pub(crate) fn new<O>(config: &Config<O>, dialect: &Dialect, has_files: bool) -> Self {
+        let stores = has_files && !config.ephemeral && config.incarnation != 0;
         Self {
             id: config.id,
             servers: config.servers,
             grid: config.grid.clone(),
             clients: config.clients.clone(),
             incarnation: config.incarnation,
-            resumes: P::RESUMES && config.incarnation != 0,
-            word: P::WORD,
-            bytes: P::BYTES,
-            messages: P::VERSION,
+            resumes: dialect.resumes && config.incarnation != 0,
+            word: dialect.word,
+            bytes: dialect.bytes,
+            messages: dialect.version,
             announces_limits: true,
             witness: stores.then(Witness::default),
             times: config.times.clone(),
@@ -221,7 +227,7 @@ impl Mesh {
             lagging: 0,
             up: 0,
             dialled_up: 0,
-            prefix: wire::prefix(P::WORD, config.id),
+            prefix: wire::prefix(dialect.word, config.id),
             ping: wire::ping(config.id),
             rng: Rng::new(config.seed ^ u64::from(config.id).rotate_left(32)),
             left: false,

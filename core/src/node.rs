@@ -12,7 +12,7 @@ use crate::error_code::ErrorCode;
 use crate::event::{CloseReason, NodeEvent};
 use crate::foreign::{self, HTTP_PREFIX};
 use crate::frame::{NoFrame, TooLong, has_valid_lines, trimmed};
-use crate::mesh::{Mesh, Report};
+use crate::mesh::{Dialect, Mesh, Report};
 use crate::outputs::Outputs;
 use crate::protocol::{Context, Protocol, Receipt};
 use crate::refusal::Refusal;
@@ -100,10 +100,18 @@ impl<P: Protocol> Node<P> {
     pub fn new(config: Config<P::Options>) -> Result<Self, ConfigError> {
         const { assert!(wire::is_word(P::WORD), "this word cannot begin messages") };
         Self::check(&config)?;
+        let dialect = Dialect {
+            word: P::WORD,
+            version: P::VERSION,
+            bytes: P::BYTES,
+            resumes: P::RESUMES,
+        };
+        // Services have witnesses of their own.
+        let has_files = !P::VOLUMES.is_empty() && !P::HOSTS;
         Ok(Self {
             id: config.id,
             out: Outputs::new(&config),
-            mesh: Mesh::new::<P>(&config),
+            mesh: Mesh::new(&config, &dialect, has_files),
             clients: Clients::new(
                 &config.limits,
                 P::longest_command(&config.limits),

@@ -2,7 +2,7 @@
 
 use crate::environment::closest;
 use crate::failure::Failure;
-use crate::grid_file::{Source, scalar};
+use crate::source::{Source, scalar};
 use chatroom_agents::{AgentSpec, AgentType, Composition};
 use std::collections::{BTreeMap, BTreeSet};
 use toml::Spanned;

@@ -10,6 +10,7 @@ use crate::failure::Failure;
 use crate::input;
 use crate::serve::Serve;
 use crate::site::Route;
+use crate::source::{Source, scalar};
 use chatroom_agents::{AgentType, Composition};
 use chatroom_core::{MAX_NAME, MAX_SERVERS};
 use chatroom_driver::Remote;
@@ -19,7 +20,6 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 use std::collections::HashMap;
 use std::error::Error;
-use std::fmt::Display;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::Path;
@@ -38,8 +38,6 @@ const NOT_IN_FILE: [&str; 6] = [
 /// Keys of the file and of a server that are not options.
 const TOP_KEYS: [&str; 3] = ["name", "server", "agent"];
 const SERVER_KEYS: [&str; 4] = ["id", "address", "tls-name", "zone"];
-const HINT: &str =
-    "`chatroom grid example 3` prints a valid file, `chatroom serve --help` describes each option";
 
 /// The longest file, in bytes: a kilobyte for each server of the largest grid, four times over.
 const MAX_FILE: usize = 4 << 20;
@@ -72,17 +70,6 @@ struct FileOption {
     option: String,
     values: Vec<String>,
     line: usize,
-}
-
-/// The text of a file, for errors with a line number.
-pub(crate) struct Source<'a> {
-    path: &'a str,
-    text: &'a str,
-    /// The offsets of the line breaks.
-    breaks: Vec<usize>,
-    command: Command,
-    /// Whether to validate each value separately, which is slow but finds the invalid one.
-    checks_each: bool,
 }
 
 /// Parses the name of a grid.
@@ -424,31 +411,6 @@ impl GridFile {
 }
 
 impl Source<'_> {
-    pub(crate) fn line(&self, span: &Range<usize>) -> usize {
-        1 + self.breaks.partition_point(|&at| at < span.start)
-    }
-
-    pub(crate) fn at(&self, line: usize, what: impl Display) -> Failure {
-        Failure::usage(format!("{}:{line}: {what}", self.path), HINT)
-    }
-
-    pub(crate) fn error(&self, span: &Range<usize>, what: impl Display) -> Failure {
-        self.at(self.line(span), what)
-    }
-
-    /// Returns the error for an unexpected value.
-    pub(crate) fn invalid_value(
-        &self,
-        key: &str,
-        value: &toml::Spanned<DeValue<'_>>,
-        expected: impl Display,
-    ) -> Failure {
-        let span = value.span();
-        let written = self.text.get(span.clone()).unwrap_or_default();
-        let shown = written.lines().next().unwrap_or_default();
-        self.error(&span, format!("{key} = {shown}: {expected}"))
-    }
-
     fn server(&self, value: &DeValue<'_>, span: &Range<usize>) -> Result<Server, Failure> {
         let table = value.as_table();
         let table = table.ok_or_else(|| self.error(span, "expected a [[server]] table"))?;
@@ -592,18 +554,6 @@ impl Source<'_> {
             Ok(_) => Ok(values),
             Err(error) => Err(self.invalid_value(option, value, expected(&error))),
         }
-    }
-}
-
-/// Returns a string, integer or boolean as it would be written on the command line.
-pub(crate) fn scalar(value: &DeValue<'_>) -> Option<String> {
-    match value {
-        DeValue::String(text) => Some(text.to_string()),
-        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
-            .ok()
-            .map(|number| number.to_string()),
-        DeValue::Boolean(value) => Some(value.to_string()),
-        DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Array(_) | DeValue::Table(_) => None,
     }
 }
 

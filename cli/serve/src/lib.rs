@@ -68,6 +68,8 @@ pub mod signals;
 #[cfg(unix)]
 mod site;
 #[cfg(unix)]
+mod source;
+#[cfg(unix)]
 mod state;
 #[cfg(unix)]
 mod tapped;

@@ -192,7 +192,8 @@ mod tests {
     #[test]
     fn pushing_many_is_pushing_each() {
         for count in [1, 100, 333] {
-            let (mut many, mut each, log) = (History::default(), History::default(), Log::default());
+            let (mut many, mut each, log) =
+                (History::default(), History::default(), Log::default());
             for peer in 0..(2 * HISTORY / count + 2) as u32 {
                 many.push_times(Notification::Up(peer), count);
                 (0..count).for_each(|_| each.push(Notification::Up(peer)));

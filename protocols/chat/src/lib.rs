@@ -237,7 +237,12 @@ fn announce(history: &mut History, cx: &mut Cx<'_>, sender: u32, conn: Option<Co
         let text = text.into();
         cx.emit(ChatEvent::Delivered { sender, conn, text });
     }
-    notify(history, cx, Notification::delivered(sender, text.len()), text);
+    notify(
+        history,
+        cx,
+        Notification::delivered(sender, text.len()),
+        text,
+    );
 }
 
 /// Sends a line to the current watchers and records it for later ones.

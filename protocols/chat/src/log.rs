@@ -106,7 +106,10 @@ impl Log {
         length: usize,
     ) -> (usize, Option<&'a [u8]>) {
         let mut next = texts.next();
-        let (Some(Block::Outside { pages, len }), true) = (self.blocks.last_mut(), next.is_some_and(|it| it.len() == length)) else {
+        let (Some(Block::Outside { pages, len }), true) = (
+            self.blocks.last_mut(),
+            next.is_some_and(|it| it.len() == length),
+        ) else {
             return (0, next);
         };
         let (mut rest, mut count) = (texts.clone(), 0);

@@ -2,12 +2,13 @@
 //! left undecided. After an election this is the termination protocol, after a total failure it is
 //! recovery, and for a server that comes back it is catching up.
 
-use crate::coordinator::{Kind, Step, Work};
+use crate::coordinator::{Kind, Work};
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};
 use crate::round::Report;
 use crate::rules::{Defect, Rules};
 use crate::servers::Servers;
+use crate::step::Step;
 use crate::transaction::Rank;
 use crate::{Commit, CommitEvent, Cx, send_to};
 use alloc::collections::BTreeMap;

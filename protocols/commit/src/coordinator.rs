@@ -6,6 +6,7 @@ use crate::message::{Message, Mode};
 use crate::round::{PendingRound, Report, Round};
 use crate::rules::{Defect, Rules};
 use crate::servers::Servers;
+use crate::step::Step;
 use crate::transaction::{Op, Rank, Txn};
 use crate::words::OP_OVERHEAD;
 use crate::{Commit, CommitEvent, Cx, ErrorCode, REQUESTS_MAX, ROUND_MAX, send_to};
@@ -68,26 +69,6 @@ pub(crate) enum Kind {
     /// It admits servers that came back; `announced` if one of them announced itself to its masters
     /// as the coordinator.
     Admit { announced: bool },
-}
-
-/// The steps of a task. A step ends once all servers that it waits for have answered and the
-/// coordinator's own record is durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Step {
-    /// It waits for the reports of members.
-    Reports,
-    /// It waits for votes.
-    Votes,
-    /// It waits until servers have the latest playlist.
-    CatchUp,
-    /// It waits for acknowledgements of the pre-commit.
-    PreCommit,
-    /// It waits until the decision is on every disk.
-    Decide,
-    /// It waits until the set of members is on every disk.
-    Install,
-    /// It waits until that set has taken effect at those that were members before.
-    Begin,
 }
 
 /// The coordinator's current task.

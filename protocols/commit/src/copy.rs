@@ -1,11 +1,11 @@
 //! Copying the whole playlist of another server.
 
-use crate::coordinator::Step;
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};
 use crate::playlist::Playlist;
 use crate::round::Round;
 use crate::rules::Rules;
+use crate::step::Step;
 use crate::transaction::Rank;
 use crate::{CloseReason, Commit, Cx, PLAYLIST_MAX};
 use alloc::string::String;

@@ -1,10 +1,10 @@
 //! Actions that wait for the disk. Nothing is sent, or visible to `get`, that a crash could reverse.
 
-use crate::coordinator::Step;
 use crate::message::{Message, Mode};
 use crate::playlist::Playlist;
 use crate::round::{PendingRound, Report, Round};
 use crate::rules::{Defect, Rules};
+use crate::step::Step;
 use crate::transaction::Rank;
 use crate::words::to_line;
 use crate::{Commit, CommitEvent, Cx, HOLD};

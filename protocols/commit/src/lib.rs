@@ -114,6 +114,7 @@ mod playlist;
 mod round;
 mod rules;
 mod servers;
+mod step;
 mod transaction;
 mod words;
 

@@ -1,10 +1,11 @@
 //! Membership: elections, servers that start or come back, and total failure.
 
-use crate::coordinator::{Kind, Origin, Step};
+use crate::coordinator::{Kind, Origin};
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode, Status};
 use crate::rules::{Defect, Rules};
 use crate::servers::Servers;
+use crate::step::Step;
 use crate::transaction::Rank;
 use crate::{CloseReason, Commit, CommitEvent, Cx, ErrorCode, OUTCOME_UNKNOWN, send_to};
 use alloc::collections::BTreeMap;

@@ -338,7 +338,9 @@ impl StateMachine for KeyValue {
         if change.is_some() && command.as_ref().is_some_and(|it| it.len() > max_len) {
             // The length of a word can take more room than its few escapes.
             let text = to_text(line).into_owned().into_bytes();
-            command = command.filter(|_| text.len() > max_len).or(Some(text.into()));
+            command = command
+                .filter(|_| text.len() > max_len)
+                .or(Some(text.into()));
         }
         let length = command.as_deref().unwrap_or(line).len();
         if length > max_len && !(line.starts_with(b"restore ") && length <= max_len + RESTORE_SLACK)
@@ -569,7 +571,10 @@ mod tests {
         let line = format!("put a %00{}", "x".repeat(20));
         let parse = |most| KeyValue::parse_bytes(line.as_bytes(), most);
         assert!(parse(line.len() - 1).is_err());
-        assert_eq!(parse(line.len()), Ok(Request::Command(line.as_bytes().into())));
+        assert_eq!(
+            parse(line.len()),
+            Ok(Request::Command(line.as_bytes().into()))
+        );
         let bytes = format!("put a \n21 \0{}", "x".repeat(20)).into_bytes();
         assert_eq!(parse(bytes.len()), Ok(Request::Command(bytes.into())));
     }

@@ -1,0 +1,60 @@
+//! The text of a grid's file, and errors that point into it.
+
+use crate::failure::Failure;
+use clap::Command;
+use std::fmt::Display;
+use std::ops::Range;
+use toml::de::DeValue;
+
+const HINT: &str =
+    "`chatroom grid example 3` prints a valid file, `chatroom serve --help` describes each option";
+
+/// The text of a file, for errors with a line number.
+pub(crate) struct Source<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) text: &'a str,
+    /// The offsets of the line breaks.
+    pub(crate) breaks: Vec<usize>,
+    pub(crate) command: Command,
+    /// Whether to validate each value separately, which is slow but finds the invalid one.
+    pub(crate) checks_each: bool,
+}
+
+impl Source<'_> {
+    pub(crate) fn line(&self, span: &Range<usize>) -> usize {
+        1 + self.breaks.partition_point(|&at| at < span.start)
+    }
+
+    pub(crate) fn at(&self, line: usize, what: impl Display) -> Failure {
+        Failure::usage(format!("{}:{line}: {what}", self.path), HINT)
+    }
+
+    pub(crate) fn error(&self, span: &Range<usize>, what: impl Display) -> Failure {
+        self.at(self.line(span), what)
+    }
+
+    /// Returns the error for an unexpected value.
+    pub(crate) fn invalid_value(
+        &self,
+        key: &str,
+        value: &toml::Spanned<DeValue<'_>>,
+        expected: impl Display,
+    ) -> Failure {
+        let span = value.span();
+        let written = self.text.get(span.clone()).unwrap_or_default();
+        let shown = written.lines().next().unwrap_or_default();
+        self.error(&span, format!("{key} = {shown}: {expected}"))
+    }
+}
+
+/// Returns a string, integer or boolean as it would be written on the command line.
+pub(crate) fn scalar(value: &DeValue<'_>) -> Option<String> {
+    match value {
+        DeValue::String(text) => Some(text.to_string()),
+        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
+            .ok()
+            .map(|number| number.to_string()),
+        DeValue::Boolean(value) => Some(value.to_string()),
+        DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Array(_) | DeValue::Table(_) => None,
+    }
+}

@@ -1,0 +1,69 @@
+//! Saves and reports runs that violate a property.
+
+use crate::failure::Failure;
+use crate::output::print_line;
+use chatroom_sim::failure::Failure as Broken;
+use chatroom_sim::generate::Profile;
+use chatroom_sim::shrink::Budget;
+use chatroom_sim::subject::AnySubject;
+use clap::Args;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+/// Where plans of failing runs are saved.
+#[derive(Debug, Args)]
+pub struct Failures {
+    /// The folder for plans of failing runs.
+    #[arg(long, value_name = "FOLDER", default_value = "sim-failures")]
+    pub failures: PathBuf,
+}
+
+/// Returns the command that replays a plan, without the plan's path. `program` is the text before a
+/// command's name, as in `chatroom sim`.
+pub(crate) fn replay(program: &str, subject: &dyn AnySubject) -> String {
+    format!("{program} replay{}", subject.options())
+}
+
+/// The error for a file that cannot be written.
+#[must_use]
+pub fn write_error(path: &Path, error: &io::Error) -> Failure {
+    Failure::denied(
+        format!("cannot write {}: {error}", path.display()),
+        "give a path that can be written to",
+    )
+}
+
+/// Saves the plan of a failing seed and prints the failure.
+///
+/// # Errors
+/// The plan cannot be saved, or the failure does not recur.
+pub fn report_failure(
+    subject: &dyn AnySubject,
+    program: &str,
+    seed: u64,
+    profile: Profile,
+    folder: &Path,
+) -> Result<ExitCode, Failure> {
+    match Broken::of_seed(
+        subject,
+        seed,
+        profile,
+        Budget::default(),
+        &replay(program, subject),
+    ) {
+        Some(mut broken) => {
+            broken.save(folder).map_err(|e| write_error(folder, &e))?;
+            print_line(&broken)?;
+            let options = subject.options();
+            print_line(format_args!(
+                "full plan: {program} run{options} --seed {seed} --profile {profile} --save FILE"
+            ))?;
+            Ok(ExitCode::FAILURE)
+        }
+        None => Err(Failure::denied(
+            format!("seed {seed} violated a property, but passed when it ran again"),
+            format!("the run is not deterministic: `{program} check-determinism` finds such seeds"),
+        )),
+    }
+}
