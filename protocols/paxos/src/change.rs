@@ -22,6 +22,17 @@ const TIMEOUT: Duration = Duration::from_millis(2_000);
 /// How long too few members must have a vote before that is reported.
 const VOTES_LOST: Duration = Duration::from_millis(2_000);
 
+/// What events have said about members and votes.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Reported {
+    /// The first slot of the members that were last reported.
+    members: u64,
+    /// Whether it was reported that this server has no vote.
+    no_vote: bool,
+    /// Since when too few of the members that are up have a vote, and whether that was reported.
+    votes_lost: Option<(Instant, bool)>,
+}
+
 /// A membership change that an operator requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum MembershipRequest {
@@ -228,10 +239,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn report_members(&mut self, cx: &mut Cx<'_>) {
         let memberships = &self.state.memberships;
         let (members, since) = (Arc::clone(memberships.latest()), memberships.since());
-        if since == self.members_reported {
+        if since == self.reported.members {
             return;
         }
-        self.members_reported = since;
+        self.reported.members = since;
         cx.emit(PaxosEvent::Members { since, members });
     }
 
@@ -240,12 +251,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let members = self.state.memberships.latest();
         // A server that requests its vote back by itself needs no operator.
         if self.consensus.group().votes(members, self.id) || self.wants_vote() {
-            self.no_vote_reported = false;
-        } else if !self.no_vote_reported
+            self.reported.no_vote = false;
+        } else if !self.reported.no_vote
             && self.consensus.knows_leader()
             && !self.consensus.is_behind()
         {
-            self.no_vote_reported = true;
+            self.reported.no_vote = true;
             let (server, member) = (self.id, members.disk(self.id).is_some());
             cx.emit(PaxosEvent::NoVote { server, member });
         }
@@ -258,7 +269,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             || self.consensus.has_quorum()
             || self.consensus.is_behind()
         {
-            self.votes_lost = None;
+            self.reported.votes_lost = None;
             return;
         }
         let (members, group) = (
@@ -267,12 +278,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         );
         let up: Vec<_> = members.ids().filter(|id| group.disk_of(*id) != 0).collect();
         if up.len() < group.quorum(members) {
-            self.votes_lost = None;
+            self.reported.votes_lost = None;
             return;
         }
         let servers = up.into_iter().filter(|id| !group.votes(members, *id));
         let servers = servers.collect();
-        let (since, reported) = self.votes_lost.get_or_insert((cx.now(), false));
+        let (since, reported) = self.reported.votes_lost.get_or_insert((cx.now(), false));
         // A peer may be about to tell that the members have changed.
         if !*reported && cx.now().since(*since) >= self.times.patience(VOTES_LOST) {
             *reported = true;

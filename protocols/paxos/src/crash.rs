@@ -9,6 +9,7 @@ use crate::value::Value;
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use chatroom_consensus::Output;
 
 /// The steps at which this server is to crash.
 #[derive(Clone, Debug, Default, Hash)]
@@ -40,6 +41,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Ends the server as soon as its output is sent. Until then it handles nothing.
     fn exit(&mut self, cx: &mut Cx<'_>) {
+        self.announcement.release(cx);
         self.crashes.exiting = true;
         cx.shut_down();
     }
@@ -66,7 +68,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Notes that a message is sent to a server, after which this one may have to end.
-    pub(crate) fn crash_after(&mut self, to: u32, message: &PaxosMessage) {
+    fn crash_after(&mut self, to: u32, message: &PaxosMessage) {
         let reaches = |point| self.crashes.points.contains(&point);
         self.crashes.is_due |= if let PaxosMessage::P1b(..) = message {
             reaches(CrashPoint::AfterP1b)
@@ -78,40 +80,34 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         };
     }
 
-    /// Returns the value of a slot, as far as this server knows.
-    pub(crate) fn value_of(&self, slot: u64) -> Option<&Value> {
-        let decided = self.consensus.log().get(slot);
-        let accepted = || { self.consensus.accepted() }.find(|(open, _)| *open == slot);
-        decided.or_else(|| accepted().map(|(_, value)| value))
-    }
-
-    /// Sends a message to every peer that is up. If the server is to crash at this step, and the
-    /// message serves a command of its own clients, sends it only to the given peers, then ends.
-    pub(crate) fn broadcast_or_crash(&mut self, cx: &mut Cx<'_>, message: PaxosMessage) {
-        if self.crashes.points.is_empty() && self.holds(cx, &message) {
-            return;
+    /// Returns whether the server ends instead of carrying out an output. If it is to crash at this step, and
+    /// a message to all serves a command of its own clients, only the given peers get that.
+    #[inline]
+    pub(crate) fn crashes_at(&mut self, cx: &mut Cx<'_>, output: &Output<Value>) -> bool {
+        if self.crashes.points.is_empty() || self.crashes.exiting {
+            return self.crashes.exiting;
         }
-        let message = Message::Paxos(message);
-        let Some(ids) = self.last_receivers(&message) else {
-            return self.broadcast(cx, &message);
-        };
-        let own = self.id;
-        for id in ids.into_iter().filter(|id| *id != own) {
-            self.send(cx, id, &message);
+        if let Output::Send(to, message) = output {
+            self.crash_after(*to, message);
+        } else if let Output::Broadcast(message) = output
+            && let Some(mut ids) = self.last_receivers(message)
+        {
+            ids.remove(&self.id);
+            for id in ids {
+                self.send(cx, id, &Message::Paxos(message.clone()));
+            }
+            self.exit(cx);
         }
-        self.exit(cx);
+        self.crashes.exiting
     }
 
     /// Returns who receives the last message of this server, if it is this one.
-    fn last_receivers(&mut self, message: &Message<'_>) -> Option<BTreeSet<u32>> {
-        if self.crashes.points.is_empty() {
-            return None;
-        }
-        let (step, value) = if let Message::Paxos(PaxosMessage::P1a(..)) = message {
+    fn last_receivers(&mut self, message: &PaxosMessage) -> Option<BTreeSet<u32>> {
+        let (step, value) = if let PaxosMessage::P1a(..) = message {
             (Step::P1a, None)
-        } else if let Message::Paxos(PaxosMessage::P2a(_, _, value)) = message {
+        } else if let PaxosMessage::P2a(_, _, value) = message {
             (Step::P2a, Some(value))
-        } else if let Message::Paxos(PaxosMessage::Decide(_, slot)) = message {
+        } else if let PaxosMessage::Decide(_, slot) = message {
             (Step::Decision, self.value_of(*slot))
         } else {
             return None;

@@ -1,5 +1,6 @@
 //! All defects, planted around the parts that they break: they change what goes in and what comes out.
 
+use crate::journal;
 use crate::message::{Message, PaxosMessage};
 use crate::record::{PaxosRecord, Record};
 use crate::rules::{Defect, Rules};
@@ -8,7 +9,7 @@ use crate::state_machine::{Consistency, Origin, Reply, StateMachine};
 use crate::value::{Entry, Value};
 use crate::{Cx, Paxos};
 use alloc::vec::Vec;
-use chatroom_consensus::{ALPHA, Ballot, InitialQuorum, Members, PAUSE, Quorums};
+use chatroom_consensus::{ALPHA, Ballot, InitialQuorum, Members, Output, PAUSE, Quorums};
 use chatroom_core::Times;
 use chatroom_machine::{Conn, Duration, Instant};
 
@@ -85,8 +86,13 @@ pub(crate) fn rewind<'a>(
 
 /// Around the protocol that decides slots.
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Hands a message to the protocol that decides slots.
-    pub(crate) fn deliver(&mut self, cx: &mut Cx<'_>, peer: u32, mut message: PaxosMessage) {
+    /// Returns what goes into it when a message arrives.
+    pub(crate) fn falsify(
+        &mut self,
+        cx: &mut Cx<'_>,
+        peer: u32,
+        mut message: PaxosMessage,
+    ) -> Option<PaxosMessage> {
         let now = cx.now();
         if let PaxosMessage::P1a(_, from) | PaxosMessage::PreVote(_, from) = &mut message
             && self.rules.breaks(Defect::SnapshotHidden)
@@ -118,10 +124,21 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             let other = (peer + 1) % cx.servers();
             { &mut self.consensus }.handle_message(now, other, message.clone());
         }
-        if self.accepts_stale(cx, peer, &message) {
-            return;
+        (!self.accepts_stale(cx, peer, &message)).then_some(message)
+    }
+
+    /// Returns whether something else was done instead of what comes out of it.
+    pub(crate) fn spoils(&mut self, cx: &mut Cx<'_>, output: &Output<Value>) -> bool {
+        if let Output::Broadcast(message) = output {
+            self.decide_at_once(cx.now(), message);
+        } else if let Output::Store(record) = output
+            && self.reports_early(record)
+        {
+            self.journal.push(cx, record.clone());
+            { &mut self.consensus }.handle_stored(self.journal.take_stored(u64::MAX));
+            return true;
         }
-        self.consensus.handle_message(now, peer, message);
+        matches!(output, Output::Send(to, message) if *to != self.id && self.loses(message))
     }
 
     /// Answers a message whose ballot is too low as if it were not, if that is the defect.
@@ -145,7 +162,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             && self.consensus.log().get(*slot).is_none()
         {
             let record = PaxosRecord::Accepted(*slot, *ballot, value.clone());
-            self.store(cx, &Record::Paxos(record.clone()));
+            journal::store(cx, &Record::Paxos(record.clone()));
             let answer = PaxosMessage::P2b(*ballot, *slot, 1);
             answers.extend(self.consensus.recover(record).then_some(answer));
         }
@@ -157,14 +174,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns whether a message gets lost.
-    pub(crate) fn loses(&self, message: &PaxosMessage) -> bool {
+    fn loses(&self, message: &PaxosMessage) -> bool {
         matches!(message, PaxosMessage::Pvalue(..)) && self.rules.breaks(Defect::AcceptedHidden)
             || matches!(message, PaxosMessage::P2a(..)) && self.rules.breaks(Defect::NotResent)
             || matches!(message, PaxosMessage::Learn(..)) && self.rules.breaks(Defect::NeverLearns)
     }
 
     /// Called when a message is sent to all peers.
-    pub(crate) fn decide_at_once(&mut self, now: Instant, message: &PaxosMessage) {
+    fn decide_at_once(&mut self, now: Instant, message: &PaxosMessage) {
         if let PaxosMessage::P2a(ballot, slot, _) = *message
             && self.rules.breaks(Defect::DecidedAtOnce)
         {
@@ -177,7 +194,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns whether a record is reported as durable before it is.
-    pub(crate) fn reports_early(&self, record: &PaxosRecord) -> bool {
+    fn reports_early(&self, record: &PaxosRecord) -> bool {
         self.rules.breaks(match record {
             PaxosRecord::Promised(ballot) if ballot.server == self.id => Defect::BallotReused,
             PaxosRecord::Promised(_) => Defect::PromiseUnstored,

@@ -6,6 +6,18 @@
 //! clients' commands to the leader, with retries, and applies what was decided. It answers
 //! linearizable reads from its state once it has applied the log as far as the leader requires.
 //!
+//! # The way of a command
+//! | down | file | up again |
+//! | --- | --- | --- |
+//! | a client's line is parsed | `command`; `framing` | the client gets its reply |
+//! | it waits at its server, and is sent to the leader | `requests` | it no longer waits |
+//! | it joins a batch | `proposals`; `state` | the service applies it, once |
+//! | the batch is proposed | `replica` | it is decided |
+//! | servers accept and store it | `chatroom-consensus`, `journal` | a majority has confirmed it |
+//!
+//! `replica` shows each input and output of the consensus to `crash` and `flaws`, which change nothing unless
+//! the lab has armed a crash or a test has planted a defect.
+//!
 //! # Guarantees
 //! No two servers ever learn different values for one slot. A command is applied once on every
 //! server, however often its client or server resends it. What was acknowledged is durable on a
@@ -50,6 +62,7 @@ mod escape;
 mod event;
 mod flaws;
 mod framing;
+mod journal;
 mod key_value;
 mod message;
 mod numbers;
@@ -91,9 +104,10 @@ pub use value::{Entry, Value};
 use crate::announcement::Announcement;
 use crate::audit::Audit;
 use crate::backup::Backup;
-use crate::change::PendingChange;
+use crate::change::{PendingChange, Reported};
 use crate::crash::Crashes;
 use crate::flaws::Electorate;
+use crate::journal::Journal;
 use crate::message::{Message, PaxosMessage};
 use crate::proposals::Proposals;
 use crate::reads::Reads;
@@ -102,7 +116,6 @@ use crate::snapshots::Snapshots;
 use crate::state::State;
 use crate::timers::Timers;
 use crate::value::OVERHEAD;
-use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -164,12 +177,7 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     interval: usize,
     /// The initial members, in force until the log changes them.
     first: Members,
-    /// The first slot of the members that were last reported.
-    members_reported: u64,
-    /// Whether it was reported that this server has no vote.
-    no_vote_reported: bool,
-    /// Since when too few of the members that are up have a vote, and whether that was reported.
-    votes_lost: Option<(Instant, bool)>,
+    reported: Reported,
     /// Whether the server forgets everything when it ends, and then requests its vote back by
     /// itself.
     rejoins: bool,
@@ -177,18 +185,11 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     pending_change: Option<PendingChange>,
     /// Decides the slots of the log.
     consensus: Consensus<Value, Electorate<R>>,
-    /// The numbers of its records that are not durable yet.
-    unsaved: VecDeque<u64>,
+    journal: Journal,
     /// What it is to propose.
     proposals: Proposals,
     announcement: Announcement,
-    /// Whether its disk had records of the log.
-    has_records: bool,
     refusal: Refusal,
-    /// Slots below this one are stored as decided.
-    recorded: u64,
-    /// When that was last stored.
-    recorded_at: Instant,
     state: State<S>,
     snapshots: Snapshots<S>,
     audit: Audit,
@@ -196,8 +197,6 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     reads: Reads,
     timers: Timers,
     backup: Option<Backup<S>>,
-    /// Whether too much waits for its disk.
-    disk_is_full: bool,
     ticks_at: Option<Instant>,
     /// When further answers are given to clients that wait for their turn.
     turns_at: Option<Instant>,
@@ -352,13 +351,11 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
                 },
                 pause: flaws::pause(&options.rules, &config.times),
             }),
-            unsaved: VecDeque::new(),
+            journal: Journal::new(),
             proposals: Proposals::default(),
             announcement: Announcement::default(),
             first: first.clone(),
-            members_reported: 0,
-            no_vote_reported: false,
-            votes_lost: None,
+            reported: Reported::default(),
             rejoins: config.ephemeral,
             pending_change: None,
             framing: options.framing,
@@ -369,10 +366,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             max_command_len: max_command_len(&config.limits),
             knows_bytes: (0..config.servers).map(|id| id == config.id).collect(),
             interval: options.snapshot,
-            has_records: false,
             refusal: Refusal::default(),
-            recorded: 0,
-            recorded_at: Instant::ZERO,
             state: State::new(servers, first),
             snapshots: Snapshots::default(),
             audit: Audit::default(),
@@ -380,7 +374,6 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             reads: Reads::default(),
             timers: Timers::new(),
             backup: None,
-            disk_is_full: false,
             ticks_at: None,
             turns_at: None,
             crashes: Crashes::default(),
@@ -444,7 +437,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             {
                 self.epoch_stored(cx);
             }
-            self.paxos_stored(next);
+            self.consensus.handle_stored(self.journal.take_stored(next));
             self.run(cx);
         }
     }
@@ -543,7 +536,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         if self.crashes.exiting {
             return;
         }
-        self.check_disk(cx);
+        self.consensus.set_disk(self.journal.check_disk(cx));
         self.consensus.update_candidacy(cx.now());
         self.lead_to_crash(cx);
         self.run(cx);
@@ -565,7 +558,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             || self.pending_change.is_some()
             || self.wants_vote()
             || self.consensus.needs_ticks()
-            || self.recorded < self.frontier();
+            || self.journal.recorded < self.frontier();
         if waits && self.ticks_at.is_none() {
             self.ticks_at = Some(cx.now() + TICK);
         }

@@ -9,17 +9,12 @@ use crate::event::PaxosEvent;
 use crate::message::{Message, PaxosMessage};
 use crate::proposals::Proposals;
 use crate::reads::Rounds;
-use crate::record::{PaxosRecord, Record};
+use crate::record::Record;
 use crate::rules::Rules;
 use crate::state_machine::{Reply, StateMachine};
 use crate::value::Value;
-use crate::{Cx, LOG, Paxos, flaws};
-use alloc::vec::Vec;
-use chatroom_consensus::{Disk, Output};
-
-/// How much may wait for this server's disk, in bytes, beside snapshots. Beyond that it accepts
-/// and learns nothing, and does not lead, until half of it is durable.
-const UNSAVED_MAX: usize = 32 << 20;
+use crate::{Cx, Paxos, flaws};
+use chatroom_consensus::Output;
 
 /// The reason to refuse files from which a decided slot is missing.
 const MISSING: &str = "files are missing, because the log refers to a snapshot or to records that \
@@ -30,7 +25,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Does what the protocol that decides slots asks for, and what follows from that.
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>) {
         while let Some(output) = self.consensus.poll() {
-            if !self.crashes.exiting {
+            if !self.crashes_at(cx, &output) && !self.spoils(cx, &output) {
                 self.carry_out(cx, output);
             }
         }
@@ -41,17 +36,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         match output {
             Output::Send(to, message) => self.send_paxos(cx, to, message),
             Output::Broadcast(message) => {
-                self.decide_at_once(cx.now(), &message);
-                self.broadcast_or_crash(cx, message);
-            }
-            Output::Store(record) => {
-                let is_early = self.reports_early(&record);
-                let number = self.store(cx, &Record::Paxos(record));
-                self.unsaved.push_back(number);
-                if is_early {
-                    self.paxos_stored(u64::MAX);
+                if !self.holds(cx, &message) {
+                    self.broadcast(cx, &Message::Paxos(message));
                 }
             }
+            Output::Store(record) => self.journal.push(cx, record),
             Output::SendSnapshot(peer) => self.send_snapshot(cx, peer, 0, 0),
             Output::Decided(slot, value) => {
                 if cx.observes() {
@@ -83,13 +72,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     pub(crate) fn send_paxos(&mut self, cx: &mut Cx<'_>, to: u32, message: PaxosMessage) {
-        self.crash_after(to, &message);
         if to == self.id {
             return self.receive(cx, to, message);
         }
         // The end of an answer whose beginning is still being written.
-        let is_early = matches!(message, PaxosMessage::Tip(_)) && self.snapshots.are_awaited_by(to);
-        if is_early || self.loses(&message) {
+        if matches!(message, PaxosMessage::Tip(_)) && self.snapshots.are_awaited_by(to) {
             return;
         }
         // A server that receives a snapshot goes on with that.
@@ -105,7 +92,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let tells_disk = matches!(message, PaxosMessage::Disk(_));
         let old_route = matches!(message, PaxosMessage::Status(_)).then(|| self.route_to_leader());
-        self.deliver(cx, peer, message);
+        if let Some(message) = self.falsify(cx, peer, message) {
+            self.consensus.handle_message(cx.now(), peer, message);
+        }
         if old_route.is_some_and(|old| old != self.route_to_leader()) {
             self.resend_all(cx);
         }
@@ -114,24 +103,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    pub(crate) fn store(&self, cx: &mut Cx<'_>, record: &Record) -> u64 {
-        let record = match cx.is_ephemeral() {
-            true => Vec::new(),
-            false => record.encode(),
-        };
-        cx.store(LOG, record)
-    }
-
-    /// Called when all records of the log below `next` are durable.
-    pub(crate) fn paxos_stored(&mut self, next: u64) {
-        let count = self.unsaved.partition_point(|number| *number < next);
-        self.unsaved.drain(..count);
-        self.consensus.handle_stored(count);
-    }
-
     /// Applies a record of an earlier incarnation.
     pub(crate) fn recover(&mut self, number: u64, bytes: &[u8]) {
-        let is_first = !core::mem::replace(&mut self.has_records, true);
+        let is_first = !core::mem::replace(&mut self.journal.has_records, true);
         if is_first && number > 0 && !self.snapshots.exist() {
             // Records are discarded only once a snapshot replaces them.
             self.refusal.refuse(MISSING);
@@ -159,7 +133,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 }
             }
         }
-        self.recorded = self.consensus.frontier();
+        self.journal.recorded = self.consensus.frontier();
     }
 
     /// Proposes queued values as far as the window allows.
@@ -179,36 +153,18 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.consensus.handle_tick(cx.now());
         self.run(cx);
         self.send_sums(cx, None);
-        // Nothing waits for this record, so it takes at most a tenth of a slow disk's time.
-        if cx.now().since(self.recorded_at) >= cx.storing_time().times(10) {
-            self.recorded_at = cx.now();
-            self.record_decisions(cx);
+        // The record must not survive a snapshot that it relies on: the values accepted here for the
+        // slots of a peer's snapshot may not be the decided ones.
+        if self.snapshots.are_durable() {
+            self.journal.record_decisions(cx, self.consensus.frontier());
         }
     }
 
-    /// Stores how far slots are decided, so that a restarted server need not learn them again.
-    /// Nothing waits for this record. It must not survive a snapshot that it relies on: the values
-    /// accepted here for the slots of a peer's snapshot may not be the decided ones.
-    fn record_decisions(&mut self, cx: &mut Cx<'_>) {
-        let frontier = self.consensus.frontier();
-        if self.recorded < frontier && self.snapshots.are_durable() {
-            self.recorded = frontier;
-            self.store(cx, &Record::Paxos(PaxosRecord::Decided(frontier)));
-        }
-    }
-
-    /// Updates what is known of the disk.
-    pub(crate) fn check_disk(&mut self, cx: &Cx<'_>) {
-        let max = match self.disk_is_full {
-            true => UNSAVED_MAX / 2,
-            false => UNSAVED_MAX,
-        };
-        self.disk_is_full = cx.unsaved() > max;
-        self.consensus.set_disk(Disk {
-            time: cx.storing_time(),
-            is_full: self.disk_is_full,
-            hangs: cx.disk_hangs(),
-        });
+    /// Returns the value of a slot, as far as this server knows.
+    pub(crate) fn value_of(&self, slot: u64) -> Option<&Value> {
+        let decided = self.consensus.log().get(slot);
+        let accepted = || { self.consensus.accepted() }.find(|(open, _)| *open == slot);
+        decided.or_else(|| accepted().map(|(_, value)| value))
     }
 
     /// Applies the value of the next slot, and sends the replies.

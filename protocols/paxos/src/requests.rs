@@ -9,6 +9,7 @@
 //! Commands are sent again when the leader changes, and after 300 ms, or up to 1.5 s if many wait;
 //! then the pauses double. If the leader is out of reach, a peer forwards them.
 
+use crate::journal;
 use crate::message::Message;
 use crate::record::Record;
 use crate::rules::Rules;
@@ -252,10 +253,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.requests.epoch = self.incarnation.max(self.requests.epoch.saturating_add(1));
         if self.disk == 0 {
             self.disk = self.requests.epoch;
-            self.store(cx, &Record::Disk(self.disk));
+            journal::store(cx, &Record::Disk(self.disk));
         }
         let record = Record::Epoch(self.requests.epoch);
-        self.requests.storing = Some(self.store(cx, &record));
+        self.requests.storing = Some(journal::store(cx, &record));
     }
 
     /// Called once the epoch is durable, and with it the disk's identity.

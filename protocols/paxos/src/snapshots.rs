@@ -9,6 +9,7 @@
 
 use crate::escape::to_text;
 use crate::event::PaxosEvent;
+use crate::journal;
 use crate::message::{Message, PaxosMessage};
 use crate::record::Record;
 use crate::rules::Rules;
@@ -255,16 +256,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// durable too, all earlier records may be discarded.
     fn keep_records(&mut self, cx: &mut Cx<'_>) {
         let slot = self.state.next;
-        let first = self.store(cx, &Record::Epoch(self.requests.epoch));
-        let mut last = self.store(cx, &Record::Disk(self.disk));
+        let first = journal::store(cx, &Record::Epoch(self.requests.epoch));
+        let mut last = journal::store(cx, &Record::Disk(self.disk));
         for record in self
             .consensus
             .records_after(slot)
             .filter(|it| self.keeps(it))
         {
-            last = self.store(cx, &Record::Paxos(record));
+            last = journal::store(cx, &Record::Paxos(record));
         }
-        self.recorded = self.consensus.frontier();
+        self.journal.recorded = self.consensus.frontier();
         self.snapshots.saving = Some(Saving {
             snapshot: Some((None, String::new())),
             last: Some(last),
