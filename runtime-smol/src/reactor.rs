@@ -23,6 +23,11 @@ pub(crate) const TURN: usize = 256;
 /// turn, and an idle one must not wake for nothing.
 const EARLY: Duration = Duration::from_millis(100);
 
+/// Returns whether a timer that is set to `armed` is good for a deadline.
+fn serves(armed: Instant, deadline: Instant) -> bool {
+    (armed..armed + EARLY).contains(&deadline)
+}
+
 /// The result of a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
@@ -128,10 +133,7 @@ impl<'a> Reactor<'a> {
         events: &mut Events,
         until: Option<Instant>,
     ) -> Result<Load, Error> {
-        let is_set = |until| {
-            self.armed
-                .is_some_and(|armed| (armed..armed + EARLY).contains(&until))
-        };
+        let is_set = |until| self.armed.is_some_and(|armed| serves(armed, until));
         if let Some(until) = until.filter(|until| !is_set(*until)) {
             let set = self.timer.set(driver.clock().until(until));
             set.map_err(Error::system("set a timer"))?;
@@ -312,4 +314,18 @@ impl<'a> Reactor<'a> {
         // resource that made it pause.
         let _ = self.sockets.modify(socket, key, interest, PollMode::Level);
     }
+}
+
+#[test]
+fn timer_is_never_late_and_not_much_too_early() {
+    let (armed, early) = (1_000, EARLY.as_micros());
+    let deadlines = [
+        armed - 1,
+        armed,
+        armed + early - 1,
+        armed + early,
+        armed + early + 1,
+    ];
+    let served = deadlines.map(|it| serves(Instant::from_micros(armed), Instant::from_micros(it)));
+    assert_eq!(served, [false, true, true, false, false]);
 }

@@ -10,7 +10,7 @@
 //! system cannot start another thread, the polling thread continues to read from connections
 //! without one, and the listeners pause for a moment at each busy connection that gets none.
 //!
-//! A reader also commits what its input caused, if nothing else waits, so a single record costs no
+//! A reader also commits what its input caused, if that is little, so a single record costs no
 //! thread switch. After 50 ms of that, the polling thread reads from the connection meanwhile.
 //!
 //! Nothing here depends on what is sent over a connection.

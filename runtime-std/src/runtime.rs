@@ -491,3 +491,13 @@ where
         }
     }
 }
+
+#[test]
+fn connection_is_busy_after_events_without_a_pause() {
+    let pause = PAUSE.as_micros();
+    for (apart, busy_after) in [(pause - 1, Some(BUSY)), (pause, None), (pause + 1, None)] {
+        let mut polled = Polled::default();
+        let is_busy = |event: &u32| polled.record(Instant::from_micros(u64::from(*event) * apart));
+        assert_eq!((1..=2 * BUSY).find(is_busy), busy_after);
+    }
+}
