@@ -27,6 +27,18 @@ pub(crate) fn has_newline(bytes: &[u8]) -> bool {
     }
 }
 
+/// Copies the first and the last `N` bytes, which are all of up to twice as many. Returns whether no newline
+/// is among them.
+#[inline(always)]
+pub(crate) fn copy_ends<const N: usize>(from: &[u8], to: &mut [u8]) -> bool {
+    let (Some(&first), Some(&last)) = (from.first_chunk::<N>(), from.last_chunk::<N>()) else {
+        return false;
+    };
+    to[..N].copy_from_slice(&first);
+    to[from.len() - N..][..N].copy_from_slice(&last);
+    !(any(&first) | any(&last))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -352,9 +352,17 @@ impl Protocol for Chat {
                 announce(history, cx, peer, Some(conn), text);
             }
         } else {
-            log.extend(run, |length, count| {
-                history.push_times(Notification::delivered(peer, length), count);
-            });
+            let mut last = 0;
+            while let Some(text) = run.next() {
+                let (length, delivered) = (text.len(), Notification::delivered(peer, text.len()));
+                log.append(text);
+                history.push(delivered);
+                // After two texts of one length, more of them are likely.
+                if core::mem::replace(&mut last, length) == length {
+                    let count = log.fill(length, |free| run.join_into(length, b',', free));
+                    history.push_times(delivered, count);
+                }
+            }
         }
     }
 

@@ -11,7 +11,7 @@
 mod block;
 
 use alloc::vec::Vec;
-use block::Block;
+use block::{Block, Storage};
 use chatroom_machine::{Memory, PAGES_SIZE};
 use core::hash::{Hash, Hasher};
 
@@ -67,65 +67,31 @@ impl Log {
     /// Appends a text.
     #[inline(always)]
     pub(crate) fn append(&mut self, text: &[u8]) {
-        match self.blocks.last_mut() {
-            // Fast path: the comma and the text fit into the last block.
-            Some(block) if self.count > 0 && self.len + (text.len() as u64) < self.capacity => {
-                block.append_after_comma(text);
-                self.len += 1 + text.len() as u64;
+        let write = |free: &mut [u8]| match free.get_mut(..=text.len()) {
+            Some([comma, place @ ..]) => {
+                *comma = b',';
+                place.copy_from_slice(text);
+                1
             }
-            _ => self.append_in_pieces(text),
-        }
-        self.count += 1;
-    }
-
-    /// Appends texts, and tells `appended` of them in order: a length, and how many in a row have it.
-    #[inline]
-    pub(crate) fn extend<'a>(
-        &mut self,
-        texts: &mut (impl Iterator<Item = &'a [u8]> + Clone),
-        mut appended: impl FnMut(usize, usize),
-    ) {
-        let mut next = texts.next();
-        while let Some(first) = next {
-            self.append(first);
-            let count;
-            (count, next) = self.fill_pages(texts, first.len());
-            appended(first.len(), 1 + count);
-        }
-    }
-
-    /// Appends texts for as long as they have this length and fit into a last block that came from outside,
-    /// whose address would otherwise cost a call for each. Returns their number, and the text that is next.
-    ///
-    /// The log is not in the processor's caches, and other writes would queue up behind those to it. So the
-    /// loop changes only local variables.
-    #[inline]
-    fn fill_pages<'a>(
-        &mut self,
-        texts: &mut (impl Iterator<Item = &'a [u8]> + Clone),
-        length: usize,
-    ) -> (usize, Option<&'a [u8]>) {
-        let mut next = texts.next();
-        let (Some(Block::Outside { pages, len }), true) = (
-            self.blocks.last_mut(),
-            next.is_some_and(|it| it.len() == length),
-        ) else {
-            return (0, next);
+            _ => 0,
         };
-        let (mut rest, mut count) = (texts.clone(), 0);
-        for place in pages.bytes_mut()[*len..].chunks_exact_mut(1 + length) {
-            let Some(text) = next.filter(|text| text.len() == length) else {
-                break;
-            };
-            place[0] = b',';
-            place[1..].copy_from_slice(text);
-            (next, count) = (rest.next(), count + 1);
+        if self.fill(text.len(), write) == 0 {
+            self.append_in_pieces(text);
         }
-        *texts = rest;
-        *len += count * (1 + length);
+    }
+
+    /// Appends texts of `length` bytes, unless the log is empty. `write` puts as many as it likes into the
+    /// rest of the last block, each after a comma, and returns their number. So does this.
+    #[inline(always)]
+    pub(crate) fn fill(&mut self, length: usize, write: impl FnOnce(&mut [u8]) -> usize) -> usize {
+        let Some(block) = self.blocks.last_mut() else {
+            return 0;
+        };
+        let count = write(block.free());
+        block.len += count * (1 + length);
         self.len += (count * (1 + length)) as u64;
         self.count += count as u64;
-        (count, next)
+        count
     }
 
     #[cold]
@@ -134,6 +100,7 @@ impl Log {
             self.push(b",");
         }
         self.push(text);
+        self.count += 1;
     }
 
     fn push(&mut self, mut bytes: &[u8]) {
@@ -152,15 +119,17 @@ impl Log {
     }
 
     fn add_block(&mut self) {
-        let heap = |size| Block::Heap(Vec::with_capacity(size));
         let (block, size) = if self.blocks.is_empty() {
             // It grows on demand, since most idle servers hold little.
-            (heap(0), SMALL)
+            (Block::heap(0), SMALL)
         } else if self.capacity < LARGE as u64 {
-            (heap(SMALL), SMALL)
+            (Block::heap(SMALL), SMALL)
         } else {
             let pages = self.memory.and_then(|memory| memory());
-            (pages.map_or_else(|| heap(LARGE), Block::outside), LARGE)
+            (
+                pages.map_or_else(|| Block::heap(LARGE), Block::outside),
+                LARGE,
+            )
         };
         self.blocks.push(block);
         self.capacity += size as u64;
@@ -179,9 +148,12 @@ impl Log {
     pub(crate) fn piece(&self, from: u64, to: u64) -> &[u8] {
         let length = (to - from) as usize;
         match self.blocks.get((from / SMALL as u64) as usize) {
-            Some(Block::Heap(block)) if from < LARGE as u64 => {
+            Some(Block {
+                storage: Storage::Heap(block),
+                len,
+            }) if from < LARGE as u64 => {
                 let at = from as usize % SMALL;
-                &block[at..block.len().min(at + length)]
+                &block[at..(at + length).min(*len)]
             }
             _ => self.large_piece(from, length),
         }
@@ -255,22 +227,31 @@ mod tests {
             texts.extend((0..5 * LARGE / 2 / length).map(|at| vec![at as u8; length]));
             let whole = texts.join(&b',');
             for (memory, run) in [(GIVES, 1), (GIVES, 100), (REFUSES, 100)] {
-                let (mut log, mut seen) = (Log::default(), Vec::new());
+                let (mut log, mut rest) = (Log::default(), texts.iter());
                 log.use_memory(memory);
-                for run in texts.chunks(run) {
-                    log.append(&run[0]);
-                    seen.push(run[0].len());
-                    let mut rest = run[1..].iter().map(Vec::as_slice);
-                    log.extend(&mut rest, |length, count| seen.extend(vec![length; count]));
+                while let Some(text) = rest.next() {
+                    log.append(text);
+                    log.fill(length, |free| {
+                        let places = free.chunks_exact_mut(1 + length).take(run - 1);
+                        let write = |(place, text): (&mut [u8], &Vec<u8>)| {
+                            place.copy_from_slice(&[b",", &text[..]].concat());
+                            1
+                        };
+                        places.zip(&mut rest).map(write).sum()
+                    });
                 }
-                assert!(seen.into_iter().eq(texts.iter().map(Vec::len)));
                 assert_eq!(
                     (log.len(), log.count()),
                     (whole.len() as u64, texts.len() as u64)
                 );
                 assert!(read(&log, 0, log.len()) == whole);
-                assert!(read(&log.clone(), 7, log.len() - 1) == whole[7..whole.len() - 1]);
-                let is_outside = matches!(log.blocks.last(), Some(Block::Outside { .. }));
+                let mut clone = log.clone();
+                clone.append(b"more");
+                assert!(read(&clone, 7, clone.len()) == [&whole[7..], b",more"].concat());
+                let is_outside = matches!(
+                    log.blocks[log.blocks.len() - 1].storage,
+                    Storage::Outside(_)
+                );
                 assert_eq!(is_outside, memory().is_some());
                 assert!(log.capacity < log.len() + LARGE as u64);
             }
@@ -282,7 +263,7 @@ mod tests {
         let mut log = Log::default();
         log.use_memory(|| panic!("a large block"));
         log.append(b"first");
-        assert!(matches!(&log.blocks[..], [Block::Heap(first)] if first.capacity() < 64));
+        assert!(matches!(&log.blocks[0].storage, Storage::Heap(first) if first.capacity() < 64));
         while log.len_with(&[0; 999]) <= LARGE as u64 {
             log.append(&[0; 999]);
             assert!(log.capacity < log.len() + SMALL as u64);

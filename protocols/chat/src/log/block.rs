@@ -1,70 +1,75 @@
 //! A piece of the log, on the heap or in memory from outside.
 
 use alloc::boxed::Box;
+use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::{PAGES_SIZE, Pages};
 use core::fmt;
 
-pub(super) enum Block {
+pub(super) struct Block {
+    pub(super) storage: Storage,
+    /// How many bytes at its start are used.
+    pub(super) len: usize,
+}
+
+pub(super) enum Storage {
+    /// Grows by powers of two if it is too short.
     Heap(Vec<u8>),
-    /// The first `len` bytes are used.
-    Outside {
-        pages: Box<dyn Pages>,
-        len: usize,
-    },
+    Outside(Box<dyn Pages>),
 }
 
 impl Block {
+    /// Returns an empty block with room for `size` bytes.
+    pub(super) fn heap(size: usize) -> Self {
+        let storage = Storage::Heap(vec![0; size]);
+        Self { storage, len: 0 }
+    }
+
     /// Returns an empty block.
     ///
     /// # Panics
     /// If the pages do not have the size that their trait demands.
     pub(super) fn outside(pages: Box<dyn Pages>) -> Self {
         assert_eq!(pages.bytes().len(), PAGES_SIZE, "pages of another size");
-        Self::Outside { pages, len: 0 }
+        let storage = Storage::Outside(pages);
+        Self { storage, len: 0 }
     }
 
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
-        match self {
-            Self::Heap(bytes) => bytes,
-            Self::Outside { pages, len } => &pages.bytes()[..*len],
+        match &self.storage {
+            Storage::Heap(bytes) => &bytes[..self.len],
+            Storage::Outside(pages) => &pages.bytes()[..self.len],
         }
     }
 
-    /// Appends a comma and a text, for which there is room.
+    /// Returns the bytes that are not used yet.
     #[inline(always)]
-    pub(super) fn append_after_comma(&mut self, text: &[u8]) {
-        match self {
-            Self::Heap(block) => {
-                block.push(b',');
-                block.extend_from_slice(text);
-            }
-            Self::Outside { pages, len } => {
-                let place = &mut pages.bytes_mut()[*len..][..=text.len()];
-                place[0] = b',';
-                place[1..].copy_from_slice(text);
-                *len += place.len();
-            }
+    pub(super) fn free(&mut self) -> &mut [u8] {
+        match &mut self.storage {
+            Storage::Heap(bytes) => &mut bytes[self.len..],
+            Storage::Outside(pages) => &mut pages.bytes_mut()[self.len..],
         }
     }
 
-    /// Appends bytes for which there is room.
+    /// Appends bytes for which the log has room in this block.
     pub(super) fn append(&mut self, bytes: &[u8]) {
-        match self {
-            Self::Heap(block) => block.extend_from_slice(bytes),
-            Self::Outside { pages, len } => {
-                pages.bytes_mut()[*len..][..bytes.len()].copy_from_slice(bytes);
-                *len += bytes.len();
-            }
+        let end = self.len + bytes.len();
+        if let Storage::Heap(heap) = &mut self.storage
+            && heap.len() < end
+        {
+            heap.resize(end.next_power_of_two(), 0);
         }
+        self.free()[..bytes.len()].copy_from_slice(bytes);
+        self.len = end;
     }
 }
 
 /// A clone is on the heap.
 impl Clone for Block {
     fn clone(&self) -> Self {
-        Self::Heap(self.bytes().to_vec())
+        let (storage, len) = (Storage::Heap(self.bytes().to_vec()), self.len);
+        Self { storage, len }
     }
 }
 

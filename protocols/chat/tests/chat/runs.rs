@@ -59,7 +59,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
     #[test]
     fn reads_of_any_size_have_the_effect_of_single_lines(
-        lines in prop::collection::vec(line(), 1..150),
+        // Messages of one length take a way of their own.
+        lines in prop::collection::vec((line(), prop_oneof![3 => Just(1), 1 => 2..6usize]), 1..100),
         size in prop_oneof![20..300usize, 300..100_000usize],
         log in prop_oneof![Just(1u64 << 30), 1..20_000u64],
         // An `ack` is due after an eighth of this.
@@ -67,6 +68,7 @@ proptest! {
         observe: bool,
         is_watched: bool,
     ) {
+        let lines = Vec::from_iter(lines.into_iter().flat_map(|(line, times)| vec![line; times]));
         let mut config = Config::new(0, 4);
         (config.incarnation, config.observe, config.protocol.log) = (70, observe, log);
         (config.limits.text, config.limits.high_water, config.limits.lag) = (100, 1000, lag);
