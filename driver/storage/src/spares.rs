@@ -10,6 +10,7 @@ use crate::disk::Disk;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec;
+use alloc::vec::Vec;
 
 /// How many are kept. Further files are removed.
 const MAX_SPARES: usize = 4;
@@ -22,6 +23,8 @@ pub(crate) struct Spares {
     files: VecDeque<Spare>,
     /// How many bytes are due to be erased.
     due: u64,
+    /// The largest piece so far. It is never written to, so it need not be cleared again.
+    zeros: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -74,7 +77,10 @@ impl Spares {
         self.due = 0;
         if let Some(spare) = self.files.iter_mut().find(|spare| !spare.is_erased()) {
             let piece = piece.min(spare.length - spare.erased);
-            disk.write(&spare.name, spare.erased, &vec![0; piece as usize])?;
+            if self.zeros.len() < piece as usize {
+                self.zeros = vec![0; piece as usize];
+            }
+            disk.write(&spare.name, spare.erased, &self.zeros[..piece as usize])?;
             disk.sync(&spare.name)?;
             spare.erased += piece;
         }

@@ -144,16 +144,14 @@ impl Log {
         }
     }
 
-    /// Returns the first contiguous piece of the bytes in `from..to`.
+    /// Returns the first contiguous piece of the bytes in `from..to`, which the log must have.
     pub(crate) fn piece(&self, from: u64, to: u64) -> &[u8] {
         let length = (to - from) as usize;
-        match self.blocks.get((from / SMALL as u64) as usize) {
-            Some(Block {
-                storage: Storage::Heap(block),
-                len,
-            }) if from < LARGE as u64 => {
+        let block = self.blocks.get((from / SMALL as u64) as usize);
+        match block.map(|block| &block.storage) {
+            Some(Storage::Heap(block)) if from < LARGE as u64 => {
                 let at = from as usize % SMALL;
-                &block[at..(at + length).min(*len)]
+                &block[at..block.len().min(at + length)]
             }
             _ => self.large_piece(from, length),
         }

@@ -11,12 +11,18 @@ use alloc::vec::Vec;
 
 /// Returns whether all bytes are of a kind. A piece of a fixed length, without an early exit, takes a few
 /// vector instructions; the last one overlaps, so that no bytes are left to a slow loop.
-#[inline]
+#[inline(always)]
 fn are_all(bytes: &[u8], is: impl Fn(u8) -> bool) -> bool {
-    let holds = |piece: &[u8; 16]| piece.iter().fold(true, |all, byte| all & is(*byte));
-    match bytes.last_chunk() {
-        Some(last) => holds(last) && bytes.as_chunks().0.iter().all(holds),
-        None => bytes.iter().all(|byte| is(*byte)),
+    #[inline(always)]
+    fn in_pieces<const N: usize>(bytes: &[u8], is: impl Fn(u8) -> bool) -> bool {
+        let holds = |piece: &[u8; N]| piece.iter().fold(true, |all, byte| all & is(*byte));
+        let (pieces, rest) = bytes.as_chunks();
+        pieces.iter().all(holds) && (rest.is_empty() || bytes.last_chunk().is_some_and(holds))
+    }
+    match bytes.len() {
+        64.. => in_pieces::<64>(bytes, is),
+        16.. => in_pieces::<16>(bytes, is),
+        _ => bytes.iter().all(|byte| is(*byte)),
     }
 }
 
@@ -52,18 +58,22 @@ fn split_bytes(mut rest: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Parses a word, and removes it and the space behind it.
-#[inline]
+#[inline(always)]
 pub(crate) fn next_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    // One comparison for each byte of a usual word: the space and the newline are below the `%`.
+    let end = bytes.iter().position(|byte| *byte <= b'%')?;
+    if let (word, [b' ', rest @ ..]) = bytes.split_at(end) {
+        *bytes = rest;
+        return Some(word.into());
+    }
+    next_rare_word(bytes)
+}
+
+fn next_rare_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     let Some(rest) = bytes.strip_prefix(b"\n") else {
-        // One pass over a usual word.
-        let end = bytes.iter().position(|byte| matches!(byte, b' ' | b'%'))?;
-        if let (word, [b' ', rest @ ..]) = bytes.split_at(end) {
-            *bytes = rest;
-            return Some(word.into());
-        }
         let (word, rest) = split_word(bytes)?;
         *bytes = rest;
-        return replace_escapes(word).map(Cow::Owned);
+        return unescape(word);
     };
     let (word, rest) = split_bytes(rest)?;
     *bytes = rest.strip_prefix(b" ")?;

@@ -58,6 +58,9 @@ impl Framing {
             let frame = S::frame(text);
             cx.reply(client, format!("{}-", frame.len()).as_bytes());
             cx.reply(client, &frame);
+        } else if self == Self::Lines && text == "ok" {
+            // Most replies of a busy store, in one call.
+            cx.reply(client, b"ok\n");
         } else if self == Self::Lines {
             cx.reply(client, text.as_bytes());
             cx.reply(client, b"\n");

@@ -68,13 +68,19 @@ enum Change<'a> {
 impl<'a> Change<'a> {
     #[inline(always)]
     fn parse(command: &'a [u8]) -> Option<Self> {
+        if let Some(mut rest) = command.strip_prefix(b"put ") {
+            let (key, value) = (next_word(&mut rest)?, last_word(rest)?);
+            return if key.is_empty() {
+                None
+            } else {
+                Some(Self::Put(key, value))
+            };
+        }
         let (name, mut rest) = split_word(command)?;
         let rest = &mut rest;
-        let is_key = |key: &Cow<'_, [u8]>| !key.is_empty();
         match name {
-            b"put" => Some(Self::Put(next_word(rest).filter(is_key)?, last_word(rest)?)),
             b"cas" => {
-                let key = next_word(rest).filter(is_key)?;
+                let key = next_word(rest).filter(|key| !key.is_empty())?;
                 let old = match rest.strip_prefix(b"- ") {
                     Some(new) => {
                         *rest = new;

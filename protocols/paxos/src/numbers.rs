@@ -29,9 +29,18 @@ pub(crate) fn number(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Appends a number and a space.
+#[inline]
 pub(crate) fn push_number(out: &mut Vec<u8>, number: u64) {
-    let (digits, first) = digits(number);
-    out.extend_from_slice(&digits[first..]);
+    let digit = |place: u64| b'0' + (number / place % 10) as u8;
+    // The usual lengths of commands need no loop and no call.
+    match number {
+        10..100 => out.extend_from_slice(&[digit(10), digit(1), b' ']),
+        100..1_000 => out.extend_from_slice(&[digit(100), digit(10), digit(1), b' ']),
+        _ => {
+            let (digits, first) = digits(number);
+            out.extend_from_slice(&digits[first..]);
+        }
+    }
 }
 
 /// Appends a number and a space to a text.
@@ -45,10 +54,37 @@ pub(crate) fn push_number_text(text: &mut String, number: u64) {
 fn digits(mut number: u64) -> ([u8; 21], usize) {
     let mut digits = [b' '; 21];
     let mut first = digits.len() - 1;
+    // Each division waits for the one before it, so the long numbers of epochs are split into few parts.
+    while number >= 10_000 {
+        let part = (number % 10_000) as u16;
+        (number, first) = (number / 10_000, first - 4);
+        let part = [part / 1_000, part / 100 % 10, part / 10 % 10, part % 10];
+        digits[first..][..4].copy_from_slice(&part.map(|digit| b'0' + digit as u8));
+    }
     while number > 0 || first == digits.len() - 1 {
         first -= 1;
         digits[first] = b'0' + (number % 10) as u8;
         number /= 10;
     }
     (digits, first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_of_every_length_round_trip() {
+        let powers = (0..20).map(|power| 10u64.pow(power));
+        for value in powers
+            .flat_map(|it| [it - 1, it, it + it / 3])
+            .chain([u64::MAX])
+        {
+            let mut bytes = Vec::new();
+            push_number(&mut bytes, value);
+            assert_eq!(bytes, alloc::format!("{value} ").as_bytes());
+            assert_eq!(number(&mut &bytes[..]), Some(value));
+        }
+        assert_eq!(number(&mut &b"18446744073709551616 "[..]), None);
+    }
 }

@@ -166,10 +166,7 @@ impl Requests {
     }
 
     fn position(&self, number: u64) -> Result<usize, usize> {
-        match self.pending.front() {
-            Some(first) if first.number == number => Ok(0),
-            _ => self.pending.binary_search_by_key(&number, |it| it.number),
-        }
+        self.pending.binary_search_by_key(&number, |it| it.number)
     }
 
     /// Adds a command of a client.
@@ -193,8 +190,10 @@ impl Requests {
 
     /// Removes a command. Returns the client that sent it, if it was still pending.
     pub(crate) fn remove(&mut self, number: u64) -> Option<Conn> {
-        let index = self.position(number).ok()?;
-        let Pending { client, length, .. } = self.pending.remove(index)?;
+        let Pending { client, length, .. } = match self.pending.front()?.number == number {
+            true => self.pending.pop_front()?,
+            false => self.pending.remove(self.position(number).ok()?)?,
+        };
         self.size -= length + OVERHEAD;
         self.last_resend.reset();
         self.commands
