@@ -5,6 +5,7 @@ use crate::agent::{Address, Origin, Place};
 use crate::codec::Write;
 use crate::letter::{Entry, Letter, Party, Position, RESEND};
 use crate::parcel::{Content, Parcel};
+use crate::state::Text;
 use crate::window::{Window, find};
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,8 +39,14 @@ const WITH_LEADER: u64 = 16;
 /// What a client is sent: nothing if an agent has no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
-    Text(Option<Vec<u8>>),
+    Text(Option<Text>),
     Error(ErrorCode, String),
+}
+
+impl Reply {
+    pub(crate) fn text(text: impl Into<Vec<u8>>) -> Self {
+        Self::Text(Some(Text::Owned(text.into())))
+    }
 }
 
 /// What clients may be sent now, each after the number of its request.
@@ -116,8 +123,11 @@ impl Stream {
 
     /// Removes the message of a request, and returns its length.
     fn remove(&mut self, request: u64) -> Option<usize> {
-        let at = find(&self.waiting, request, |it| it.request)?;
-        let (_, length) = self.waiting.remove(at)?.text;
+        let removed = match find(&self.waiting, request, |it| it.request)? {
+            0 => self.waiting.pop_front(),
+            at => self.waiting.remove(at),
+        };
+        let (_, length) = removed?.text;
         match self.waiting.front() {
             None => (self.texts, self.dropped) = (Vec::new(), 0),
             Some(first) => {
@@ -207,7 +217,7 @@ impl Gateway {
     /// Does the same for an answer that needs no log. Returns the number of the request too.
     pub(crate) fn answer(&mut self, conn: Conn, text: Vec<u8>) -> (u64, Replies) {
         let request = self.begin(Some(conn), None);
-        (request, self.complete(request, Reply::Text(Some(text))))
+        (request, self.complete(request, Reply::text(text)))
     }
 
     pub(crate) fn refuse(&mut self, conn: Conn, code: ErrorCode, why: String) -> Replies {
@@ -330,7 +340,7 @@ impl Gateway {
     }
 
     /// Handles answers, each after the incarnation and the number of its request.
-    pub(crate) fn handle_answers(&mut self, answers: Vec<(u64, u64, Option<Vec<u8>>)>) -> Replies {
+    pub(crate) fn handle_answers(&mut self, answers: Vec<(u64, u64, Option<Text>)>) -> Replies {
         let mut sends = Vec::with_capacity(answers.len());
         for (incarnation, request, text) in answers {
             if incarnation == self.incarnation {
@@ -392,11 +402,18 @@ impl Gateway {
         let Some(client) = self.clients.get_mut(&conn) else {
             return self.requests.remove(request);
         };
-        let is_answer = reply != Reply::Text(None);
+        let is_answer = !matches!(reply, Reply::Text(None));
         if is_answer {
             self.requests.remove(request);
         }
-        if let Some(at) = find(&client.replies, request, |it| it.0) {
+        // Usually the oldest request is answered, and the next one is not yet.
+        if is_answer
+            && client.replies.front().is_some_and(|it| it.0 == request)
+            && client.replies.get(1).is_none_or(|it| it.1.is_none())
+        {
+            client.replies.pop_front();
+            sends.push((conn, request, reply));
+        } else if let Some(at) = find(&client.replies, request, |it| it.0) {
             client.replies[at].1 = Some(reply);
             if !is_answer {
                 client.unanswered.push_back(request);

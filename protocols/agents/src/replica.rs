@@ -13,7 +13,7 @@ use crate::keys::{GroupId, mix};
 use crate::letter::{Entry, Letter, Mail, Party, Position, RESEND};
 use crate::parcel::{Content, Parcel};
 use crate::proposals::Proposals;
-use crate::state::{ALL, Effects, Scope, State, place};
+use crate::state::{ALL, Effects, Scope, State, Text, place};
 use crate::table::{Chain, TABLE};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -90,7 +90,7 @@ pub(crate) struct Wishes {
     /// What to store, in order.
     pub(crate) records: Vec<(usize, ToStore)>,
     /// Answers to clients of this server.
-    pub(crate) answers: Vec<(u64, u64, Option<Vec<u8>>)>,
+    pub(crate) answers: Vec<(u64, u64, Option<Text>)>,
     pub(crate) events: Vec<AgentsEvent>,
     /// Groups whose replica has skipped messages, because it has installed a snapshot.
     pub(crate) skipped: Vec<usize>,

@@ -233,8 +233,9 @@ impl Agents {
             }
             Content::Answer(from, at, after, mail) => {
                 if self.gateway.receive(from, (at, after), &mut parcels)
-                    && let Some(answer) = mail.into_answer()
+                    && let Some((incarnation, request, text)) = mail.into_answer()
                 {
+                    let answer = (incarnation, request, text.map(Into::into));
                     let replies = self.gateway.handle_answers([answer].into());
                     self.reply(cx, replies);
                 }
@@ -260,7 +261,7 @@ impl Agents {
                     sender: self.gateway.sender(request),
                     is_error: matches!(reply, Reply::Error(..)),
                     text: match &reply {
-                        Reply::Text(text) => text.clone().unwrap_or_default(),
+                        Reply::Text(text) => text.as_deref().unwrap_or_default().into(),
                         Reply::Error(_, why) => why.clone().into(),
                     },
                 };
@@ -272,7 +273,7 @@ impl Agents {
                         send(cx, &mut lines);
                     }
                     lines.0 = Some(client);
-                    lines.1.extend(text);
+                    lines.1.extend_from_slice(&text);
                     lines.1.push(b'\n');
                 }
                 Reply::Text(None) => {}
@@ -907,7 +908,7 @@ impl Protocol for Agents {
             self.describe(),
             cx.readiness(self)
         );
-        let replies = self.gateway.reply(client, Reply::Text(Some(line.into())));
+        let replies = self.gateway.reply(client, Reply::text(line));
         self.reply(cx, replies);
     }
 

@@ -17,6 +17,7 @@ use crate::letter::{Entry, Letter, Mail, Party, Position};
 use crate::settings::{Orders, Settings};
 use crate::table::{Group, Listed};
 use crate::trace;
+use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -104,7 +105,7 @@ pub(crate) struct Effects {
     pub(crate) server: u32,
     /// Answers to the messages of its clients, after its incarnation and the request. Each server with a
     /// replica applies the log itself, so these need not be sent.
-    pub(crate) answers: Vec<(u64, u64, Option<Vec<u8>>)>,
+    pub(crate) answers: Vec<(u64, u64, Option<Text>)>,
     /// The agents whose messages took effect, each with their epoch.
     pub(crate) took: BTreeSet<(u16, Party, u64)>,
     /// To whom there is something new to send.
@@ -411,7 +412,9 @@ impl State {
         };
         match steady {
             Some((server, incarnation, request)) if server == effects.server => {
-                effects.answers.push((incarnation, request, answer));
+                effects
+                    .answers
+                    .push((incarnation, request, answer.map(to_keep)));
             }
             None if is_client(sender) => self.answer(id, sender, answer, effects),
             Some(_) | None => {}
@@ -695,6 +698,17 @@ pub(crate) fn read(
         Output::Send(..) | Output::Wake(..) => None,
     });
     answers.reduce(|lines, line| [lines, line].join(&b'\n'))
+}
+
+/// An answer on its way to a client.
+pub(crate) type Text = Cow<'static, [u8]>;
+
+/// Frees the usual answer at once: allocators are slow when hundreds of tiny blocks wait together.
+fn to_keep(answer: Vec<u8>) -> Text {
+    match answer == b"ok" {
+        true => Cow::Borrowed(b"ok"),
+        false => Cow::Owned(answer),
+    }
 }
 
 #[cfg(test)]

@@ -150,8 +150,8 @@ impl Log {
         let block = self.blocks.get((from / SMALL as u64) as usize);
         match block.map(|block| &block.storage) {
             Some(Storage::Heap(block)) if from < LARGE as u64 => {
-                let at = from as usize % SMALL;
-                &block[at..block.len().min(at + length)]
+                let rest = &block[from as usize % SMALL..];
+                &rest[..length.min(rest.len())]
             }
             _ => self.large_piece(from, length),
         }

@@ -118,7 +118,7 @@ impl Agents {
             }
         };
         let reply = match answer {
-            Ok(text) => Reply::Text(Some(text.into())),
+            Ok(text) => Reply::text(text),
             Err((code, why)) => Reply::Error(code, why),
         };
         let replies = self.gateway.reply(client, reply);
