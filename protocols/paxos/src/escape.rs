@@ -42,9 +42,14 @@ pub(crate) fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// A single hyphen as a word of bytes. A bare `-` may have a special meaning.
 pub(crate) const HYPHEN: &[u8] = b"\n1 -";
 
+/// A word of up to so many bytes gets no length unless it needs one. So no word with its space takes more than
+/// a quarter more room than as text, and the snapshot of a full store fits into a record.
+const SHORT: usize = 16;
+
 /// Appends a word, without `%XX`.
 pub(crate) fn push_word(word: &[u8], out: &mut Vec<u8>) {
-    if !is_plain(word) {
+    let is_text = is_plain(word) || word.len() <= SHORT && count_escaped(word) == word.len();
+    if !is_text {
         out.push(b'\n');
         push_number(out, word.len() as u64);
     }
@@ -224,6 +229,18 @@ mod tests {
         assert_eq!(unescape(b"%2D%2d").as_deref(), Some(&b"--"[..]));
         for wrong in ["%", "a%2", "%+1", "%xy", "%\u{e4}"] {
             assert_eq!(unescape(wrong.as_bytes()), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn word_takes_at_most_a_quarter_more_room_than_as_text() {
+        for first in [" ", "\u{e4}"] {
+            for more in 0..120 {
+                let (word, mut out) = (String::from(first) + &"x".repeat(more), vec![]);
+                push_word(word.as_bytes(), &mut out);
+                let text = escaped_len(word.as_bytes());
+                assert!(4 * (out.len() + 1) <= 5 * (text + 1), "{word:?}");
+            }
         }
     }
 
