@@ -56,7 +56,7 @@ impl<'a> Run<'a> {
     /// Takes messages for as long as they have `length` bytes and fit into `out`, and writes each there after
     /// a `separator`. Returns their number. What follows them in `out` may be overwritten.
     ///
-    /// This checks a message while it copies it, with a third of the instructions.
+    /// This checks a message while it copies it, which is faster than iterating.
     pub fn join_into(&mut self, length: usize, separator: u8, out: &mut [u8]) -> usize {
         match length {
             _ if !(1..=self.longest).contains(&length) => 0,

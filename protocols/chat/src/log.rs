@@ -243,6 +243,7 @@ mod tests {
                     (whole.len() as u64, texts.len() as u64)
                 );
                 assert!(read(&log, 0, log.len()) == whole);
+                assert!(read(&log.clone(), 7, log.len() - 1) == whole[7..whole.len() - 1]);
                 let mut clone = log.clone();
                 clone.append(b"more");
                 assert!(read(&clone, 7, clone.len()) == [&whole[7..], b",more"].concat());

@@ -134,6 +134,10 @@ mod tests {
             (b"cas 1-a - 1--", b"cas a - \n1 -"),
             (b"@5 1 get 2-%\xff", b"@5 1 get \n2 %\xff"),
             (b"scan 0- 1-a", b"scan  a"),
+            (
+                b"put a 17-seventeen letters",
+                b"put a \n17 seventeen letters",
+            ),
             (b"", b""),
         ] {
             assert_eq!(decode(frame).as_deref(), Ok(read));
