@@ -1,6 +1,7 @@
 //! A directory for a machine's files that belongs to one process.
 
 use crate::error::{DiskError, Error};
+use crate::open_file::OpenFile;
 use crate::predecessor;
 use chatroom_storage::Disk;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
@@ -8,7 +9,6 @@ use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// A file that contains the id of the process. Earlier releases lock this file alone.
@@ -18,9 +18,6 @@ const LOCK: &str = "lock";
 const ADDRESSES: &str = "addresses";
 /// The maximum number of files that are kept open. One per volume would be enough.
 const MAX_OPEN: usize = 16;
-/// Up to so many bytes that end in zeros are written a page at a time.
-const BY_PAGES_MAX: usize = 128 << 10;
-const PAGE: usize = 4 << 10;
 
 /// A directory that this process has locked, with every file that it writes there.
 ///
@@ -31,7 +28,7 @@ pub struct Directory {
     /// Locks are released when files are closed, which also happens if the process is killed.
     handle: File,
     _lock: File,
-    open: BTreeMap<String, File>,
+    open: BTreeMap<String, OpenFile>,
 }
 
 /// Returns a function for `map_err` that names the operation and its file.
@@ -134,25 +131,26 @@ impl Directory {
         &mut self,
         operation: &'static str,
         name: &str,
-        call: impl FnOnce(&File) -> io::Result<T>,
+        call: impl FnOnce(&mut OpenFile) -> io::Result<T>,
     ) -> Result<T, DiskError> {
         let at = || self.path.join(name);
-        if !self.open.contains_key(name) {
-            let flags = OFlags::WRONLY | OFlags::CREATE;
-            let file = open(&self.handle, name, flags).map_err(failed("open", at()))?;
-            // It may be in another directory too, as after `cp -l`. Or its last owner is ending, and has
-            // released the directory first.
-            let locked = predecessor::retry(|| file.try_lock(), is_locked);
-            if locked.is_err_and(|error| is_locked(&error)) {
-                let cause = io::Error::new(ErrorKind::WouldBlock, "another server writes to it");
-                return Err(DiskError::new("use", at(), cause));
-            }
-            if self.open.len() >= MAX_OPEN {
-                self.open.clear();
-            }
-            self.open.insert(name.to_owned(), file);
+        if let Some(file) = self.open.get_mut(name) {
+            return call(file).map_err(|cause| failed(operation, at())(cause));
         }
-        call(&self.open[name]).map_err(|cause| failed(operation, at())(cause))
+        let flags = OFlags::RDWR | OFlags::CREATE;
+        let file = open(&self.handle, name, flags).map_err(failed("open", at()))?;
+        // It may be in another directory too, as after `cp -l`. Or its last owner is ending, and has
+        // released the directory first.
+        let locked = predecessor::retry(|| file.try_lock(), is_locked);
+        if locked.is_err_and(|error| is_locked(&error)) {
+            let cause = io::Error::new(ErrorKind::WouldBlock, "another server writes to it");
+            return Err(DiskError::new("use", at(), cause));
+        }
+        if self.open.len() >= MAX_OPEN {
+            self.open.clear();
+        }
+        self.open.insert(name.to_owned(), OpenFile::new(file));
+        self.with_file(operation, name, call)
     }
 }
 
@@ -183,24 +181,11 @@ impl Disk for Directory {
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.with_file("write to", name, |file| match bytes {
-            // Linux caches what one call writes as a unit, and each later sync of a part goes through all
-            // of it: 4 µs for the zeros ahead of small batches.
-            [.., 0] if bytes.len() <= BY_PAGES_MAX => {
-                let (head, pages) = bytes.split_at(bytes.len().min(PAGE - offset as usize % PAGE));
-                let mut at = offset;
-                for piece in [head].into_iter().chain(pages.chunks(PAGE)) {
-                    file.write_all_at(piece, at)?;
-                    at += piece.len() as u64;
-                }
-                Ok(())
-            }
-            _ => file.write_all_at(bytes, offset),
-        })
+        self.with_file("write to", name, |file| file.write(offset, bytes))
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        self.with_file("sync", name, File::sync_data)
+        self.with_file("sync", name, |file| file.sync())
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {

@@ -48,6 +48,7 @@ mod error;
 mod lingering;
 mod memory;
 mod observer;
+mod open_file;
 mod os;
 mod poller;
 mod predecessor;
