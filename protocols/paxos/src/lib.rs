@@ -64,6 +64,7 @@ mod flaws;
 mod framing;
 mod journal;
 mod key_value;
+mod line;
 mod message;
 mod numbers;
 mod options;

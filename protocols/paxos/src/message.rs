@@ -2,12 +2,12 @@
 //! any bytes.
 
 use crate::escape::split_word;
-use crate::value::{Entries, Value, encode};
+use crate::line::{Field, line};
+use crate::numbers::whole_number;
+use crate::value::{Entries, Value};
 use alloc::vec::Vec;
 use chatroom_consensus::{Ballot, Status};
 use chatroom_core::CloseReason;
-use core::fmt;
-use core::str::FromStr;
 
 /// A message of the protocol that decides slots.
 pub(crate) type PaxosMessage = chatroom_consensus::Message<Value>;
@@ -47,63 +47,53 @@ pub(crate) enum Message<'a> {
 /// The server that asks, its epoch, and the number of the question.
 pub(crate) type Question = (u32, u64, u64);
 
-/// Formats everything but the [`body`](Message::body).
-impl fmt::Display for Message<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Paxos(message) => write_paxos(message, f),
-            Self::Piece(slot, length, at, _) => write!(f, "piece {slot} {length} {at} "),
-            Self::Fetch(slot, at) => write!(f, "fetch {slot} {at}"),
-            Self::Request(hops, _) => write!(f, "request {hops} "),
-            Self::Change(hops, _) => write!(f, "change {hops} "),
-            Self::Read(hops, (server, epoch, number)) => {
-                write!(f, "read {hops} {server} {epoch} {number}")
-            }
-            Self::ReadAt((server, epoch, number), slot) => {
-                write!(f, "readat {server} {epoch} {number} {slot}")
-            }
-            Self::Confirm(ballot, number) => write!(f, "confirm {ballot} {number}"),
-            Self::Confirmed(ballot, number) => write!(f, "confirmed {ballot} {number}"),
-            Self::Sums(sums, release) => {
-                let LogSum { from, sum } = sums.log;
-                write!(f, "sums {} {from} {sum} ", sums.slot)?;
-                match sums.state {
-                    Some(state) => write!(f, "{state} {release}"),
-                    None => write!(f, "- {release}"),
-                }
-            }
-            Self::Compared(slot, same) => write!(f, "compared {slot} {}", u8::from(*same)),
-            Self::Outvoted(slot) => write!(f, "outvoted {slot}"),
+/// The field of something that is absent.
+const NONE: &[u8] = b"-";
+
+/// Encodes a message of the protocol that decides slots.
+fn encode_paxos(message: &PaxosMessage) -> Vec<u8> {
+    use Field::{Ballot, Bytes, Number};
+    match *message {
+        PaxosMessage::Disk(disk) => line("disk", &[Number(disk)]),
+        PaxosMessage::Status(status) => line(
+            "status",
+            &[
+                status.leading.map_or(Bytes(NONE), Ballot),
+                Number(status.quorate.into()),
+                Number(status.knows_leader.into()),
+                Number(status.frontier),
+            ],
+        ),
+        PaxosMessage::PreVote(number, from) => line("ask", &[Number(number), Number(from)]),
+        PaxosMessage::PreVoteGranted(number) => line("yes", &[Number(number)]),
+        PaxosMessage::P1a(ballot, from) => line("p1a", &[Ballot(ballot), Number(from)]),
+        PaxosMessage::Pvalue(ballot, slot, at, ref value) => {
+            let value = Bytes(value.bytes());
+            line("pvalue", &[Ballot(ballot), Number(slot), Ballot(at), value])
         }
+        PaxosMessage::P1b(ballot) => line("p1b", &[Ballot(ballot)]),
+        PaxosMessage::P2a(ballot, slot, ref value) => {
+            line("p2a", &[Ballot(ballot), Number(slot), Bytes(value.bytes())])
+        }
+        PaxosMessage::P2b(ballot, slot, count) => {
+            line("p2b", &[Ballot(ballot), Number(slot), Number(count)])
+        }
+        PaxosMessage::Nack(promised) => line("nack", &[Ballot(promised)]),
+        PaxosMessage::Decide(ballot, slot) => line("decide", &[Ballot(ballot), Number(slot)]),
+        PaxosMessage::Chosen(slot, ref value) => {
+            line("chosen", &[Number(slot), Bytes(value.bytes())])
+        }
+        PaxosMessage::Learn(from) => line("learn", &[Number(from)]),
+        PaxosMessage::Tip(frontier) => line("tip", &[Number(frontier)]),
     }
 }
 
-/// Writes a message of the protocol that decides slots.
-fn write_paxos(message: &PaxosMessage, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    match message {
-        PaxosMessage::Disk(disk) => write!(f, "disk {disk}"),
-        PaxosMessage::Status(status) => {
-            f.write_str("status ")?;
-            match status.leading {
-                Some(ballot) => write!(f, "{ballot}")?,
-                None => f.write_str("-")?,
-            }
-            let quorate = u8::from(status.quorate);
-            let knows_leader = u8::from(status.knows_leader);
-            write!(f, " {quorate} {knows_leader} {}", status.frontier)
-        }
-        PaxosMessage::PreVote(number, from) => write!(f, "ask {number} {from}"),
-        PaxosMessage::PreVoteGranted(number) => write!(f, "yes {number}"),
-        PaxosMessage::P1a(ballot, from) => write!(f, "p1a {ballot} {from}"),
-        PaxosMessage::Pvalue(ballot, slot, at, _) => write!(f, "pvalue {ballot} {slot} {at} "),
-        PaxosMessage::P1b(ballot) => write!(f, "p1b {ballot}"),
-        PaxosMessage::P2a(ballot, slot, _) => write!(f, "p2a {ballot} {slot} "),
-        PaxosMessage::P2b(ballot, slot, count) => write!(f, "p2b {ballot} {slot} {count}"),
-        PaxosMessage::Nack(promised) => write!(f, "nack {promised}"),
-        PaxosMessage::Decide(ballot, slot) => write!(f, "decide {ballot} {slot}"),
-        PaxosMessage::Chosen(slot, _) => write!(f, "chosen {slot} "),
-        PaxosMessage::Learn(from) => write!(f, "learn {from}"),
-        PaxosMessage::Tip(frontier) => write!(f, "tip {frontier}"),
+/// Returns the reason to close a link on which this field is not what was expected.
+#[cold]
+fn fault(field: &[u8]) -> CloseReason {
+    match core::str::from_utf8(field) {
+        Ok(_) => CloseReason::Malformed,
+        Err(_) => CloseReason::NotUtf8,
     }
 }
 
@@ -115,17 +105,33 @@ struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     /// Returns the next field.
-    fn text(&mut self) -> Result<&'a str, CloseReason> {
+    fn next(&mut self) -> Result<&'a [u8], CloseReason> {
         let rest = self.rest.ok_or(CloseReason::Malformed)?;
         let (field, rest) = match split_word(rest) {
             Some((field, rest)) => (field, Some(rest)),
             None => (rest, None),
         };
         self.rest = rest;
-        let field = core::str::from_utf8(field).map_err(|_| CloseReason::NotUtf8)?;
         Some(field)
             .filter(|field| !field.is_empty())
             .ok_or(CloseReason::Malformed)
+    }
+
+    fn text(&mut self) -> Result<&'a str, CloseReason> {
+        core::str::from_utf8(self.next()?).map_err(|_| CloseReason::NotUtf8)
+    }
+
+    /// Reads the next field, unless it is absent.
+    fn optional<T>(
+        &mut self,
+        read: fn(&mut Self) -> Result<T, CloseReason>,
+    ) -> Result<Option<T>, CloseReason> {
+        let rest = self.rest;
+        if self.next()? == NONE {
+            return Ok(None);
+        }
+        self.rest = rest;
+        read(self).map(Some)
     }
 
     /// Returns all that is left.
@@ -134,8 +140,9 @@ impl<'a> Fields<'a> {
         rest.ok_or(CloseReason::Malformed)
     }
 
-    fn read<T: FromStr>(&mut self) -> Result<T, CloseReason> {
-        self.text()?.parse().map_err(|_| CloseReason::Malformed)
+    fn read<T: TryFrom<u64>>(&mut self) -> Result<T, CloseReason> {
+        let field = self.next()?;
+        whole_number(field).ok_or_else(|| fault(field))
     }
 
     /// Returns a server of the grid.
@@ -146,9 +153,20 @@ impl<'a> Fields<'a> {
         }
     }
 
+    fn any_ballot(&mut self) -> Result<Ballot, CloseReason> {
+        let field = self.next()?;
+        let mut numbers = field.splitn(2, |byte| *byte == b'.');
+        let (round, server) = (numbers.next(), numbers.next());
+        let numbers = round
+            .and_then(whole_number)
+            .zip(server.and_then(whole_number));
+        let (round, server) = numbers.ok_or_else(|| fault(field))?;
+        Ok(Ballot { round, server })
+    }
+
     /// Returns the ballot that a message is about.
     fn ballot(&mut self) -> Result<Ballot, CloseReason> {
-        let ballot: Ballot = self.read()?;
+        let ballot = self.any_ballot()?;
         self.server(ballot.server)?;
         Ok(ballot)
     }
@@ -159,17 +177,10 @@ impl<'a> Fields<'a> {
     }
 
     fn flag(&mut self) -> Result<bool, CloseReason> {
-        match self.text()? {
-            "0" => Ok(false),
-            "1" => Ok(true),
-            _ => Err(CloseReason::Malformed),
-        }
-    }
-
-    fn sum(&mut self) -> Result<Option<u64>, CloseReason> {
-        match self.text()? {
-            "-" => Ok(None),
-            sum => sum.parse().map(Some).map_err(|_| CloseReason::Malformed),
+        match self.next()? {
+            b"0" => Ok(false),
+            b"1" => Ok(true),
+            field => Err(fault(field)),
         }
     }
 
@@ -197,38 +208,38 @@ pub(crate) fn parse(
 ) -> Result<Option<Message<'_>>, CloseReason> {
     let rest = Some(body);
     let mut fields = Fields { rest, servers };
-    let word = fields.text()?;
+    let word = fields.next()?;
     let message = match word {
-        "piece" => Message::Piece(
+        b"piece" => Message::Piece(
             fields.read()?,
             fields.read()?,
             fields.read()?,
             fields.rest()?,
         ),
-        "fetch" => Message::Fetch(fields.read()?, fields.read()?),
-        "request" => Message::Request(fields.read()?, fields.entries()?),
-        "change" => Message::Change(fields.read()?, fields.value()?),
-        "read" => Message::Read(fields.read()?, fields.question()?),
-        "readat" => Message::ReadAt(fields.question()?, fields.read()?),
-        "confirm" => Message::Confirm(fields.ballot()?, fields.read()?),
-        "confirmed" => Message::Confirmed(fields.ballot()?, fields.read()?),
-        "sums" => Message::Sums(
+        b"fetch" => Message::Fetch(fields.read()?, fields.read()?),
+        b"request" => Message::Request(fields.read()?, fields.entries()?),
+        b"change" => Message::Change(fields.read()?, fields.value()?),
+        b"read" => Message::Read(fields.read()?, fields.question()?),
+        b"readat" => Message::ReadAt(fields.question()?, fields.read()?),
+        b"confirm" => Message::Confirm(fields.ballot()?, fields.read()?),
+        b"confirmed" => Message::Confirmed(fields.ballot()?, fields.read()?),
+        b"sums" => Message::Sums(
             Sums {
                 slot: fields.read()?,
                 log: LogSum {
                     from: fields.read()?,
                     sum: fields.read()?,
                 },
-                state: fields.sum()?,
+                state: fields.optional(Fields::read)?,
             },
             fields.text()?,
         ),
-        "compared" => Message::Compared(fields.read()?, fields.flag()?),
-        "outvoted" => Message::Outvoted(fields.read()?),
+        b"compared" => Message::Compared(fields.read()?, fields.flag()?),
+        b"outvoted" => Message::Outvoted(fields.read()?),
         _ => match parse_paxos(word, &mut fields)? {
             Some(message) => Message::Paxos(message),
-            None if is_newer => return Ok(None),
-            None => return Err(CloseReason::Malformed),
+            None if is_newer && core::str::from_utf8(word).is_ok() => return Ok(None),
+            None => return Err(fault(word)),
         },
     };
     if fields.rest.is_some() && !is_newer {
@@ -238,49 +249,67 @@ pub(crate) fn parse(
 }
 
 /// Parses a message of the protocol that decides slots; returns `None` for another one.
-fn parse_paxos(word: &str, fields: &mut Fields<'_>) -> Result<Option<PaxosMessage>, CloseReason> {
+fn parse_paxos(word: &[u8], fields: &mut Fields<'_>) -> Result<Option<PaxosMessage>, CloseReason> {
     Ok(Some(match word {
-        "disk" => PaxosMessage::Disk(fields.read()?),
-        "status" => {
-            let leading = match fields.text()? {
-                "-" => None,
-                ballot => {
-                    let ballot: Ballot = ballot.parse().map_err(|_| CloseReason::Malformed)?;
-                    fields.server(ballot.server)?;
-                    Some(ballot)
-                }
-            };
-            PaxosMessage::Status(Status {
-                leading,
-                quorate: fields.flag()?,
-                knows_leader: fields.flag()?,
-                frontier: fields.read()?,
-            })
-        }
-        "ask" => PaxosMessage::PreVote(fields.read()?, fields.read()?),
-        "yes" => PaxosMessage::PreVoteGranted(fields.read()?),
-        "p1a" => PaxosMessage::P1a(fields.ballot()?, fields.read()?),
-        "pvalue" => PaxosMessage::Pvalue(
+        b"disk" => PaxosMessage::Disk(fields.read()?),
+        b"status" => PaxosMessage::Status(Status {
+            leading: fields.optional(Fields::ballot)?,
+            quorate: fields.flag()?,
+            knows_leader: fields.flag()?,
+            frontier: fields.read()?,
+        }),
+        b"ask" => PaxosMessage::PreVote(fields.read()?, fields.read()?),
+        b"yes" => PaxosMessage::PreVoteGranted(fields.read()?),
+        b"p1a" => PaxosMessage::P1a(fields.ballot()?, fields.read()?),
+        b"pvalue" => PaxosMessage::Pvalue(
             fields.ballot()?,
             fields.read()?,
-            fields.read()?,
+            fields.any_ballot()?,
             fields.value()?,
         ),
-        "p1b" => PaxosMessage::P1b(fields.ballot()?),
-        "p2a" => PaxosMessage::P2a(fields.ballot()?, fields.read()?, fields.value()?),
-        "p2b" => PaxosMessage::P2b(fields.ballot()?, fields.read()?, fields.read()?),
-        "nack" => PaxosMessage::Nack(fields.ballot()?),
-        "decide" => PaxosMessage::Decide(fields.ballot()?, fields.read()?),
-        "chosen" => PaxosMessage::Chosen(fields.read()?, fields.value()?),
-        "learn" => PaxosMessage::Learn(fields.read()?),
-        "tip" => PaxosMessage::Tip(fields.read()?),
+        b"p1b" => PaxosMessage::P1b(fields.ballot()?),
+        b"p2a" => PaxosMessage::P2a(fields.ballot()?, fields.read()?, fields.value()?),
+        b"p2b" => PaxosMessage::P2b(fields.ballot()?, fields.read()?, fields.read()?),
+        b"nack" => PaxosMessage::Nack(fields.ballot()?),
+        b"decide" => PaxosMessage::Decide(fields.ballot()?, fields.read()?),
+        b"chosen" => PaxosMessage::Chosen(fields.read()?, fields.value()?),
+        b"learn" => PaxosMessage::Learn(fields.read()?),
+        b"tip" => PaxosMessage::Tip(fields.read()?),
         _ => return Ok(None),
     }))
 }
 
 impl Message<'_> {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        encode(self, self.body())
+        use Field::{Ballot, Bytes, Number};
+        match *self {
+            Self::Paxos(ref message) => encode_paxos(message),
+            Self::Piece(slot, length, at, bytes) => line(
+                "piece",
+                &[Number(slot), Number(length), Number(at), Bytes(bytes)],
+            ),
+            Self::Fetch(slot, at) => line("fetch", &[Number(slot), Number(at)]),
+            Self::Request(hops, entries) => line("request", &[Number(hops.into()), Bytes(entries)]),
+            Self::Change(hops, ref value) => {
+                line("change", &[Number(hops.into()), Bytes(value.bytes())])
+            }
+            Self::Read(hops, (server, epoch, number)) => line(
+                "read",
+                &[hops.into(), server.into(), epoch, number].map(Number),
+            ),
+            Self::ReadAt((server, epoch, number), slot) => {
+                line("readat", &[server.into(), epoch, number, slot].map(Number))
+            }
+            Self::Confirm(ballot, number) => line("confirm", &[Ballot(ballot), Number(number)]),
+            Self::Confirmed(ballot, number) => line("confirmed", &[Ballot(ballot), Number(number)]),
+            Self::Sums(Sums { slot, log, state }, release) => {
+                let [slot, from, sum] = [slot, log.from, log.sum].map(Number);
+                let state = state.map_or(Bytes(NONE), Number);
+                line("sums", &[slot, from, sum, state, Bytes(release.as_bytes())])
+            }
+            Self::Compared(slot, same) => line("compared", &[slot, same.into()].map(Number)),
+            Self::Outvoted(slot) => line("outvoted", &[Number(slot)]),
+        }
     }
 
     /// Returns the value, the commands or the part of a snapshot that it carries.
@@ -397,8 +426,45 @@ mod tests {
         for message in all {
             let encoded = message.encode();
             let parsed = parse(&encoded, 1024, false);
-            assert_eq!(parsed, Ok(Some(message.clone())), "{message}");
-            assert!(encoded.len() < OVERHEAD, "{message}");
+            assert_eq!(parsed, Ok(Some(message.clone())), "{message:?}");
+            assert!(encoded.len() < OVERHEAD, "{message:?}");
+        }
+    }
+
+    /// Releases read each other's messages.
+    #[test]
+    fn messages_keep_their_bytes() {
+        for line in [
+            "disk 18446744073709551615",
+            "status 10.1 1 0 9999",
+            "status - 0 1 0",
+            "ask 1 2",
+            "yes 3",
+            "p1a 1.0 100",
+            "pvalue 2.1 5 1.7 -",
+            "p1b 1000.1",
+            "p2a 3.1 10000 3 1 5 2 1 a b",
+            "p2b 3.1 10 99",
+            "nack 4.0",
+            "decide 3.1 9",
+            "chosen 9 +0 0:17",
+            "learn 0",
+            "tip 7",
+            "piece 1 2 3  a ",
+            "fetch 1 2",
+            "request 1 1 1 5 2 1 a",
+            "change 0 +0 1:17",
+            "read 0 1 2 3",
+            "readat 1 2 3 4",
+            "confirm 3.1 2",
+            "confirmed 3.1 2",
+            "sums 1 2 3 - 1.0.0",
+            "sums 1 2 3 4 1.0.0",
+            "compared 5 1",
+            "outvoted 5",
+        ] {
+            let message = parse(line.as_bytes(), 2, false).expect(line).expect(line);
+            assert_eq!(message.encode(), line.as_bytes(), "{line}");
         }
     }
 
@@ -422,6 +488,11 @@ mod tests {
             "hello 1",
             "p1b 1.0 2",
             "nack -1.0",
+            "nack 1.",
+            "nack .0",
+            "nack 1.0.0",
+            "nack 1.4294967296",
+            "tip 18446744073709551616",
         ] {
             assert_eq!(
                 parse(line.as_bytes(), 2, false),

@@ -28,12 +28,29 @@ pub(crate) fn number(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
+/// Like [`number`], for those that may be long: one loop for all of them is already in the processor's caches.
+#[inline(never)]
+pub(crate) fn long_number(bytes: &mut &[u8]) -> Option<u64> {
+    number(bytes)
+}
+
+/// Parses a field that has only digits.
+#[inline]
+pub(crate) fn whole_number<T: TryFrom<u64>>(field: &[u8]) -> Option<T> {
+    let number = field.iter().try_fold(0_u64, |number, byte| {
+        let digit = Some(byte.wrapping_sub(b'0')).filter(|digit| *digit <= 9)?;
+        number.checked_mul(10)?.checked_add(digit.into())
+    });
+    number.filter(|_| !field.is_empty())?.try_into().ok()
+}
+
 /// Appends a number and a space.
 #[inline]
 pub(crate) fn push_number(out: &mut Vec<u8>, number: u64) {
     let digit = |place: u64| b'0' + (number / place % 10) as u8;
     // The usual lengths of commands need no loop and no call.
     match number {
+        0..10 => out.extend_from_slice(&[digit(1), b' ']),
         10..100 => out.extend_from_slice(&[digit(10), digit(1), b' ']),
         100..1_000 => out.extend_from_slice(&[digit(100), digit(10), digit(1), b' ']),
         _ => {

@@ -1,9 +1,9 @@
 //! The storage format: a log of records, each a letter and its fields, and the newest snapshot.
 
 use crate::escape::split_word;
-use crate::value::{Value, encode};
+use crate::line::{Field, line};
+use crate::value::Value;
 use alloc::vec::Vec;
-use core::fmt;
 use core::str::FromStr;
 
 /// A record of the log. Later records never contradict earlier ones.
@@ -20,29 +20,21 @@ pub(crate) enum Record {
 /// A record of the protocol that decides slots.
 pub(crate) type PaxosRecord = chatroom_consensus::Record<Value>;
 
-/// Formats everything but the value.
-impl fmt::Display for Record {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Disk(disk) => write!(f, "i {disk}"),
-            Self::Epoch(epoch) => write!(f, "e {epoch}"),
-            Self::Paxos(PaxosRecord::Promised(ballot)) => write!(f, "p {ballot}"),
-            Self::Paxos(PaxosRecord::Accepted(slot, ballot, _)) => write!(f, "a {slot} {ballot} "),
-            Self::Paxos(PaxosRecord::Decided(slot)) => write!(f, "d {slot}"),
-            Self::Paxos(PaxosRecord::Learned(slot, _)) => write!(f, "v {slot} "),
-        }
-    }
-}
-
 impl Record {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let value = match self {
-            Self::Paxos(PaxosRecord::Accepted(_, _, value) | PaxosRecord::Learned(_, value)) => {
-                value.bytes()
+        use Field::{Ballot, Bytes, Number};
+        match self {
+            Self::Disk(disk) => line("i", &[Number(*disk)]),
+            Self::Epoch(epoch) => line("e", &[Number(*epoch)]),
+            Self::Paxos(PaxosRecord::Promised(ballot)) => line("p", &[Ballot(*ballot)]),
+            Self::Paxos(PaxosRecord::Accepted(slot, ballot, value)) => {
+                line("a", &[Number(*slot), Ballot(*ballot), Bytes(value.bytes())])
             }
-            Self::Disk(_) | Self::Epoch(_) | Self::Paxos(_) => &[],
-        };
-        encode(self, value)
+            Self::Paxos(PaxosRecord::Decided(slot)) => line("d", &[Number(*slot)]),
+            Self::Paxos(PaxosRecord::Learned(slot, value)) => {
+                line("v", &[Number(*slot), Bytes(value.bytes())])
+            }
+        }
     }
 
     /// Parses a record of a grid with at most `servers` servers. Returns `None` if the bytes are not
@@ -94,6 +86,17 @@ mod tests {
             Record::Paxos(PaxosRecord::Learned(5, value)),
         ] {
             assert_eq!(Record::read(&record.encode(), 9), Some(record));
+        }
+        for stored in [
+            "i 17",
+            "e 7",
+            "p 3.2",
+            "a 9 3.2 1 0 1 1 0 a",
+            "d 4",
+            "v 5 -",
+        ] {
+            let record = Record::read(stored.as_bytes(), 9).expect(stored);
+            assert_eq!(record.encode(), stored.as_bytes());
         }
         assert_eq!(Record::read(b"e 7 later", 9), Some(Record::Epoch(7)));
         assert_eq!(Record::read(b"x 1", 9), None);

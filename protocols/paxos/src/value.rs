@@ -2,14 +2,14 @@
 //! it.
 
 use crate::escape::to_text;
-use crate::numbers::{number, push_number};
+use crate::numbers::{long_number, number, push_number};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::{Change, Members};
 use chatroom_core::CloseReason;
-use core::fmt::{self, Write};
+use core::fmt;
 use core::hash::{Hash, Hasher};
 
 /// An upper bound on the bytes around a command in any message: three numbers of 20 digits, two of
@@ -149,16 +149,6 @@ pub(crate) fn push_next(out: &mut Vec<u8>, command: &[u8]) {
     out.extend_from_slice(command);
 }
 
-/// Encodes the fields of a message or a record, and the bytes that follow them, with one allocation.
-pub(crate) fn encode(fields: &impl fmt::Display, bytes: &[u8]) -> Vec<u8> {
-    let mut text = String::with_capacity(OVERHEAD + bytes.len());
-    // Writing to a string never fails.
-    let _ = write!(text, "{fields}");
-    let mut all = text.into_bytes();
-    all.extend_from_slice(bytes);
-    all
-}
-
 #[derive(Clone, Debug)]
 pub(crate) struct Entries<'a> {
     bytes: &'a [u8],
@@ -213,12 +203,14 @@ impl<'a> Iterator for Entries<'a> {
                 rest = command;
                 (server, epoch, last.checked_add(1)?, last)
             }
-            _ => (
-                u32::try_from(number(&mut rest)?).ok()?,
-                number(&mut rest)?,
-                number(&mut rest)?,
-                number(&mut rest)?,
-            ),
+            _ => {
+                let mut fields = [0; 4];
+                for field in &mut fields {
+                    *field = long_number(&mut rest)?;
+                }
+                let [server, epoch, number, after] = fields;
+                (u32::try_from(server).ok()?, epoch, number, after)
+            }
         };
         let entry = Entry {
             server,
