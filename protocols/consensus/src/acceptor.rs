@@ -97,6 +97,7 @@ impl<V: Value> Acceptor<V> {
 
     /// Handles phase 1: promises a ballot. Once the promise is durable, reports the values accepted
     /// for `from` and later slots.
+    #[cold]
     pub(crate) fn prepare(
         &mut self,
         out: &mut Outbox<V>,
@@ -116,6 +117,7 @@ impl<V: Value> Acceptor<V> {
     }
 
     /// Refuses a promise if it must not be given.
+    #[cold]
     fn refuses(
         &self,
         out: &mut Outbox<V>,
@@ -215,6 +217,7 @@ impl<V: Value> Acceptor<V> {
     /// Sends a promise, after everything that this acceptor has accepted or knows to be decided for
     /// `from` and later slots. All of it goes over one link in order, so a receiver of the P1b has
     /// the rest.
+    #[cold]
     pub(crate) fn report(
         &self,
         out: &mut Outbox<V>,

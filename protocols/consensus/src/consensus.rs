@@ -406,6 +406,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
+    #[cold]
     fn handle_status(&mut self, now: Instant, peer: u32, status: Status) {
         self.group.peers[peer as usize].status = status;
         if let Some(ballot) = status.leading {
@@ -432,6 +433,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
+    #[cold]
     fn handle_pre_vote(&mut self, now: Instant, peer: u32, number: u64, from: u64) {
         if from < self.log.first() {
             // The peer lacks slots that this server has only in a snapshot, and must learn them
@@ -446,6 +448,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
+    #[cold]
     fn handle_pre_vote_granted(&mut self, now: Instant, peer: u32, number: u64) {
         let members = self.group.memberships.at(self.log.frontier());
         if let Role::PreVoting { number: own, votes } = &mut self.role
@@ -458,12 +461,14 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
+    #[cold]
     fn supports_another(&self, now: Instant, server: u32) -> bool {
         let time = self.pause.max(self.disk.time.times(3));
         self.election.supports_another(now, server, time)
     }
 
     /// Returns whether a peer with a lower id should lead instead.
+    #[cold]
     fn should_defer(&self) -> bool {
         let mut lower = self.group.up().take_while(|(id, _)| *id < self.group.id);
         lower.any(|(_, peer)| peer.status.quorate && !peer.status.knows_leader)
@@ -506,6 +511,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Tries to become the leader although there may be one. Another server may be elected instead, so
     /// a caller repeats this. The attempts have pauses that differ between servers: two of them could
     /// otherwise depose each other for ever.
+    #[cold]
     pub fn take_over(&mut self, now: Instant) {
         if !matches!(self.role, Role::Scouting(_))
             && self.is_quorate()
@@ -544,6 +550,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.out.send(self.group.id, Message::P1a(ballot, from));
     }
 
+    #[cold]
     fn handle_p1b(&mut self, peer: u32, ballot: Ballot) {
         let vote = self.group.disk_of(peer);
         if let Some(leader) = self.role.leader_mut().filter(|it| it.ballot == ballot) {
@@ -575,6 +582,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
 
     /// Handles the rejection of a ballot. Stops leading, or trying to, if a higher ballot than this
     /// server's was promised.
+    #[cold]
     fn handle_nack(&mut self, now: Instant, promised: Ballot) {
         self.election.saw(promised);
         if self.role.ballot().is_some_and(|own| own < promised) {
@@ -588,6 +596,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     }
 
     /// Stops leading, or trying to. Undecided proposals are left to the next leader.
+    #[cold]
     pub fn step_down(&mut self, now: Instant) {
         if let Some(ballot) = self.role.ballot() {
             self.out.push(Output::Deposed(ballot));
@@ -627,6 +636,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
 
     /// Proposes a change of the members, if this server leads, none is in progress, and the change is
     /// based on the latest members.
+    #[cold]
     pub fn propose_change(&mut self, change: Change) {
         let (since, frontier) = (self.group.memberships.since(), self.log.frontier());
         if let Some(leader) = self.role.leader_mut() {
@@ -662,7 +672,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     ) {
         let leader = self.role.leader_mut().filter(|it| it.ballot == ballot);
         let decided = leader.map(|leader| leader.count(&self.group, peer, slots));
-        for (slot, value) in decided.into_iter().flatten() {
+        for (slot, value) in decided.unwrap_or_default() {
             self.out.broadcast(Message::Decide(ballot, slot));
             self.learn(now, self.group.id, slot, value);
         }
@@ -723,6 +733,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     }
 
     /// Requests decided slots from a peer, unless an earlier request is still unanswered.
+    #[cold]
     fn request_slots(&mut self, now: Instant, peer: u32) {
         if !self.learner.is_waiting() && !self.disk.is_full {
             self.learner.ask(now, peer);

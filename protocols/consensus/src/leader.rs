@@ -10,7 +10,7 @@ use crate::members::{ALPHA, Change, Quorums, Votes};
 use crate::output::Message;
 use crate::value::Value;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
 use core::ops::Range;
@@ -75,12 +75,14 @@ pub(crate) struct Leader<V> {
     change: Option<Change>,
     /// No further change is proposed before all slots below this one are decided.
     change_barrier: u64,
-    commanders: BTreeMap<u64, Commander<V>>,
+    /// In the order of their slots, all within [`ALPHA`] of the frontier.
+    commanders: VecDeque<Commander<V>>,
 }
 
 /// Phase 2 of one slot.
 #[derive(Clone, Debug, Hash)]
 struct Commander<V> {
+    slot: u64,
     value: V,
     accepted: Vec<u32>,
     sent: Attempt,
@@ -121,6 +123,7 @@ impl<V: Value> Role<V> {
     }
 
     /// Handles an acceptor's report of a value that it accepted with the ballot `at`.
+    #[cold]
     pub(crate) fn handle_pvalue(&mut self, ballot: Ballot, slot: u64, at: Ballot, value: V) {
         let promises = match self {
             Self::Scouting(scout) if scout.ballot == ballot => &mut scout.promises,
@@ -156,7 +159,7 @@ impl<V: Value> Leader<V> {
             p1a_sent: None,
             change: None,
             change_barrier: from,
-            commanders: BTreeMap::new(),
+            commanders: VecDeque::new(),
         }
     }
 
@@ -217,6 +220,7 @@ impl<V: Value> Leader<V> {
     }
 
     /// Returns whether to request the promises that the next slot lacks: now and then.
+    #[cold]
     pub(crate) fn asks(&mut self, now: Instant, pause: Duration) -> bool {
         match &mut self.p1a_sent {
             Some(sent) if !sent.is_late(now, pause) => return false,
@@ -255,12 +259,12 @@ impl<V: Value> Leader<V> {
     pub(crate) fn propose(&mut self, now: Instant, value: V) -> Message<V> {
         let (ballot, slot) = (self.ballot, self.next);
         self.next += 1;
-        let commander = Commander {
+        self.commanders.push_back(Commander {
+            slot,
             value: value.clone(),
             accepted: Vec::new(),
             sent: Attempt::first(now),
-        };
-        self.commanders.insert(slot, commander);
+        });
         Message::P2a(ballot, slot, value)
     }
 
@@ -280,38 +284,37 @@ impl<V: Value> Leader<V> {
         server: u32,
         slots: Range<u64>,
     ) -> Vec<(u64, V)> {
-        if slots.is_empty() {
-            return Vec::new();
-        }
-        let counted = self.commanders.range_mut(slots).filter_map(|(slot, it)| {
-            let members = group.memberships.at(*slot);
+        let mut decided = Vec::new();
+        for it in { self.commanders.iter_mut() }.filter(|it| slots.contains(&it.slot)) {
+            let members = group.memberships.at(it.slot);
             if group.votes(members, server) && !it.accepted.contains(&server) {
                 it.accepted.push(server);
             }
-            let is_decided = it.accepted.len() >= group.quorum(members);
-            is_decided.then(|| (*slot, it.value.clone()))
-        });
-        counted.collect()
+            if it.accepted.len() >= group.quorum(members) {
+                decided.push((it.slot, it.value.clone()));
+            }
+        }
+        decided
     }
 
     /// Ends phase 2 of a decided slot. Returns whether another value than its own was decided.
     pub(crate) fn end(&mut self, slot: u64, decided: &V) -> bool {
-        let commander = self.commanders.remove(&slot);
+        let at = self.commanders.iter().position(|it| it.slot == slot);
+        let commander = at.and_then(|at| self.commanders.remove(at));
         commander.is_some_and(|commander| commander.value != *decided)
     }
 
     /// Returns the requests that a server may not have received.
     pub(crate) fn requests_to(&self, server: u32, from: u64) -> impl Iterator<Item = Message<V>> {
         let ballot = self.ballot;
-        let open = { self.commanders.iter() }.filter(move |(_, it)| !it.accepted.contains(&server));
-        let open =
-            open.map(move |(slot, commander)| Message::P2a(ballot, *slot, commander.value.clone()));
+        let open = { self.commanders.iter() }.filter(move |it| !it.accepted.contains(&server));
+        let open = open.map(move |it| Message::P2a(ballot, it.slot, it.value.clone()));
         open.chain(self.p1a_sent.map(|_| Message::P1a(ballot, from)))
     }
 
     /// Returns whether requests are late, and notes that they are repeated now.
     pub(crate) fn repeats(&mut self, now: Instant, pause: Duration) -> bool {
-        let sent = self.commanders.values_mut().map(|it| &mut it.sent);
+        let sent = self.commanders.iter_mut().map(|it| &mut it.sent);
         let late = sent.filter(|sent| sent.is_late(now, pause));
         late.map(|sent| sent.repeat(now)).count() > 0
     }

@@ -80,6 +80,7 @@ impl Learner {
 
 /// Sends decided slots, up to a limit, to a peer that requests them. The peer then requests the next
 /// ones.
+#[cold]
 pub(crate) fn teach<V: Value>(out: &mut Outbox<V>, log: &Log<V>, peer: u32, from: u64) {
     let mut bytes = 0;
     let whole = log.range(from).zip(from..log.frontier());

@@ -73,10 +73,12 @@ pub enum InitialQuorum {
 }
 
 impl Quorums for InitialQuorum {
+    #[inline]
     fn has_begun(&self, members: &Members) -> bool {
         *self == Self::Majority || members.has_all_disks()
     }
 
+    #[inline]
     fn size(&self, members: &Members) -> usize {
         match self.has_begun(members) {
             true => members.0.len() / 2 + 1,
@@ -113,7 +115,17 @@ impl Members {
 
     /// Returns the identity of a member's disk; 0 if it is not known yet.
     #[must_use]
+    #[inline]
     pub fn disk(&self, id: u32) -> Option<u64> {
+        // Usually all servers are members.
+        match self.0.get(id as usize) {
+            Some(&(member, disk)) if member == id => Some(disk),
+            Some(_) | None => self.search(id),
+        }
+    }
+
+    #[cold]
+    fn search(&self, id: u32) -> Option<u64> {
         let at = self.0.binary_search_by_key(&id, |(id, _)| *id);
         at.ok().map(|at| self.0[at].1)
     }
@@ -136,6 +148,7 @@ impl Members {
         self.0.retain(|(other, _)| *other != id);
     }
 
+    #[inline]
     pub(crate) fn has_all_disks(&self) -> bool {
         self.0.iter().all(|(_, disk)| *disk != 0)
     }

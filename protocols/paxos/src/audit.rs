@@ -113,6 +113,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Called when this server begins to lead: what earlier leaders heard does not count.
+    #[cold]
     pub(crate) fn audit_followers(&mut self, cx: &mut Cx<'_>) {
         (self.audit.verdicts, self.audit.pending) = (BTreeMap::new(), None);
         self.audit.told = u64::MAX;
@@ -121,6 +122,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Handles the sums of the leader. They wait until this server has applied as much, and later
     /// ones are ignored meanwhile: no query is answered from a state that was not compared.
+    #[cold]
     pub(crate) fn handle_sums(
         &mut self,
         cx: &mut Cx<'_>,
@@ -164,6 +166,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Handles a peer's verdict on the state of this leader. Once most members agree, or all that are
     /// up have answered, those in the minority end.
+    #[cold]
     pub(crate) fn handle_compared(&mut self, cx: &mut Cx<'_>, peer: u32, slot: u64, same: bool) {
         if self.consensus.leads().is_none() {
             return;
@@ -200,6 +203,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Ends this server because its state differs from that of most others.
+    #[cold]
     pub(crate) fn end_outvoted(&mut self, cx: &mut Cx<'_>, slot: u64) {
         let slot = self.audit.differs.unwrap_or(slot);
         let since = self.audit.agreed;

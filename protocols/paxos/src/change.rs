@@ -132,6 +132,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.advance_change(cx);
     }
 
+    #[cold]
     fn set_pending_change(
         &mut self,
         cx: &Cx<'_>,
@@ -169,6 +170,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Replies to the client if the change in progress is in force, has failed or is late.
     /// Otherwise has it proposed.
+    #[cold]
     pub(crate) fn advance_change(&mut self, cx: &mut Cx<'_>) {
         let Some(pending) = &self.pending_change else {
             return;

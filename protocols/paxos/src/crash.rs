@@ -40,8 +40,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Ends the server as soon as its output is sent. Until then it handles nothing.
+    #[cold]
     fn exit(&mut self, cx: &mut Cx<'_>) {
-        self.announcement.release(cx);
+        self.announcements.release(cx);
         self.crashes.exiting = true;
         cx.shut_down();
     }
@@ -68,6 +69,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Notes that a message is sent to a server, after which this one may have to end.
+    #[cold]
     fn crash_after(&mut self, to: u32, message: &PaxosMessage) {
         let reaches = |point| self.crashes.points.contains(&point);
         self.crashes.is_due |= if let PaxosMessage::P1b(..) = message {
@@ -102,6 +104,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns who receives the last message of this server, if it is this one.
+    #[cold]
     fn last_receivers(&mut self, message: &PaxosMessage) -> Option<BTreeSet<u32>> {
         let (step, value) = if let PaxosMessage::P1a(..) = message {
             (Step::P1a, None)

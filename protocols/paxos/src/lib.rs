@@ -102,7 +102,7 @@ pub use state::Streams;
 pub use state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
 pub use value::{Entry, Value};
 
-use crate::announcement::Announcement;
+use crate::announcement::Announcements;
 use crate::audit::Audit;
 use crate::backup::Backup;
 use crate::change::{PendingChange, Reported};
@@ -189,7 +189,7 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     journal: Journal,
     /// What it is to propose.
     proposals: Proposals,
-    announcement: Announcement,
+    announcements: Announcements,
     refusal: Refusal,
     state: State<S>,
     snapshots: Snapshots<S>,
@@ -251,7 +251,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if to == self.id {
             self.handle(cx, to, message.clone());
         } else {
-            self.announcement.release(cx);
+            self.announcements.precede(cx, message);
             cx.send(to, &message.encode());
         }
     }
@@ -259,7 +259,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Sends a message to every peer that is up.
     pub(crate) fn broadcast(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) {
         if !self.crashes.exiting && !self.confirms_itself(cx, message) {
-            self.announcement.release(cx);
+            self.announcements.precede(cx, message);
             cx.broadcast(&message.encode());
         }
     }
@@ -354,7 +354,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             }),
             journal: Journal::new(),
             proposals: Proposals::default(),
-            announcement: Announcement::default(),
+            announcements: Announcements::default(),
             first: first.clone(),
             reported: Reported::default(),
             rejoins: config.ephemeral,
@@ -522,8 +522,8 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
-        if self.announcement.due().is_some_and(|at| at <= cx.now()) {
-            self.announcement.release(cx);
+        if self.announcements.due().is_some_and(|at| at <= cx.now()) {
+            self.announcements.release(cx);
         }
         // It may be the turn of further answers instead, which `flush` gives.
         if self.ticks_at.take_if(|at| *at <= cx.now()).is_some() && !self.crashes.exiting {
@@ -542,7 +542,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         self.lead_to_crash(cx);
         self.run(cx);
         self.rejoin(cx);
-        self.advance_change(cx);
+        if self.pending_change.is_some() {
+            self.advance_change(cx);
+        }
         self.begin_round(cx);
         // This may release commands that waited behind a query.
         self.answer_reads(cx);
@@ -580,7 +582,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             self.turns_at,
             self.ticks_at,
             self.snapshots.next_part(),
-            self.announcement.due(),
+            self.announcements.due(),
         ];
         moments.into_iter().flatten().min()
     }

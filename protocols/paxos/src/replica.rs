@@ -23,16 +23,18 @@ const MISSING: &str = "files are missing, because the log refers to a snapshot o
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Does what the protocol that decides slots asks for, and what follows from that.
+    #[inline]
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>) {
         while let Some(output) = self.consensus.poll() {
-            if !self.crashes_at(cx, &output) && !self.spoils(cx, &output) {
-                self.carry_out(cx, output);
-            }
+            self.carry_out(cx, output);
         }
         self.exit_if_due(cx);
     }
 
     fn carry_out(&mut self, cx: &mut Cx<'_>, output: Output<Value>) {
+        if self.crashes_at(cx, &output) || self.spoils(cx, &output) {
+            return;
+        }
         match output {
             Output::Send(to, message) => self.send_paxos(cx, to, message),
             Output::Broadcast(message) => {
@@ -47,9 +49,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                     let value = value.clone();
                     cx.emit(PaxosEvent::Decided { slot, value });
                 }
+                let first = self.state.index;
                 self.apply(cx, &value);
                 // Many replies would hold up the next proposal.
-                if S::REPLIES_FIRST && value.commands().nth(1).is_none() {
+                if S::REPLIES_FIRST && self.state.index - first <= 1 {
                     cx.reply_first();
                 }
             }

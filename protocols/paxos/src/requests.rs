@@ -259,6 +259,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Called once the epoch is durable, and with it the disk's identity.
+    #[cold]
     pub(crate) fn epoch_stored(&mut self, cx: &mut Cx<'_>) {
         if self.consensus.group().disk_of(self.id) != self.disk {
             self.consensus.set_disk_id(self.disk);
@@ -292,7 +293,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Sends the leader the commands that it has not been sent yet. They wait if there is no
     /// leader.
     pub(crate) fn send_new(&mut self, cx: &mut Cx<'_>) {
-        if self.must_lead_to_crash() {
+        if self.requests.last_sent == self.requests.last || self.must_lead_to_crash() {
             return;
         }
         let Some((to, hops)) = self.route_to_leader() else {
@@ -332,6 +333,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Sends all pending commands again. The leader may have changed.
+    #[cold]
     pub(crate) fn resend_all(&mut self, cx: &mut Cx<'_>) {
         if self.never_retries() {
             return;

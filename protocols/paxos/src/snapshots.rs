@@ -178,6 +178,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Writes the first part of a snapshot of the current state.
+    #[cold]
     fn begin(&mut self, cx: &mut Cx<'_>) {
         self.snapshots.since = 0;
         let mut draft = self.draft(self.state.write_head());
@@ -206,6 +207,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Stores a snapshot that was written whole, and sends it to the peers that wait for it.
+    #[cold]
     fn finish(&mut self, cx: &mut Cx<'_>, draft: Draft) {
         let Draft {
             slot,
@@ -236,6 +238,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Records that there is a snapshot.
+    #[cold]
     fn replace_snapshot(
         &mut self,
         cx: &mut Cx<'_>,
@@ -254,6 +257,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Stores copies of all records that must be kept beside a snapshot of the current state. Once that is
     /// durable too, all earlier records may be discarded.
+    #[cold]
     fn keep_records(&mut self, cx: &mut Cx<'_>) {
         let slot = self.state.next;
         let first = journal::store(cx, &Record::Epoch(self.requests.epoch));
@@ -326,6 +330,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Sends a peer part of the newest snapshot, once that is written. Starts at offset `at` if this is the
     /// snapshot that the peer is receiving, and at 0 otherwise.
+    #[cold]
     pub(crate) fn send_snapshot(&mut self, cx: &mut Cx<'_>, peer: u32, wanted: u64, at: u64) {
         let Some(newest) = &self.snapshots.newest else {
             return;
@@ -354,6 +359,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
+    #[cold]
     pub(crate) fn handle_piece(
         &mut self,
         cx: &mut Cx<'_>,

@@ -6,6 +6,7 @@ use chatroom_machine::{Conn, Duration, Incoming, Instant, Machine, gather};
 use chatroom_paxos::{InitialQuorum, KeyValue, LOG, Options, Paxos};
 
 const HOLD: u64 = 4_000;
+const MAX_HELD: usize = 16;
 
 struct Leader {
     server: Node<Paxos<KeyValue>>,
@@ -94,11 +95,40 @@ fn only_a_decision_soon_after_another_waits() {
 }
 
 #[test]
-fn it_goes_with_the_next_proposal_or_when_its_time_is_up() {
+fn all_go_when_the_time_of_the_first_is_up() {
     let mut leader = Leader::new();
     leader.put();
     leader.put();
-    assert_eq!(leader.put(), ["decide", "p2a"]);
     assert_eq!(leader.wait(HOLD - 1), [""; 0]);
-    assert_eq!(leader.wait(1), ["decide"]);
+    assert_eq!(leader.put(), ["p2a"]);
+    assert_eq!(leader.wait(1), ["decide"; 2]);
+    assert_eq!(leader.wait(HOLD), [""; 0]);
+}
+
+#[test]
+fn only_so_many_wait() {
+    for (puts, announced) in [(MAX_HELD - 1, 0), (MAX_HELD, 0), (MAX_HELD + 1, MAX_HELD)] {
+        let mut leader = Leader::new();
+        leader.put();
+        let got = (0..puts).flat_map(|_| leader.put());
+        assert_eq!(got.filter(|word| word == "decide").count(), announced);
+        assert_eq!(leader.wait(HOLD).len(), puts - announced);
+    }
+}
+
+#[test]
+fn none_waits_while_a_peer_does() {
+    for (request, expected) in [
+        ("kv 1 read 0 1 7 1\n", &["decide"; 2][..]),
+        (
+            "kv 1 request 0 7 1 7 1 0 put b 2\n",
+            &["p2a", "decide", "decide", "decide"],
+        ),
+    ] {
+        let mut leader = Leader::new();
+        for _ in 0..3 {
+            leader.put();
+        }
+        assert_eq!(leader.send(leader.link, request), expected);
+    }
 }
