@@ -11,13 +11,11 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A commit is expected to be quick if the last one took at most this long, and it has at most so many
-/// bytes. A server with more to store has other work to do meanwhile.
+/// A commit is expected to be quick if the last one took at most this long, and its batch is small.
 const QUICK: Duration = Duration::from_micros(500);
-const SMALL: usize = 4 << 10;
 
-fn is_quick(last: Duration, bytes: usize) -> bool {
-    last <= QUICK && bytes <= SMALL
+fn is_quick(last: Duration) -> bool {
+    last <= QUICK
 }
 
 /// A batch, with the files to which it goes.
@@ -111,7 +109,7 @@ impl Commits {
     }
 
     pub(crate) fn is_quick(&self, Commit(_, batch): &Commit) -> bool {
-        is_quick(self.took, batch.bytes())
+        is_quick(self.took) && batch.is_small()
     }
 
     /// Starts a commit on the thread.
@@ -161,9 +159,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_is_quick_up_to_both_bounds() {
+    fn a_commit_is_quick_up_to_the_bound() {
         let step = Duration::from_micros(1);
-        assert!(is_quick(QUICK - step, SMALL - 1) && is_quick(QUICK, SMALL));
-        assert!(!is_quick(QUICK + step, SMALL) && !is_quick(QUICK, SMALL + 1));
+        assert!(is_quick(QUICK - step) && is_quick(QUICK) && !is_quick(QUICK + step));
     }
 }

@@ -25,9 +25,6 @@ const PAUSE: Duration = Duration::from_millis(1);
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a reader may commit before the polling thread reads from its connection.
 const PATIENCE: Duration = Duration::from_millis(50);
-/// A reader commits only while batches have at most so many bytes. With larger ones, more is under way, and
-/// would wait unread.
-const SMALL: usize = 4 << 10;
 const NEVER: Instant = Instant::from_micros(u64::MAX);
 
 /// The state that all threads share.
@@ -52,8 +49,8 @@ struct State<M, O> {
     committing: Option<(Conn, Instant)>,
     /// There is something to store, and no thread was notified yet.
     store_due: bool,
-    /// The size of the last batch in bytes.
-    last_batch: usize,
+    /// Whether the last batch was small. Only then may a reader commit the next one.
+    was_small: bool,
     /// The run has ended, and nothing more is stored.
     ended: bool,
 }
@@ -145,7 +142,7 @@ where
             files: None,
             committing: None,
             store_due: false,
-            last_batch: 0,
+            was_small: true,
             ended: false,
         });
         Ok(Self {
@@ -232,7 +229,7 @@ where
         let Some(mut files) = state.files.take() else {
             return false;
         };
-        state.last_batch = batch.bytes();
+        state.was_small = batch.is_small();
         match MutexGuard::unlocked(state, || files.commit(&batch)) {
             Ok(()) => {
                 state.files = Some(files);
@@ -324,7 +321,7 @@ where
             loop {
                 let progress = state.driver.readable(conn);
                 self.apply_changes(&mut state);
-                let is_quiet = progress == Progress::Wait && state.last_batch <= SMALL;
+                let is_quiet = progress == Progress::Wait && state.was_small;
                 let commits = is_quiet && std::mem::take(&mut state.store_due);
                 self.wake_others(&mut state);
                 // This connection has no further input, and waking another thread would take longer.

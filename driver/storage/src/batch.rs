@@ -6,6 +6,8 @@ use chatroom_machine::{Machine, Volume, VolumeId, VolumeKind};
 
 /// A batch that has this many bytes takes no further record.
 const BATCH_SIZE: usize = 4 << 20;
+/// See [`Batch::is_small`].
+const SMALL: usize = 4 << 10;
 
 /// How many blocks of a snapshot are written at once: half a MiB, so that no other record waits for long.
 const PIECE: usize = 1_024;
@@ -59,6 +61,13 @@ impl Batch {
         self.parts.iter().map(|part| part.bytes.len()).sum()
     }
 
+    /// Returns whether it has at most 4 KiB. A runtime commits such a batch on the thread that read its
+    /// cause. With a larger one more input is under way, and would wait unread.
+    #[must_use]
+    pub fn is_small(&self) -> bool {
+        self.bytes() <= SMALL
+    }
+
     /// Returns the number of the first record, and how many there are, for each volume.
     pub fn records(&self) -> impl Iterator<Item = (VolumeId, u64, usize)> {
         let parts = self.parts.iter().filter(|part| part.count > 0);
@@ -72,6 +81,8 @@ impl Batch {
 #[derive(Debug, Default)]
 pub struct Batcher {
     volumes: Vec<VolumeState>,
+    /// The empty list of the last batch, for the next one.
+    parts: Vec<Part>,
     busy: bool,
     /// The size of the pieces of a snapshot, in bytes.
     piece: usize,
@@ -88,6 +99,12 @@ struct VolumeState {
     buffer: Vec<u8>,
 }
 
+impl VolumeState {
+    const fn is_due(&self) -> bool {
+        self.unsaved || self.discard.is_some()
+    }
+}
+
 impl Batcher {
     /// Creates a batcher for the volumes of a machine, in which nothing was stored yet.
     #[must_use]
@@ -102,6 +119,7 @@ impl Batcher {
         };
         Self {
             volumes: volumes.iter().map(state).collect(),
+            parts: Vec::new(),
             busy: false,
             piece: PIECE * CONTENT,
         }
@@ -149,11 +167,7 @@ impl Batcher {
     /// Returns whether [`take`](Batcher::take) may return a batch.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        !self.busy
-            && self
-                .volumes
-                .iter()
-                .any(|state| state.unsaved || state.discard.is_some())
+        !self.busy && self.volumes.iter().any(VolumeState::is_due)
     }
 
     /// Returns the next batch: everything unsaved, up to some 4 MiB of each log and half a MiB of each
@@ -162,8 +176,10 @@ impl Batcher {
         if !self.is_ready() {
             return None;
         }
-        let mut batch = Batch::default();
-        for (id, state) in (0..).map(VolumeId).zip(&mut self.volumes) {
+        let parts = core::mem::take(&mut self.parts);
+        let mut batch = Batch { parts };
+        let volumes = (0..).map(VolumeId).zip(&mut self.volumes);
+        for (id, state) in volumes.filter(|(_, state)| state.is_due()) {
             let mut part = Part {
                 volume: id,
                 kind: state.volume.kind,
@@ -195,10 +211,10 @@ impl Batcher {
 
     /// Ends a batch that was made durable. Returns how many records of each volume to report with
     /// [`Machine::handle_stored`]; call [`recheck`](Batcher::recheck) after each report.
-    pub fn finish(&mut self, batch: Batch) -> Vec<(VolumeId, usize)> {
+    pub fn finish(&mut self, mut batch: Batch) -> Vec<(VolumeId, usize)> {
         self.busy = false;
         let mut stored = Vec::with_capacity(batch.parts.len());
-        for mut part in batch.parts {
+        for mut part in batch.parts.drain(..) {
             if part.count > 0 {
                 stored.push((part.volume, part.count));
             }
@@ -210,6 +226,7 @@ impl Batcher {
                 }
             }
         }
+        self.parts = batch.parts;
         stored
     }
 
@@ -245,6 +262,7 @@ impl Part {
 
     /// Takes the newest content of a snapshot, which replaces all earlier ones, or the next piece of one
     /// that is being written. Returns what is left to write.
+    #[cold]
     fn fill_snapshot<M: Machine + ?Sized>(
         &mut self,
         machine: &M,
@@ -301,6 +319,26 @@ mod tests {
     use crate::testing::{Counter, CounterConfig};
     use alloc::collections::BTreeSet;
     use chatroom_machine::{Action, Incoming, Instant, ListenerId};
+
+    #[test]
+    fn a_batch_is_small_up_to_the_bound() {
+        let is_small = [SMALL - 1, SMALL, SMALL + 1].map(|bytes| {
+            let parts = [1, bytes - 1].map(|bytes| Part {
+                volume: VolumeId(0),
+                kind: VolumeKind::Log,
+                first: 0,
+                count: 1,
+                bytes: alloc::vec![0; bytes],
+                piece: None,
+                discard: None,
+            });
+            Batch {
+                parts: parts.into(),
+            }
+            .is_small()
+        });
+        assert_eq!(is_small, [true, true, false]);
+    }
 
     #[test]
     fn batches_reuse_one_buffer_per_volume() {

@@ -83,8 +83,10 @@ pub(crate) struct Checksum(u32);
 impl Checksum {
     /// Begins with nothing of a record.
     pub(crate) fn of(number: u64, record: &[u8]) -> Self {
-        let sum = crc32c(0, &number.to_le_bytes());
-        Self(crc32c(sum, &encode_length(record)))
+        let mut head = [0; 12];
+        head[..8].copy_from_slice(&number.to_le_bytes());
+        head[8..].copy_from_slice(&encode_length(record));
+        Self(crc32c(0, &head))
     }
 
     /// Adds the next part.

@@ -73,6 +73,7 @@ impl Spares {
 
     /// Erases the next piece. The names of all spares must be durable: otherwise a segment could reappear
     /// without its records.
+    #[cold]
     pub(crate) fn erase<D: Disk>(&mut self, disk: &mut D, piece: u64) -> Result<(), D::Error> {
         self.due = 0;
         if let Some(spare) = self.files.iter_mut().find(|spare| !spare.is_erased()) {

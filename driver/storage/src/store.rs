@@ -15,7 +15,7 @@ use crate::disk::Disk;
 use crate::error::Error;
 use crate::extent::{self, Extent};
 use crate::format::{
-    BLOCK_SIZE, Damage, Header, NAME_MAX, Scan, encode_batch, encode_blocks, encode_header,
+    BLOCK_SIZE, CONTENT, Damage, Header, NAME_MAX, Scan, encode_batch, encode_blocks, encode_header,
 };
 use crate::spares::Spares;
 use alloc::collections::VecDeque;
@@ -311,6 +311,7 @@ impl<D: Disk> Store<D> {
     }
 
     /// Replaces the contents of a file atomically. Durable once the names are synced.
+    #[cold]
     fn replace(&mut self, name: &str, bytes: &[u8]) -> Result<(), Error<D::Error>> {
         let new = format!("{name}{NEW}");
         self.disk.write(&new, 0, bytes).map_err(Error::Disk)?;
@@ -369,6 +370,7 @@ impl<D: Disk> Store<D> {
     /// Writes down how far the volumes reach. After a power failure the file may be older than the
     /// volumes, but never newer: they were synced before it is written. So it needs a sync only for new
     /// files, whose loss it must show, and before records are removed, which it would miss.
+    #[cold]
     fn write_extents(&mut self, sync: bool) -> Result<(), Error<D::Error>> {
         let Some(name) = extent::name(self.volumes) else {
             return Ok(());
@@ -440,6 +442,7 @@ impl<D: Disk> Store<D> {
     }
 
     /// Removes a segment, or keeps its file as a spare.
+    #[cold]
     fn retire(&mut self, name: &str, length: u64) -> Result<(), D::Error> {
         // Removals may become durable in any order. If only the later one did, records would be
         // missing between two files.
@@ -482,6 +485,7 @@ impl<D: Disk> Store<D> {
 
     /// Writes a piece of a snapshot to the file that will replace the current one. Returns whether it has
     /// replaced that.
+    #[cold]
     fn write_piece(&mut self, part: &Part) -> Result<bool, Error<D::Error>> {
         let Some(Piece { at, start }) = &part.piece else {
             return Ok(false);
@@ -527,7 +531,7 @@ impl<D: Disk> Store<D> {
             }
             Some(_) | None => part.first,
         };
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(part.bytes.len().div_ceil(CONTENT) * BLOCK_SIZE);
         let created = log.segments.back() != Some(&segment);
         if created {
             encode_header(volume, segment, &mut bytes);
@@ -558,6 +562,7 @@ impl<D: Disk> Store<D> {
     }
 
     /// Adds the segments whose records were all discarded to `files`, except the last one.
+    #[cold]
     fn discard(&mut self, volume: VolumeId, through: u64) {
         let log = &mut self.logs[volume.index()];
         while let (Some(first), Some(next)) = (log.segments.front(), log.segments.get(1))
