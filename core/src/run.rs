@@ -60,6 +60,10 @@ impl<'a> Run<'a> {
     pub fn join_into(&mut self, length: usize, separator: u8, out: &mut [u8]) -> usize {
         match length {
             _ if !(1..=self.longest).contains(&length) => 0,
+            ..16 => self.join_with(length, separator, out, |body, place| {
+                place.copy_from_slice(body);
+                !has_newline(body)
+            }),
             16..=32 => self.join_with(length, separator, out, copy_ends::<16>),
             33..=64 => self.join_with(length, separator, out, copy_ends::<32>),
             65..=128 => self.join_with(length, separator, out, copy_ends::<64>),
@@ -83,7 +87,11 @@ impl<'a> Run<'a> {
         let lines = self.rest.chunks_exact(start + length + 1);
         for (line, place) in lines.zip(out.chunks_exact_mut(1 + length)) {
             place[0] = separator;
-            let is_line = self.has_prefix(line) && line[start + length] == b'\n';
+            let has_prefix = match length {
+                16.. => self.has_prefix(line),
+                _ => line.starts_with(&self.prefix.to_le_bytes()[..start]),
+            };
+            let is_line = has_prefix && line[start + length] == b'\n';
             if !(is_line && copy(&line[start..][..length], &mut place[1..])) {
                 break;
             }
@@ -141,7 +149,7 @@ mod tests {
     proptest! {
         #[test]
         fn joining_takes_what_iterating_does(
-            length in prop_oneof![10..140usize, Just(1_000)],
+            length in prop_oneof![1..140usize, Just(1_000)],
             damage in proptest::option::of((any::<proptest::sample::Index>(), prop_oneof![Just(b'\n'), Just(b'?')])),
             longest in 100..1_001usize,
             room in 0..6usize,
@@ -151,6 +159,8 @@ mod tests {
             if let Some((at, byte)) = damage {
                 *at.get_mut(&mut lines) = byte;
             }
+            // Iterating leaves a short line at the very end.
+            lines.extend([b'.'; 16]);
             let run = || Run::new(&lines, b"m 10 ", longest).expect("the prefix is short");
             let (mut joined, mut out) = (run(), vec![0; room * (1 + length) + length]);
             let count = joined.join_into(length, b',', &mut out);

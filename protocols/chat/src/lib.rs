@@ -190,7 +190,9 @@ impl Chat {
             return false;
         }
         self.log.append(text);
-        announce(&mut self.history, cx, sender, conn, text);
+        let delivered = Notification::delivered(sender, text.len());
+        self.history.push(delivered);
+        report(cx, sender, conn, text);
         true
     }
 
@@ -228,30 +230,59 @@ impl Chat {
     }
 }
 
+/// Appends a peer's messages to the log and the history, and calls `appended` with each.
+#[inline(always)]
+fn append_run(
+    log: &mut Log,
+    history: &mut History,
+    peer: u32,
+    run: &mut Run<'_>,
+    mut appended: impl FnMut(&[u8]),
+) {
+    let mut last = 0;
+    while let Some(text) = run.next() {
+        let (length, delivered) = (text.len(), Notification::delivered(peer, text.len()));
+        log.append(text);
+        history.push(delivered);
+        appended(text);
+        // After two texts of one length, more of them are likely.
+        if core::mem::replace(&mut last, length) == length {
+            let count = log.fill(length, |free| {
+                let count = run.join_into(length, b',', free);
+                for place in free.chunks_exact(1 + length).take(count) {
+                    appended(&place[1..]);
+                }
+                count
+            });
+            history.push_times(delivered, count);
+        }
+    }
+}
+
 /// Tells checkers and watchers of a text that was appended to the log.
 #[inline(always)]
-fn announce(history: &mut History, cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) {
+fn report(cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) {
     if cx.observes()
         && let Ok(text) = core::str::from_utf8(text)
     {
         let text = text.into();
         cx.emit(ChatEvent::Delivered { sender, conn, text });
     }
-    notify(
-        history,
-        cx,
-        Notification::delivered(sender, text.len()),
-        text,
-    );
+    publish(cx, Notification::delivered(sender, text.len()), text);
+}
+
+#[inline(always)]
+fn publish(cx: &mut Cx<'_>, notification: Notification, text: &[u8]) {
+    if cx.has_subscribers() {
+        cx.publish(&[&notification.head(), text, b"\n"]);
+    }
 }
 
 /// Sends a line to the current watchers and records it for later ones.
 #[inline(always)]
 fn notify(history: &mut History, cx: &mut Cx<'_>, notification: Notification, text: &[u8]) {
     history.push(notification);
-    if cx.has_subscribers() {
-        cx.publish(&[&notification.head(), text, b"\n"]);
-    }
+    publish(cx, notification, text);
 }
 
 impl Protocol for Chat {
@@ -347,22 +378,11 @@ impl Protocol for Chat {
         let (log, history) = (&mut self.log, &mut self.history);
         // Decided once for the run, which keeps the usual loop short.
         if cx.observes() || cx.has_subscribers() {
-            for text in run {
-                log.append(text);
-                announce(history, cx, peer, Some(conn), text);
-            }
+            append_run(log, history, peer, run, |text| {
+                report(cx, peer, Some(conn), text)
+            });
         } else {
-            let mut last = 0;
-            while let Some(text) = run.next() {
-                let (length, delivered) = (text.len(), Notification::delivered(peer, text.len()));
-                log.append(text);
-                history.push(delivered);
-                // After two texts of one length, more of them are likely.
-                if core::mem::replace(&mut last, length) == length {
-                    let count = log.fill(length, |free| run.join_into(length, b',', free));
-                    history.push_times(delivered, count);
-                }
-            }
+            append_run(log, history, peer, run, |_| {});
         }
     }
 
