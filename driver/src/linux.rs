@@ -69,7 +69,7 @@ pub(crate) fn gone(socket: &TcpStream) -> bool {
     matches!(poll(&mut polled, Some(&AT_ONCE)), Ok(1..))
 }
 
-/// Returns the flag that lets writes to a file pass the system's cache, if its file system is known to keep such
+/// Returns the flag that lets writes to a file bypass the system's cache, if its file system is known to keep such
 /// writes coherent with other reads and writes.
 pub(crate) fn direct_flag(file: &File) -> Option<OFlags> {
     const EXT4: FsWord = 0xef53;

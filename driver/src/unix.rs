@@ -82,7 +82,7 @@ pub(crate) fn gone(socket: &TcpStream) -> bool {
     }
 }
 
-/// Returns no flag for writes that pass the system's cache: not every system has one.
+/// Returns no flag for writes that bypass the system's cache: not every system has one.
 pub(crate) fn direct_flag(_file: &File) -> Option<OFlags> {
     None
 }
