@@ -2,7 +2,7 @@
 
 use crate::error::{DiskError, Error};
 use crate::open_file::OpenFile;
-use crate::predecessor;
+use crate::{predecessor, system};
 use chatroom_storage::Disk;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
 use std::collections::BTreeMap;
@@ -137,8 +137,14 @@ impl Directory {
         if let Some(file) = self.open.get_mut(name) {
             return call(file).map_err(|cause| failed(operation, at())(cause));
         }
-        let flags = OFlags::RDWR | OFlags::CREATE;
-        let file = open(&self.handle, name, flags).map_err(failed("open", at()))?;
+        let open = |flags| open(&self.handle, name, flags).map_err(failed("open", at()));
+        let mut file = open(OFlags::WRONLY | OFlags::CREATE)?;
+        let direct = system::direct_flag(&file);
+        if direct.is_some() {
+            // A direct write needs the rest of its page. There may be no second descriptor.
+            drop(file);
+            file = open(OFlags::RDWR)?;
+        }
         // It may be in another directory too, as after `cp -l`. Or its last owner is ending, and has
         // released the directory first.
         let locked = predecessor::retry(|| file.try_lock(), is_locked);
@@ -149,7 +155,8 @@ impl Directory {
         if self.open.len() >= MAX_OPEN {
             self.open.clear();
         }
-        self.open.insert(name.to_owned(), OpenFile::new(file));
+        self.open
+            .insert(name.to_owned(), OpenFile::new(file, direct));
         self.with_file(operation, name, call)
     }
 }

@@ -4,7 +4,6 @@
 //! spares the sync the work of writing it back from the system's cache. The device gets the same whole page either
 //! way, and nothing is durable before the sync.
 
-use crate::system;
 use rustix::fs::{OFlags, fcntl_setfl};
 use std::fmt;
 use std::fs::File;
@@ -19,7 +18,7 @@ const BY_PAGES_MAX: usize = 128 << 10;
 #[repr(align(4096))]
 struct Page([u8; PAGE]);
 
-/// A file that is open for reading and writing, and that nobody else writes to.
+/// A file that nobody else writes to.
 pub(crate) struct OpenFile {
     file: File,
     /// The flag for direct writes; `None` if there are none here.
@@ -32,10 +31,11 @@ pub(crate) struct OpenFile {
 }
 
 impl OpenFile {
-    pub(crate) fn new(file: File) -> Self {
+    /// With a flag for `direct` writes, the file must also be open for reading.
+    pub(crate) const fn new(file: File, direct: Option<OFlags>) -> Self {
         Self {
-            direct: system::direct_flag(&file),
             file,
+            direct,
             flags: OFlags::empty(),
             last: None,
         }
@@ -132,7 +132,10 @@ mod tests {
         let path = std::env::temp_dir().join(format!("chatroom-{name}-{}", std::process::id()));
         std::fs::write(&path, vec![0; length]).unwrap();
         let open = || File::options().read(true).write(true).open(&path).unwrap();
-        let (file, reader) = (OpenFile::new(open()), open());
+        let reader = open();
+        // A file system without direct writes takes the same steps.
+        let direct = crate::system::direct_flag(&reader).unwrap_or(OFlags::empty());
+        let file = OpenFile::new(open(), Some(direct));
         std::fs::remove_file(&path).unwrap();
         (file, reader)
     }
@@ -152,8 +155,7 @@ mod tests {
             (2 * PAGE, 1, false),
         ] {
             let (mut file, _) = zeros("direct", 3 * PAGE - 1);
-            // A file system without such writes takes the same steps.
-            let flag = *file.direct.get_or_insert(OFlags::empty());
+            let flag = file.direct.unwrap();
             file.write(offset as u64, &vec![1; length]).unwrap();
             assert_eq!(file.last.is_some(), is_direct, "{offset} {length}");
             let flags = rustix::fs::fcntl_getfl(&file.file).unwrap();
@@ -172,7 +174,6 @@ mod tests {
             ), 1..24),
         ) {
             let (mut file, reader) = zeros("model", length);
-            file.direct.get_or_insert(OFlags::empty());
             let (mut model, mut end) = (vec![0; length], 0);
             for (offset, length, byte) in writes {
                 let offset = offset.map_or(end, |offset| offset.min(model.len()));
