@@ -255,39 +255,36 @@ fn sighup_applies_membership_changes() {
         watcher.send("watch");
         // The reply shows that it sees every later event.
         watcher.wait_for("alive", "alive 0,1");
+        // Events from different servers have no order, so each step waits for its own.
+        let events = Lines::new(watcher.reader);
+        let next_is = |event: &str| assert_eq!(events.take_until(|_| true), [event]);
 
         file.write(&on(&[zero, one, two]));
         reload([&first, &second], "grid resized from 2 to 3 servers");
         let mut third = start(two, 2);
         let mut master = third.0.master();
         master.wait_for("alive", "alive 0,1,2");
+        next_is("up 2");
         master.send("broadcast joined");
+        next_is("delivered 2 joined");
         first.0.master().wait_for("get", "messages joined");
 
         assert_eq!(first.0.end(Signal::TERM), Some(0));
+        next_is("down 0");
         file.write(&on(&[moved, one, two]));
         first = start(moved, 0);
         let logged = format!("3 servers, server 0 at {moved}:3000");
         reload([&second, &third], &logged);
         master.wait_for("alive", "alive 0,1,2");
         first.0.master().wait_for("alive", "alive 0,1,2");
+        next_is("up 0");
 
         assert_eq!(third.0.end(Signal::TERM), Some(0));
+        next_is("down 2");
         file.write(&on(&[moved, one]));
         reload([&first, &second], "grid resized from 3 to 2 servers");
         first.0.master().send("broadcast left");
-        let told = Lines::new(watcher.reader).take_until(|line| line == "delivered 0 left");
-        assert_eq!(
-            told,
-            [
-                "up 2",
-                "delivered 2 joined",
-                "down 0",
-                "up 0",
-                "down 2",
-                "delivered 0 left"
-            ]
-        );
+        next_is("delivered 0 left");
     }
 }
 
