@@ -334,10 +334,7 @@ fn other_requests_get_an_error() {
 fn probes_and_proxies_may_ask_in_their_own_ways() {
     let grid = Group::metered("std", 1, "");
     // The port answers while the server is still starting.
-    until("the server is ready", || {
-        let response = grid.http(0, "GET /readyz HTTP/1.1\r\n\r\n");
-        response.is_some_and(|response| response.starts_with("HTTP/1.1 200 "))
-    });
+    grid.wait_for_metrics(0, "the server is ready", |value| value("ready") == 1.0);
     for (request, body) in [
         ("GET /healthz HTTP/1.0\r\n\r\n", "ok\n"),
         (
