@@ -6,6 +6,7 @@ use server::{
     GridFile, Lines, Process, RUNTIMES, Server, Signal, chatroom, host, in_namespaces, on, run,
     text, wait_for, wrapped,
 };
+use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::thread;
@@ -132,6 +133,25 @@ fn any_server_shows_the_status_of_the_group() {
     }
     let (said, code) = status(&two);
     assert_eq!((said.as_str(), code), ("", Some(1)));
+}
+
+/// As after Ctrl-Z and `fg`: Linux then interrupts a read that has a timeout.
+#[test]
+fn status_goes_on_waiting_after_it_was_suspended() {
+    let listener = TcpListener::bind((host(), 0)).unwrap();
+    let mut status = chatroom(&format!("status {}", listener.local_addr().unwrap()));
+    let mut status = Process::start(status.stderr(Stdio::piped())).unwrap();
+    let errors = Lines::new(status.stderr.take().unwrap());
+    let (server, _) = listener.accept().unwrap();
+    Lines::new(server.try_clone().unwrap()).wait_for(&["status"]);
+    // Nothing shows when its read has begun.
+    for _ in 0..10 {
+        status.stop();
+        status.signal(Signal::CONT);
+    }
+    (&server).write_all(b"late\n").unwrap();
+    let errors = errors.finish();
+    assert!(errors[0].ends_with("reply \"late\""), "{errors:?}");
 }
 
 #[test]

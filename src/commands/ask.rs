@@ -208,6 +208,7 @@ fn request(dialler: &Dialler, address: &str) -> io::Result<String> {
         match server.read(&mut piece) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Ok(count) => read.extend_from_slice(&piece[..count]),
+            Err(e) if e.kind() == ErrorKind::Interrupted => {}
             Err(e) if e.kind() == ErrorKind::WouldBlock => return Err(ErrorKind::TimedOut.into()),
             Err(e) => return Err(e),
         }
