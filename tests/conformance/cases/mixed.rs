@@ -91,6 +91,13 @@ pub(crate) fn a_rolling_upgrade_loses_no_message(kind: Kind) {
                 assert!(of.iter().copied().eq(0..count), "{sender} at {at}: {of:?}");
             }
         }
+        // Otherwise the next round would take the last of these for its own.
+        let mut master = grid.master(id);
+        for (sender, count) in counts {
+            until("the restarted server has the last message", || {
+                numbers(&master.get(), sender).last() == Some(&(count - 1))
+            });
+        }
     }
 }
 
