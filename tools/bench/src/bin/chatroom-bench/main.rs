@@ -201,6 +201,9 @@ impl Session<'_> {
             self.rest();
             self.log();
             self.replicated();
+            // What ran before can affect a figure, so each subject gets each place in turn.
+            let step = self.subjects.len().min(1);
+            self.subjects.rotate_left(step);
         }
         self.detection();
         self.failover();
