@@ -13,7 +13,8 @@ from kit import ROOT, TIMEOUT, Servers, until
 import chatroom
 import chatroom.aio
 
-PROGRAM = max(ROOT.glob("target/*/chatroom"), key=lambda path: path.stat().st_mtime)
+# `cargo doc` makes a folder of that name.
+PROGRAM = max(filter(Path.is_file, ROOT.glob("target/*/chatroom")), key=lambda path: path.stat().st_mtime)
 
 
 class Service(Servers):
