@@ -96,6 +96,9 @@ class Agents(unittest.TestCase):
         self.assertGreater(sum(float(row[4].removesuffix(" ms")) for row in way), 0)
         self.assertEqual(self.browser.run("return document.querySelectorAll('.replica i').length"), 5)
         self.screenshot("way")
+        # The page may learn of an earlier request after it has sent another, so it shows the newest.
+        ask(self.grid.address, "do", b"ask 2 stock add jam 1")
+        self.wait_text("way", "add jam 1")
         self.press("request 0")
         self.wait(WAY + ".length === 2", "the first request is selected")
         # This page may only speak.

@@ -4,7 +4,8 @@
 const newComposed = () => ({ a: [], d: {}, v: [0, []], u: 0, c: null, j: null, f: false, requests: new Map(), listed: [] });
 // The maximum number of requests in the list.
 const LISTED = 30;
-// The selected request; the replica that is being moved, as [GROUP, SERVER]; the last request of this page.
+// The selected request; the replica that is being moved, as [GROUP, SERVER]; after which number this page
+// follows its newest request, until another is selected.
 let followed = null, held = null, awaited = null;
 
 const applyAgents = (state, frame) => {
@@ -114,7 +115,7 @@ const showBoxes = ({ servers, composed }) => {
 };
 
 const follow = (request) => {
-  followed = request;
+  [followed, awaited] = [request, null];
   changed = true;
 };
 
@@ -167,7 +168,7 @@ const showChange = ({ c: change }) => {
 const showAgents = (state) => {
   const { composed } = state, { a, j: judge, v: [, oldest], listed } = composed;
   const own = awaited && listed.find(({ own, id }) => own && id > awaited.after);
-  if (own) [followed, awaited] = [own, null];
+  if (own) followed = own;
   followed = [...listed, ...oldest].find(({ id }) => id === followed?.id) ?? followed;
   const names = [...new Set(a.map(([name]) => name.split("/")[0]))], chosen = $("ask-agent").value;
   if (fill("ask-agent", names, () => names.map((name) => make("option", {}, name))) && names.includes(chosen)) $("ask-agent").value = chosen;
