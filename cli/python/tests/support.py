@@ -13,8 +13,9 @@ from kit import ROOT, TIMEOUT, Servers, until
 import chatroom
 import chatroom.aio
 
-# `cargo doc` makes a folder of that name.
-PROGRAM = max(filter(Path.is_file, ROOT.glob("target/*/chatroom")), key=lambda path: path.stat().st_mtime)
+# Not `target/*`: the documentation and the last release have that name too.
+BUILDS = [ROOT / "target" / profile / "chatroom" for profile in ("debug", "release")]
+PROGRAM = max(filter(Path.is_file, BUILDS), key=lambda path: path.stat().st_mtime)
 
 
 class Service(Servers):
