@@ -36,7 +36,8 @@ impl Agent {
         self.0.server()
     }
 
-    /// Sends a message of one line, without white space at its ends, and returns the answer.
+    /// Sends a message of one line, without white space at its ends, and returns the answer, which may
+    /// have several lines.
     ///
     /// # Errors
     /// Agents have no sessions, so a message is sent once: without an answer the code is

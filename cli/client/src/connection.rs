@@ -28,6 +28,8 @@ pub(crate) struct Connection {
     tls: Option<ClientConnection>,
     service: Service,
     has_codes: bool,
+    /// Whether the server announces a reply of several lines with `@lines COUNT`.
+    counts_lines: bool,
     /// What has arrived of the next replies, and how much of it is known to have no newline.
     input: Vec<u8>,
     searched: usize,
@@ -53,6 +55,7 @@ impl Connection {
             tls: tls.map(|(session, _)| session),
             service: service.clone(),
             has_codes: false,
+            counts_lines: false,
             input: Vec::new(),
             searched: 0,
             piece: vec![0; PIECE],
@@ -64,6 +67,10 @@ impl Connection {
             greeting.extend(new.request(&format!("agent {name}")));
         }
         greeting.extend(new.request("status"));
+        let is_agent = matches!(service, Service::Agent(_));
+        if is_agent {
+            greeting.extend(new.request("@grid lines"));
+        }
         new.send(&greeting, deadline)?;
         let first = new.receive().map_err(|mut error| {
             // Other services wait for the end of a line.
@@ -83,6 +90,8 @@ impl Connection {
                 true => Error::new(ErrorCode::Unavailable, error.message),
                 false => error,
             })?;
+        // Earlier releases answer with an error.
+        new.counts_lines = is_agent && new.receive()? == b"lines";
         new.greeting = began.elapsed();
         Ok(new)
     }
@@ -151,6 +160,30 @@ impl Connection {
             Some(why) => Err(Error::parse(&String::from_utf8_lossy(why), self.has_codes)),
             None => Ok(reply),
         }
+    }
+
+    /// Returns the reply to the only open request, with all of its lines.
+    pub(crate) fn receive_whole(&mut self) -> Result<Vec<u8>, Error> {
+        let first = self.receive()?;
+        if !self.counts_lines && matches!(self.service, Service::Agent(_)) && !self.input.is_empty()
+        {
+            let message =
+                "the reply has several lines, and the server's release does not say how many";
+            return Err(Error::new(ErrorCode::Uncertain, message));
+        }
+        let Some(count) = first.strip_prefix(b"@lines ").filter(|_| self.counts_lines) else {
+            return Ok(first);
+        };
+        let mut reply = Vec::new();
+        for _ in 0..number::<usize>(count).ok_or_else(|| Error::unexpected(&first))? {
+            reply.extend(self.receive()?);
+            reply.push(b'\n');
+            if reply.len() > MAX_REPLY {
+                return Err(Error::unexpected(&reply));
+            }
+        }
+        reply.pop();
+        Ok(reply)
     }
 
     /// Returns the next reply, whatever it says. After a timeout this can be called again.

@@ -120,7 +120,7 @@ impl Link {
                 Repeat::Never => call.deadline,
             };
             let sent = connection.send(request, deadline).map_err(Error::from);
-            let received = sent.and_then(|()| connection.receive());
+            let received = sent.and_then(|()| connection.receive_whole());
             let reply = connection.accept(received.map_err(Error::in_doubt)?);
             reply.map_err(
                 |error| match error.is_transient() && repeat == Repeat::Never {

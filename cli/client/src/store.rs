@@ -217,7 +217,7 @@ impl Store {
         self.session = Some((id, last + 1));
         let request = frame(&[format!("@{id} {} ", last + 1).as_bytes(), command]);
         let outcome = self.link.ask(call, &request, Repeat::InSession);
-        // A group that began again may have given the id to somebody else.
+        // A new group of an earlier release may have given the id to somebody else.
         let is_rejected = matches!(&outcome, Err(error) if error.code == ErrorCode::Rejected);
         self.session.take_if(|_| is_rejected);
         outcome

@@ -1,6 +1,6 @@
 //! Plays the server of each dialogue in dialogues.txt.
 
-use chatroom_client::{Chat, Config, Lease, Store};
+use chatroom_client::{Agent, Chat, Config, ErrorCode, Lease, Store};
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -120,4 +120,39 @@ fn client_plays_its_part() {
             scope.spawn(|| play(dialogue));
         }
     });
+}
+
+/// Returns a client of a server that answers `@grid lines` with `confirmation`, and each message with itself,
+/// with a newline for each `|`.
+fn echoing_agent(confirmation: &'static str) -> Agent {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = Config::new([listener.local_addr().unwrap()]).unwrap();
+    thread::spawn(move || {
+        for socket in listener.incoming().flatten() {
+            for line in BufReader::new(&socket).lines().map_while(Result::ok) {
+                let reply = match &*line {
+                    "agent echo" => continue,
+                    "status" => "status leads=[echo]",
+                    "@grid lines" => confirmation,
+                    other => other,
+                };
+                let reply = reply.replace('|', "\n") + "\n";
+                if (&socket).write_all(reply.as_bytes()).is_err() {
+                    break;
+                }
+            }
+        }
+    });
+    Agent::new(config.timeout(Duration::from_secs(60)), "echo").unwrap()
+}
+
+#[test]
+fn a_reply_of_several_lines_is_whole_or_an_error() {
+    let mut agent = echoing_agent("lines");
+    assert_eq!(agent.ask("@lines 3|a|error b|").unwrap(), "a\nerror b\n");
+    assert_eq!(agent.ask("@lines 1|@lines 2").unwrap(), "@lines 2");
+    assert_eq!(agent.ask("next").unwrap(), "next");
+    let mut agent = echoing_agent("error invalid an earlier release");
+    assert_eq!(agent.ask("a|b").unwrap_err().code, ErrorCode::Uncertain);
+    assert_eq!(agent.ask("@lines 2").unwrap(), "@lines 2");
 }

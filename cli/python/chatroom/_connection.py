@@ -45,6 +45,8 @@ class Connection:
         self.greeting = 0.0
         self._service = service
         self._has_codes = False
+        # Whether the server announces replies of several lines with `@lines COUNT`.
+        self._counts_lines = False
         self._input = bytearray()
         # How much of the input is known to have no newline.
         self._searched = 0
@@ -52,7 +54,8 @@ class Connection:
     def greet(self, deadline: float) -> Steps[None]:
         """Asks for codes, chooses the agent, and learns whether the server leads."""
         choice = [] if self._service.agent is None else [f"agent {self._service.agent}"]
-        greeting = b"".join(map(self._request, ["codes", *choice, "status"]))
+        options = ["@grid lines"] if choice else []
+        greeting = b"".join(map(self._request, ["codes", *choice, "status", *options]))
         try:
             first = yield from self.receive(greeting, deadline)
         except UnavailableError:
@@ -69,6 +72,9 @@ class Connection:
         except RejectedError as error:
             # Without codes, that is how a server says that it has no place.
             raise UnavailableError(str(error)) from None
+        if options:
+            # Earlier releases reply with an error.
+            self._counts_lines = (yield from self.receive(b"", deadline)) == b"lines"
 
     def check(self, deadline: float) -> Steps[None]:
         """Asks again whether the server leads."""
@@ -79,7 +85,22 @@ class Connection:
         return not self._input and self.channel.is_quiet()
 
     def receive(self, request: bytes, deadline: float) -> Steps[bytes]:
-        """Sends a request, if any, and returns the next reply. May be repeated after a timeout."""
+        """Sends a request, if any, and returns the next reply with all its lines.
+
+        May be repeated after a timeout, except for an agent.
+        """
+        reply = yield from self._receive_one(request, deadline)
+        if not (self._counts_lines and reply.startswith(b"@lines ")):
+            return reply
+        count = reply.removeprefix(b"@lines ")
+        if not count.isdigit():
+            raise unexpected(reply)
+        lines: list[bytes] = []
+        while len(lines) < int(count):
+            lines.append((yield from self._receive_one(b"", deadline)))
+        return b"\n".join(lines)
+
+    def _receive_one(self, request: bytes, deadline: float) -> Steps[bytes]:
         while request or (reply := self._take_reply()) is None:
             try:
                 arrived = yield Exchange(self.channel, request, deadline)

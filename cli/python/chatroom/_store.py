@@ -71,6 +71,10 @@ class StoreCore(Core):
         # The number of the last command.
         self._number = 0
 
+    def __getstate__(self) -> dict[str, object]:
+        # A copy would reuse the numbers of the original's commands, and get their replies.
+        return {**self.__dict__, "_session": None}
+
     def forget(self) -> None:
         """Gives up the session too."""
         super().forget()
@@ -182,7 +186,7 @@ class StoreCore(Core):
         try:
             return (yield from self.link.ask(request, Repeat.IN_SESSION))
         except RejectedError:
-            # A group that began again may have given the id to somebody else.
+            # A new group of an earlier release may have given the id to somebody else.
             self._session = None
             raise
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 from time import monotonic
 from typing import Any, cast
@@ -20,6 +21,7 @@ class _Channel(asyncio.Protocol):
         self._has_ended = False
         self._error: Exception | None = None
         self._waiter: asyncio.Future[None] | None = None
+        self._process = os.getpid()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -75,7 +77,8 @@ class _Channel(asyncio.Protocol):
         return found
 
     def close(self) -> None:
-        if not self._has_ended:
+        # A forked child shares the loop's selector: to abort would unregister the parent's socket.
+        if not self._has_ended and self._process == os.getpid():
             self._has_ended = True
             self._transport.abort()
 

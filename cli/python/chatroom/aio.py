@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import os
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -55,6 +56,7 @@ class _Client(Generic[C]):
         self._core = core
         # The calls that wait for their turn, in order, and first the one that has it.
         self._turns: deque[asyncio.Future[None]] = deque()
+        self._process = os.getpid()
 
     def close(self) -> None:
         """Ends the connection. A call in progress, or a further one, opens another."""
@@ -66,21 +68,29 @@ class _Client(Generic[C]):
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
+    def _own_turns(self) -> deque[asyncio.Future[None]]:
+        # After a fork, two processes in one session would get each other's replies, and the child
+        # would wait for calls that only the parent finishes.
+        if self._process != os.getpid():
+            self._core.forget()
+            self._process, self._turns = os.getpid(), deque()
+        return self._turns
+
     async def _call(self, steps: Callable[[C], Steps[T]]) -> T:
-        call = Call(self.timeout, self._core.held)
+        call, turns = Call(self.timeout, self._core.held), self._own_turns()
         # Before Python 3.12, a timeout or a cancellation can get lost in a wait for a `Lock`.
         turn = asyncio.get_running_loop().create_future()
-        self._turns.append(turn)
+        turns.append(turn)
         try:
-            if self._turns[0] is not turn:
+            if turns[0] is not turn:
                 await asyncio.wait([turn], timeout=call.left())
-            if self._turns[0] is not turn:
+            if turns[0] is not turn:
                 raise call.busy()
             return await self._run(call, steps)
         finally:
-            self._turns.remove(turn)
-            if self._turns and not self._turns[0].done():
-                self._turns[0].set_result(None)
+            turns.remove(turn)
+            if turns and not turns[0].done():
+                turns[0].set_result(None)
 
     async def _run(self, call: Call, steps: Callable[[C], Steps[T]]) -> T:
         try:

@@ -1,6 +1,7 @@
 """Both kinds of clients against real servers, and the examples in the documentation."""
 
 import asyncio
+import copy
 import os
 import re
 import shutil
@@ -90,6 +91,21 @@ class Services:
             self.assertEqual(next(events), Event("reconnected"))
             chat.say("three")
             self.assertEqual(next(events), Event("delivered", 1, "three"))
+
+    def test_clients_outlive_a_group_that_lost_everything(self):
+        grid = Service(self, KV)
+        old, new = (self.client("Store", grid.addresses) for _ in range(2))
+        lease, watch = old.lease(300), self.closing(old.watch())
+        old.close()
+        for n in range(3):
+            grid.kill(n)
+        grid.start_all("--log", "error", "--state", "empty")
+        until(grid.is_ready, "the new group is ready")
+        self.assertNotEqual(new.lease(300), lease)
+        new.revision()
+        self.assertEqual([new.create("lock", "new"), old.create("lock", "old")], [True, False])
+        self.assertRaises(chatroom.ExpiredError, old.renew, lease)
+        self.assertRaises(chatroom.ExpiredError, watch.poll)
 
     def test_agents_answer_with_codes(self):
         grid = Service(self, tail='[agent.a]\ntype = "kv"\n[agent.b]\ntype = "kv"\nvoters = 3\n')
@@ -197,6 +213,22 @@ class TestAsyncio(Services, support.Asyncio):
             self.assertEqual([await tasks[1], await tasks[3]], [b"1", b"3"])
 
         self.loop.run_until_complete(share())
+
+    def test_forks_and_copies_have_their_own_sessions(self):
+        store = self.client("Store", Service(self, KV).addresses)
+        store.put("before", "1")
+        child = os.fork()
+        if child == 0:
+            try:
+                asyncio.run(store.inner.put("child", "2"))
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        store.put("parent", "3")
+        store.close()
+        self.closing(support.Awaited(self.loop, copy.deepcopy(store.inner))).put("copy", "4")
+        store.put("original", "5")
+        self.assertEqual(b"".join(sorted(value for _, value in store.scan(""))), b"12345")
 
     def test_watcher_of_a_chat_loses_nothing_when_it_is_cancelled(self):
         chat = self.client("Chat", Service(self).addresses)
