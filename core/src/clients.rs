@@ -76,6 +76,8 @@ pub(crate) struct Client {
     pub(crate) paused: bool,
     /// Whether the client waits for slow peers, for unsaved records or for the protocol.
     pub(crate) blocked: bool,
+    /// Whether the protocol takes no commands from this client for now.
+    throttled: bool,
     /// Input that was read but must wait: at most a line, a [`PIECE`] and what the driver reads at
     /// once.
     pub(crate) unprocessed: Vec<u8>,
@@ -188,6 +190,8 @@ pub(crate) struct Clients {
     watchers: Vec<Conn>,
     /// Clients whose input may have to wait, and some whose input no longer has to.
     pub(crate) waiting: Vec<Conn>,
+    /// Whether the protocol has stopped throttling a client since these were last looked at.
+    pub(crate) has_unthrottled: bool,
 }
 
 impl Clients {
@@ -202,6 +206,7 @@ impl Clients {
             placed: 0,
             watchers: Vec::new(),
             waiting: Vec::new(),
+            has_unthrottled: false,
         }
     }
 
@@ -265,6 +270,7 @@ impl Clients {
             queued_shared: 0,
             paused: false,
             blocked: false,
+            throttled: false,
             unprocessed: Vec::new(),
             finished: false,
             owed: false,
@@ -332,6 +338,18 @@ impl Clients {
             client.paused = false;
             out.push(Action::Resume(conn));
         }
+    }
+
+    pub(crate) fn throttle(&mut self, conn: Conn, is_throttled: bool) {
+        if let Some(client) = self.get_mut(conn) {
+            let was_throttled = core::mem::replace(&mut client.throttled, is_throttled);
+            self.has_unthrottled |= was_throttled && !is_throttled;
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_throttled(&self, conn: Conn) -> bool {
+        self.at(conn.slot()).is_some_and(|client| client.throttled)
     }
 
     /// Removes clients from the waiting list that were resumed or closed.

@@ -76,7 +76,7 @@
 //!
 //! # Time
 //! An [`Instant`](chatroom_machine::Instant) is a number of microseconds since an origin that the
-//! driver chooses. The driver reads its clock once, then delivers what has arrived, and only then
+//! driver chooses. The driver delivers what has arrived, reading its clock after each input, and only then
 //! calls [`handle_timeout`](chatroom_machine::Machine::handle_timeout), so that no peer is
 //! suspected while its bytes wait in a socket.
 //! [`Timeout::suspects_at`](chatroom_machine::Timeout::suspects_at) is the moment from which that

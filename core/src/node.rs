@@ -350,14 +350,7 @@ impl<P: Protocol> Node<P> {
                 }
                 Report::Down(peer) => self.with(|protocol, cx| protocol.peer_down(cx, peer)),
                 Report::Age => self.store_witness(),
-                Report::Outdated(peer) => {
-                    self.refusal.refuse(format!(
-                        "the files are an older copy, with which this server would break its \
-                         promises (server {peer} has seen a later state of them): bring the latest \
-                         files back, or start with an empty directory"
-                    ));
-                    self.crash();
-                }
+                Report::Outdated(peer) => self.withdraw(peer),
                 Report::Promoted(conn) => {
                     let unprocessed = self.mesh.unprocessed(conn);
                     self.read_link(conn, &unprocessed);
@@ -478,6 +471,12 @@ impl<P: Protocol> Node<P> {
         length
     }
 
+    /// Returns whether a client's next command must wait, for the client itself or for the protocol.
+    #[inline]
+    fn must_wait(&self, conn: Conn) -> bool {
+        self.clients.backpressured(conn) || P::FLUSHES && self.clients.is_throttled(conn)
+    }
+
     /// Handles a client's input until the client is backpressured or has to wait for a place.
     fn read_client(&mut self, conn: Conn, mut bytes: &[u8]) {
         let Some(client) = self.clients.get_mut(conn) else {
@@ -509,7 +508,7 @@ impl<P: Protocol> Node<P> {
                     break;
                 }
             }
-            if self.clients.backpressured(conn) && !bytes.is_empty() {
+            if self.must_wait(conn) && !bytes.is_empty() {
                 if let Some(client) = self.clients.get_mut(conn) {
                     client.unprocessed = bytes.to_vec();
                 }
@@ -569,7 +568,7 @@ impl<P: Protocol> Node<P> {
         let congested = self.protocol.is_full()
             || added_output
                 && (self.has_storage_backlog() || self.mesh.congested_until().is_some());
-        let backpressured = self.clients.backpressured(conn);
+        let backpressured = self.must_wait(conn);
         if let Some(client) = self.clients.get_mut(conn) {
             client.framer = framer;
             client.skipping = skipping;
@@ -752,9 +751,14 @@ impl<P: Protocol> Node<P> {
             }
             return;
         }
-        if !self.clients.waiting.is_empty() {
+        while !self.clients.waiting.is_empty() {
+            self.clients.has_unthrottled = false;
             self.resume_clients();
             self.flush();
+            // No other event may follow to resume a client for which this flush has made room.
+            if !self.clients.has_unthrottled || self.phase != Phase::Running {
+                break;
+            }
         }
         // Input that a client had sent earlier may have contained a `crash`.
         if self.phase == Phase::Running {
@@ -786,7 +790,7 @@ impl<P: Protocol> Node<P> {
                 waits = true;
                 continue;
             }
-            if self.clients.is_behind(conn) {
+            if self.clients.is_behind(conn) || P::FLUSHES && self.clients.is_throttled(conn) {
                 continue;
             }
             if client.waits_for_place() && !self.clients.request_place(&mut self.out, conn) {
@@ -801,7 +805,7 @@ impl<P: Protocol> Node<P> {
                 return;
             }
             until = self.mesh.congested_until();
-            let backpressured = self.clients.backpressured(conn);
+            let backpressured = self.must_wait(conn);
             if let Some(client) = self.clients.get_mut(conn) {
                 client.owed = client.finished && self.protocol.owes(conn);
                 if client.blocked {
@@ -839,8 +843,41 @@ impl<P: Protocol> Node<P> {
         out.timers.set(Timer::Shutdown, Some(out.now + SHUTDOWN));
     }
 
+    /// Closes all connections because a peer has exposed the files as outdated, and ends once that is stored.
+    #[cold]
+    fn withdraw(&mut self, peer: u32) {
+        if let Some(witness) = &mut self.mesh.witness {
+            witness.exposed_by = Some(peer);
+        }
+        self.store_witness();
+        if self.phase == Phase::Running {
+            self.begin_shutdown();
+        }
+        self.mesh.leave(&mut self.out, CloseReason::Ending);
+        self.close_clients();
+    }
+
+    fn close_clients(&mut self) {
+        for slot in 0..self.clients.slots() {
+            if let Some(client) = self.clients.at(slot) {
+                let conn = client.conn;
+                self.clients
+                    .end(&mut self.out, conn, CloseReason::Ending, false);
+            }
+        }
+    }
+
     /// Ends a shutdown by closing all connections.
     fn halt(&mut self, how: Halt) {
+        if let Some(reason) = self
+            .mesh
+            .witness
+            .as_ref()
+            .and_then(|witness| witness.refusal())
+        {
+            self.refusal.refuse(reason);
+            return self.crash();
+        }
         self.with(P::ending);
         if self.phase != Phase::Halted {
             self.mesh.leave(&mut self.out, CloseReason::Ending);
@@ -850,13 +887,7 @@ impl<P: Protocol> Node<P> {
         if self.phase == Phase::Halted {
             return;
         }
-        for slot in 0..self.clients.slots() {
-            if let Some(client) = self.clients.at(slot) {
-                let conn = client.conn;
-                self.clients
-                    .end(&mut self.out, conn, CloseReason::Ending, false);
-            }
-        }
+        self.close_clients();
         self.out.timers.clear();
         self.out.push(Action::Halt(how));
         self.phase = Phase::Halted;

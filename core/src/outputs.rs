@@ -31,6 +31,8 @@ pub(crate) struct Outputs<E> {
     pub(crate) crashed: bool,
     /// Whether the protocol requested a graceful shutdown.
     pub(crate) shutdown: bool,
+    /// Whether the protocol waits for room on a link.
+    pub(crate) flush_when_sent: bool,
 }
 
 /// Excludes the counters: they are statistics on which no later behaviour depends. To an explorer,
@@ -48,8 +50,9 @@ impl<E: Hash> Hash for Outputs<E> {
             observe,
             crashed,
             shutdown,
+            flush_when_sent,
         } = self;
-        (now, actions, slots, timers).hash(state);
+        (now, actions, slots, timers, flush_when_sent).hash(state);
         (gates, gates_changed, observe, crashed, shutdown).hash(state);
     }
 }
@@ -68,6 +71,7 @@ impl<E> Outputs<E> {
             observe: config.observe,
             crashed: false,
             shutdown: false,
+            flush_when_sent: false,
         }
     }
 

@@ -362,8 +362,14 @@ pub trait Protocol: Sized {
 
     /// Called when the driver asks for a shutdown. Returns whether the protocol first hands work over to its
     /// peers. It is then [flushed](Self::flush), and the node goes on as usual until [`Context::shut_down`] is
-    /// called, or for [`HAND_OVER`](crate::HAND_OVER) at most.
+    /// called, or for [`HAND_OVER`](crate::HAND_OVER) at most, unless the protocol [prolongs](Self::prolongs_hand_over) that.
     fn hand_over(&mut self) -> bool {
+        false
+    }
+
+    /// Asked whenever the time for a hand-over is up. Returns whether the protocol needs as much again, for work
+    /// that grows with its state. It must bound that wait itself.
+    fn prolongs_hand_over(&self) -> bool {
         false
     }
 
@@ -593,6 +599,23 @@ impl<E> Context<'_, E> {
             }
         };
         self.mesh.send(self.out, peer, body);
+    }
+
+    /// Returns how many bytes are queued for a peer. Beyond [`Limits::lag`] its link is closed.
+    #[must_use]
+    pub fn queued_for(&self, peer: u32) -> usize {
+        self.mesh.queued(peer) as usize
+    }
+
+    /// Requests one call of [`Protocol::flush`] when any peer next takes [queued](Self::queued_for) bytes.
+    pub const fn flush_when_sent(&mut self) {
+        self.out.flush_when_sent = true;
+    }
+
+    /// Stops or resumes handling one client's input, from its next command on. Unlike
+    /// [`Protocol::is_full`] this delays no other client. Only if [`Protocol::FLUSHES`] is set.
+    pub fn throttle(&mut self, client: Conn, is_throttled: bool) {
+        self.clients.throttle(client, is_throttled);
     }
 
     /// Sends `bytes` to a client; consecutive pieces are sent together. Does nothing if the client

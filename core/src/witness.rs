@@ -4,6 +4,7 @@
 //! A server has an [`Age`], which grows with each start and each durable record. It tells its peers
 //! its age, they remember the highest one, and remind it of that when they are linked. A server that
 //! finds that it was older before it started ends, with a [refusal](chatroom_machine::Machine::refusal).
+//! It first stores the [`Gap`]: with the epoch of this start, the files would look recent at the next one.
 //!
 //! An age is announced only once it is durable, so a crash can't make a server younger than its
 //! peers remember. A server that starts without any files is not refused, but its protocol
@@ -94,6 +95,27 @@ impl FromStr for Age {
     }
 }
 
+/// Ages that a server's files never had: those between the age that a start found and the epoch of that start.
+#[derive(Clone, Copy, Debug, Hash)]
+struct Gap {
+    after: Age,
+    until_epoch: u64,
+}
+
+impl Gap {
+    fn parse(text: &str) -> Option<Self> {
+        let (after, until_epoch) = text.split_once('-')?;
+        Some(Self {
+            after: after.parse().ok()?,
+            until_epoch: until_epoch.parse().ok()?,
+        })
+    }
+
+    fn contains(self, age: Age) -> bool {
+        age > self.after && age.epoch < self.until_epoch
+    }
+}
+
 /// What a server knows about its own age and those of its peers.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Witness {
@@ -111,6 +133,10 @@ pub(crate) struct Witness {
     told: Option<Instant>,
     /// Whether it found no files, although a peer remembers some.
     pub(crate) has_lost_files: bool,
+    /// The peer that has shown these files to be an older copy.
+    pub(crate) exposed_by: Option<u32>,
+    /// Set if the last start was refused. The verdict itself is not stored, since that peer may have been wrong.
+    gap: Option<Gap>,
 }
 
 impl Witness {
@@ -120,6 +146,7 @@ impl Witness {
             match word.split_once('=') {
                 Some(("servers", servers)) => self.servers = servers.parse().unwrap_or(0),
                 Some(("epoch", epoch)) => self.own.epoch = epoch.parse().unwrap_or(0),
+                Some(("gap", gap)) => self.gap = Gap::parse(gap),
                 Some((id, age)) => {
                     if let (Ok(id), Ok(age)) = (id.parse(), age.parse()) {
                         self.peers.insert(id, age);
@@ -145,7 +172,23 @@ impl Witness {
         for (id, age) in &self.peers {
             record += &format!(" {id}={age}");
         }
+        if let Some(after) = self.before.filter(|_| self.exposed_by.is_some()) {
+            let gap = self.gap.unwrap_or(Gap {
+                after,
+                until_epoch: self.epoch,
+            });
+            record += &format!(" gap={}-{}", gap.after, gap.until_epoch);
+        }
         record
+    }
+
+    /// Returns why the server must not run with its files, if they are known to be outdated.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        let peer = self.exposed_by?;
+        Some(format!(
+            "the files are an older copy, with which this server would break its promises (server {peer} \
+             has seen a later state of them): bring the latest files back, or start with an empty directory"
+        ))
     }
 
     /// Notes that the last [record](Self::record) is durable.
@@ -167,7 +210,7 @@ impl Witness {
     /// Returns what to tell peers about this server. Until its epoch is durable, it is as old as it
     /// was before, or has the epoch 0.
     pub(crate) fn claim(&self) -> Claim {
-        let before = self.before;
+        let before = self.gap.map(|gap| gap.after).or(self.before);
         let own = match self.has_epoch() {
             true => self.own,
             false => before.unwrap_or_default(),
@@ -206,6 +249,7 @@ impl Witness {
     /// Returns whether the files are older than the highest age that a peer knows of this server.
     pub(crate) fn is_outdated(&self, seen: Age) -> bool {
         seen.epoch != self.epoch && self.before.is_some_and(|before| seen > before)
+            || self.gap.is_some_and(|gap| gap.contains(seen))
     }
 
     /// Notes whether that age shows that this server had files before it started without any.
@@ -253,6 +297,21 @@ mod tests {
         assert_eq!(next.servers, 3);
         next.start(3, 2, 31);
         assert_eq!(next.epoch, 10, "the clock went backwards");
+    }
+
+    #[test]
+    fn a_refused_copy_stays_outdated_unless_the_peer_was_wrong() {
+        let mut record = String::from("epoch=5");
+        for incarnation in 9..12 {
+            let mut witness = Witness::default();
+            witness.recover(record.as_bytes());
+            witness.start(3, incarnation, 20);
+            witness.stored();
+            assert!(witness.is_outdated(age(7, 30)) && witness.claim().is_outdated(age(7, 30)));
+            assert!(!witness.is_outdated(age(5, 20)) && !witness.is_outdated(age(9, 20)));
+            witness.exposed_by = Some(1);
+            record = witness.record();
+        }
     }
 
     #[test]

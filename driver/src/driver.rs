@@ -1,5 +1,6 @@
 //! A machine with its sockets.
 
+mod catch_up;
 mod connections;
 mod listeners;
 mod storing;
@@ -9,7 +10,7 @@ use crate::lingering::LingeringClose;
 use crate::observer::Observer;
 use crate::remote::Remotes;
 use crate::storage::Files;
-use crate::{Addresses, Clock, Error, InjectedFault, Os, System, predecessor};
+use crate::{Addresses, Clock, Error, Os, System, predecessor};
 use chatroom_machine::{Conn, Dialled, ListenerId, Machine};
 use chatroom_machine::{Duration, Instant};
 use chatroom_storage::{Batcher, check_volumes};
@@ -30,8 +31,10 @@ const MIN_DRAIN: Duration = Duration::from_millis(250);
 
 /// A machine with its sockets. Makes all calls on both, but never waits for events.
 ///
-/// Every call reads the clock once, tells the machine what happened, and executes all actions that
-/// it requests. No call blocks, except [`start`](Driver::start), which reads files, and
+/// Every call tells the machine what happened, and executes all actions that it requests. Input
+/// never has a time before its arrival, wherever the process is paused.
+///
+/// No call blocks, except [`start`](Driver::start), which reads files, and
 /// [`finish`](Driver::finish), which has a time limit. Calls for a connection that no longer exists
 /// do nothing, so a runtime need not be careful about the order of its events.
 ///
@@ -41,7 +44,9 @@ pub struct Driver<M, O, S: System = Os> {
     machine: M,
     observer: O,
     system: S,
-    listeners: Vec<Listener<S::Listener>>,
+    /// The latest reading of the clock, which all calls to the machine get.
+    now: Instant,
+    listeners: Vec<Listener<S>>,
     remotes: Remotes,
     /// The number of remotes that the machine knows of.
     known_remotes: u32,
@@ -187,6 +192,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             machine,
             observer,
             system,
+            now: Instant::ZERO,
             listeners,
             known_remotes: addresses.remotes.count(),
             remotes: addresses.remotes,
@@ -216,9 +222,9 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     pub fn start(&mut self) -> Result<(), Error> {
         self.recover()?;
         self.check_refusal()?;
-        let now = self.system.now();
-        self.machine.handle_start(now);
-        self.drain(now);
+        self.read_clock();
+        self.machine.handle_start(self.now);
+        self.drain();
         Ok(())
     }
 
@@ -308,61 +314,64 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// Accepts pending connections at `listener`, up to a limit, and handles what each has already
     /// sent.
     pub fn accept(&mut self, listener: ListenerId) -> Progress {
-        let now = self.system.now();
-        let progress = self.accept_some(now, listener);
-        self.drain(now);
+        self.read_clock();
+        let progress = self.accept_some(listener);
+        self.drain();
         progress
     }
 
     /// Reads a limited amount of input from `conn`.
     pub fn readable(&mut self, conn: Conn) -> Progress {
-        let now = self.system.now();
-        let progress = self.read(now, conn);
-        self.drain(now);
+        let progress = self.read(conn);
+        self.drain();
         progress
     }
 
     /// Continues with a socket that has become writable, or whose dial has ended.
     pub fn writable(&mut self, conn: Conn) {
-        let now = self.system.now();
+        self.read_clock();
+        self.continue_writing(conn);
+    }
+
+    fn continue_writing(&mut self, conn: Conn) {
         if self.outcome.is_some() {
             return;
         }
         match self.connection_mut(conn) {
-            Some(connection) if connection.stage == Stage::Dialling => self.end_dial(now, conn),
+            Some(connection) if connection.stage == Stage::Dialling => self.end_dial(conn),
             Some(connection) if connection.blocked && !connection.write_failed => {
                 connection.blocked = false;
-                self.send(now, conn);
+                self.send(conn);
             }
             Some(_) | None => return,
         }
-        self.drain(now);
+        self.drain();
     }
 
     /// Gives up a connection that is broken, or that the runtime cannot wait for.
     pub fn abandon(&mut self, conn: Conn) {
-        let now = self.system.now();
+        self.read_clock();
         if self.outcome.is_some() {
             return;
         }
         match self.connection(conn).map(|connection| connection.stage) {
             Some(Stage::Dialling) => {
                 self.remove(conn);
-                ignore_stale(self.machine.handle_dialled(now, conn, Dialled::Failed));
+                ignore_stale(self.machine.handle_dialled(self.now, conn, Dialled::Failed));
             }
-            Some(Stage::Open | Stage::Finished) => self.report_broken(now, conn),
+            Some(Stage::Open | Stage::Finished) => self.report_broken(conn),
             None => return,
         }
-        self.drain(now);
+        self.drain();
     }
 
     /// Reports that the runtime lacks a resource to serve connections properly, such as a thread.
     /// Every listener pauses, as after a failed `accept`.
     pub fn report_exhaustion(&mut self) {
-        let now = self.system.now();
+        self.read_clock();
         for listener in self.listener_ids() {
             if self.outcome.is_none() {
-                self.accept_failed(now, listener);
+                self.accept_failed(listener);
             }
         }
     }
@@ -373,44 +382,45 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// Otherwise the machine could consider a peer silent whose bytes wait in a socket, or stalled
     /// when it has just made room.
     pub fn expire(&mut self) {
-        let now = self.system.now();
+        self.read_clock();
         self.lingering
-            .sweep(&mut self.system, now, &mut self.buffer);
-        self.resume_listeners(now);
-        self.report_remotes(now);
-        let Some(timeout) = self.machine.poll_timeout().filter(|t| t.at <= now) else {
+            .sweep(&mut self.system, self.now, &mut self.buffer);
+        self.resume_listeners();
+        self.report_remotes();
+        let Some(timeout) = self.machine.poll_timeout().filter(|t| t.at <= self.now) else {
             return;
         };
-        if timeout.suspects_at.is_some_and(|at| at <= now) {
-            if S::INJECTED_FAULT != Some(InjectedFault::SuspectsUnread) {
-                self.read_all(now);
-            }
-            // This would hide that a socket became writable unnoticed.
-            if S::INJECTED_FAULT != Some(InjectedFault::LostWakeUp) {
-                self.write_all();
-            }
+        if timeout.suspects_at.is_some_and(|at| at <= self.now) {
+            self.catch_up();
         }
-        self.machine.handle_timeout(now);
-        self.drain(now);
+        self.machine.handle_timeout(self.now);
+        self.drain();
+    }
+
+    /// Reads the clock. This must follow each system call that returns input: the process may have been
+    /// paused since the last reading, and a lease that counts from that reading would end early.
+    #[inline]
+    fn read_clock(&mut self) {
+        self.now = self.system.now();
     }
 
     /// Tells the machine if the number of remotes has changed.
-    fn report_remotes(&mut self, now: Instant) {
+    fn report_remotes(&mut self) {
         let count = self.remotes.count();
         if count != self.known_remotes && self.outcome.is_none() {
             self.known_remotes = count;
             // A machine that refuses continues as before. Its dials of removed remotes fail.
-            let _ = self.machine.handle_remotes(now, count);
-            self.drain(now);
+            let _ = self.machine.handle_remotes(self.now, count);
+            self.drain();
         }
     }
 
     /// Asks the machine to shut down.
     pub fn stop(&mut self) {
-        let now = self.system.now();
-        self.stopping.get_or_insert(now);
-        self.machine.handle_shutdown(now);
-        self.drain(now);
+        self.read_clock();
+        self.stopping.get_or_insert(self.now);
+        self.machine.handle_shutdown(self.now);
+        self.drain();
     }
 
     /// Closes all remaining connections after the end of the run, and returns the final outcome.
@@ -421,20 +431,20 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// not arrived by then, the outcome is [`Outcome::Unfinished`]; the system still tries to
     /// deliver it.
     pub fn finish(&mut self) -> Outcome {
-        let now = self.system.now();
+        self.read_clock();
         let outcome = self.outcome.unwrap_or(Outcome::Unfinished);
-        let stopping = *self.stopping.get_or_insert(now);
+        let stopping = *self.stopping.get_or_insert(self.now);
         self.listeners.clear();
         let connections = std::mem::take(&mut self.connections);
         for connection in connections.into_iter().flatten() {
             self.changes.push(Change::Closed(connection.conn));
-            self.close_socket(now, connection);
+            self.close_socket(connection);
         }
         if outcome == Outcome::Crash {
             while self.lingering.close_oldest(&mut self.system) {}
             return outcome;
         }
-        let until = (stopping + SHUTDOWN_TIMEOUT).max(now + MIN_DRAIN);
+        let until = (stopping + SHUTDOWN_TIMEOUT).max(self.now + MIN_DRAIN);
         if self
             .lingering
             .wait(&mut self.system, until, &mut self.buffer)

@@ -151,10 +151,12 @@ fn run_observed<S: Subject>(
 }
 
 fn judged<S: Subject>(outcome: ObservedOutcome<S::Judge>) -> Judged {
+    let mut sometimes = S::sometimes(outcome.observer.1);
+    sometimes.merge(&outcome.exemptions);
     Judged {
         verdict: Verdict {
             violation: outcome.violation,
-            sometimes: S::sometimes(outcome.observer.1),
+            sometimes,
             events: outcome.steps,
             simulated: outcome.ended.as_micros(),
         },

@@ -103,7 +103,9 @@ impl Clients {
     fn longest_idle(&self, now: Instant) -> Option<Conn> {
         let placed = || self.clients.iter().flatten().filter(|m| m.placed);
         let idle = |m: &&Client| {
-            m.last_active + IDLE <= now && (!m.queued.is_empty() || !m.watching && !m.paused)
+            // One that has finished is paused while it is owed a reply, which may never come.
+            let has_input = m.paused && !(m.owed && m.unprocessed.is_empty());
+            m.last_active + IDLE <= now && (!m.queued.is_empty() || !m.watching && !has_input)
         };
         placed().find(idle)?;
         // Sorted, because a search of all clients for each idle one would be quadratic.

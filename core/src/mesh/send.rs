@@ -37,7 +37,7 @@ impl Mesh {
                 }
             }
         }
-        self.drop_laggards(out, self.log.end() - start);
+        self.drop_laggards(out, None, self.log.end() - start);
         self.drop_excess_retained();
     }
 
@@ -50,12 +50,13 @@ impl Mesh {
         };
         let length = link.send(out, &[&self.prefix, body, b"\n"], &self.log);
         self.unicast += length;
-        self.drop_laggards(out, length as u64);
+        self.drop_laggards(out, Some(peer), length as u64);
     }
 
     /// Disconnects the peers that lag more than the limit. The last message, of `last` bytes, is no
-    /// reason by itself if it is longer than that: a server with a higher limit may have sent it.
-    fn drop_laggards<E>(&mut self, out: &mut Outputs<E>, last: u64) {
+    /// reason by itself if it is longer than that: a server with a higher limit may have sent it. If it went to
+    /// one `receiver`, the others are left alone, since they may still be reading such a message.
+    fn drop_laggards<E>(&mut self, out: &mut Outputs<E>, receiver: Option<u32>, last: u64) {
         let lag = self.limits.lag as u64;
         if self.max_queued() > lag {
             self.trim();
@@ -64,7 +65,8 @@ impl Mesh {
                 // Includes broadcasts that are held back until a `hello` arrives, unlike
                 // `Link::queued`.
                 let queued = link.unicast_left() as u64 + mesh.log.end() - link.offset;
-                let lags = link.peer().is_some() && queued > most;
+                let is_receiver = |peer| receiver.is_none_or(|receiver| receiver == peer);
+                let lags = link.peer().is_some_and(is_receiver) && queued > most;
                 lags.then_some(CloseReason::FellBehind)
             });
         }

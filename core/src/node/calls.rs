@@ -150,6 +150,7 @@ impl<P: Protocol> Machine for Node<P> {
                 self.mesh.handle_sent(&mut self.out, conn, count)?;
                 // There is room for what services send.
                 self.needs_flush |= P::HOSTS;
+                self.needs_flush |= P::FLUSHES && core::mem::take(&mut self.out.flush_when_sent);
             }
             Owner::Clients if P::HOSTS => self.call_service(ClientCall::Sent(conn, count))?,
             Owner::Clients => {
@@ -328,6 +329,11 @@ impl<P: Protocol> Machine for Node<P> {
         }
         if self.out.timers.fired(Timer::Shutdown, now) {
             match self.phase {
+                Phase::Running if self.protocol.prolongs_hand_over() => {
+                    self.out
+                        .timers
+                        .set(Timer::Shutdown, Some(now + crate::HAND_OVER));
+                }
                 Phase::Running => self.begin_shutdown(),
                 Phase::Ending | Phase::Halted => self.halt(Halt::Unfinished),
             }

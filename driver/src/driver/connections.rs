@@ -2,8 +2,8 @@
 
 use super::{Change, Driver, Observer, Outcome, Progress};
 use crate::{Attempt, InjectedFault, System};
+use chatroom_machine::Duration;
 use chatroom_machine::{Action, Conn, Dialled, Disconnect, Halt, Machine, RemoteId, pieces};
-use chatroom_machine::{Duration, Instant};
 use std::io::IoSlice;
 use std::sync::Arc;
 
@@ -91,7 +91,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         Some(connection)
     }
 
-    pub(super) fn read(&mut self, now: Instant, conn: Conn) -> Progress {
+    pub(super) fn read(&mut self, conn: Conn) -> Progress {
         if self.outcome.is_some() {
             return Progress::Over;
         }
@@ -104,21 +104,28 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         if connection.paused || connection.stage == Stage::Dialling {
             return Progress::Idle;
         }
-        match self.system.receive(&connection.socket, &mut self.buffer) {
+        let received = self.system.receive(&connection.socket, &mut self.buffer);
+        // After the socket, not before: see `read_clock`.
+        self.now = self.system.now();
+        match received {
             Attempt::Done(0) if connection.write_failed => {
-                self.report_broken(now, conn);
+                self.report_broken(conn);
                 Progress::Over
             }
             Attempt::Done(0) => {
                 connection.stage = Stage::Finished;
-                ignore_stale(
-                    self.machine
-                        .handle_disconnected(now, conn, Disconnect::Finished),
-                );
+                ignore_stale(self.machine.handle_disconnected(
+                    self.now,
+                    conn,
+                    Disconnect::Finished,
+                ));
                 Progress::Over
             }
             Attempt::Done(count) => {
-                ignore_stale(self.machine.handle_bytes(now, conn, &self.buffer[..count]));
+                ignore_stale(
+                    self.machine
+                        .handle_bytes(self.now, conn, &self.buffer[..count]),
+                );
                 if count == self.buffer.len() {
                     Progress::More
                 } else {
@@ -127,64 +134,44 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             }
             Attempt::Blocked => Progress::Wait,
             Attempt::Broken => {
-                self.report_broken(now, conn);
+                self.report_broken(conn);
                 Progress::Over
             }
         }
     }
 
-    /// Reads once from every open connection that has input and is not paused.
-    pub(super) fn read_all(&mut self, now: Instant) {
-        let (conns, sockets): (Vec<_>, Vec<_>) = self
-            .connections
-            .iter()
-            .flatten()
-            .filter(|connection| connection.is_read())
-            .map(|connection| (connection.conn, &*connection.socket))
-            .unzip();
-        for i in self.system.wait(&sockets, Duration::ZERO) {
-            // Remaining input does not matter: one byte proves that the peer is alive.
-            let _ = self.read(now, conns[i]);
-            self.drain(now);
-        }
-    }
-
-    /// Continues all blocked writes.
-    pub(super) fn write_all(&mut self) {
-        let connections = self.connections.iter().flatten();
-        let blocked = connections.filter(|connection| connection.blocked);
-        for conn in blocked.map(|blocked| blocked.conn).collect::<Vec<_>>() {
-            self.writable(conn);
-        }
-    }
-
-    pub(super) fn end_dial(&mut self, now: Instant, conn: Conn) {
+    pub(super) fn end_dial(&mut self, conn: Conn) {
         let Some(Some(connection)) = self.connections.get_mut(conn.slot()) else {
             return;
         };
-        match self.system.end_dial(&connection.socket) {
+        let dialled = self.system.end_dial(&connection.socket);
+        self.now = self.system.now();
+        match dialled {
             Attempt::Done(()) => {
                 connection.stage = Stage::Open;
                 self.changes.push(Change::Opened(conn));
-                ignore_stale(self.machine.handle_dialled(now, conn, Dialled::Connected));
+                ignore_stale(
+                    self.machine
+                        .handle_dialled(self.now, conn, Dialled::Connected),
+                );
                 // The machine may have requested a `Send` during the dial.
-                self.send(now, conn);
+                self.send(conn);
             }
             Attempt::Blocked => self.changes.push(Change::Write(conn)),
             Attempt::Broken => {
                 self.remove(conn);
-                ignore_stale(self.machine.handle_dialled(now, conn, Dialled::Failed));
+                ignore_stale(self.machine.handle_dialled(self.now, conn, Dialled::Failed));
             }
         }
     }
 
     /// Removes a broken connection and reports it to the machine.
-    pub(super) fn report_broken(&mut self, now: Instant, conn: Conn) {
+    pub(super) fn report_broken(&mut self, conn: Conn) {
         if let Some(connection) = self.remove(conn) {
             self.system.shutdown(&connection.socket);
             ignore_stale(
                 self.machine
-                    .handle_disconnected(now, conn, Disconnect::Broken),
+                    .handle_disconnected(self.now, conn, Disconnect::Broken),
             );
         }
     }
@@ -193,36 +180,36 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     ///
     /// Connections that it resumes are read immediately. A peer that reconnects repeatedly leaves
     /// one connection each time, and each is resumed when the one before it ends.
-    pub(super) fn drain(&mut self, now: Instant) {
-        self.execute_actions(now);
+    pub(super) fn drain(&mut self) {
+        self.execute_actions();
         for _ in 0..MAX_RESUMED {
             let Some(conn) = self.resumed.pop_front() else {
                 break;
             };
             // The runtime finds out whether there is more input.
-            let _ = self.read(now, conn);
-            self.execute_actions(now);
+            let _ = self.read(conn);
+            self.execute_actions();
         }
         self.resumed.clear();
         self.report_store();
-        if now >= self.next_inspection {
-            self.next_inspection = now + INSPECTION_INTERVAL;
-            self.observer.inspect(now, &self.machine);
+        if self.now >= self.next_inspection {
+            self.next_inspection = self.now + INSPECTION_INTERVAL;
+            self.observer.inspect(self.now, &self.machine);
         }
     }
 
-    fn execute_actions(&mut self, now: Instant) {
+    fn execute_actions(&mut self) {
         while self.outcome.is_none()
             && let Some(action) = self.machine.poll()
         {
             match action {
-                Action::Dial { conn, to } => self.dial(now, conn, to),
-                Action::Send(conn) => self.send(now, conn),
+                Action::Dial { conn, to } => self.dial(conn, to),
+                Action::Send(conn) => self.send(conn),
                 Action::Pause(conn) => {
                     if let Some(connection) = self.connection_mut(conn) {
                         connection.paused = true;
                         if connection.write_failed {
-                            self.report_broken(now, conn);
+                            self.report_broken(conn);
                         } else {
                             self.changes.push(Change::Paused(conn));
                         }
@@ -235,7 +222,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                         self.changes.push(Change::Resumed(conn));
                     }
                 }
-                Action::Close(conn) => self.close(now, conn),
+                Action::Close(conn) => self.close(conn),
                 Action::PauseAccept(listener) => self.set_open(listener, false),
                 Action::ResumeAccept(listener) => self.set_open(listener, true),
                 Action::Store(volume) => {
@@ -246,7 +233,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                     let known = self.batcher.discard(volume, through);
                     debug_assert!(known, "record {through} of volume {volume} is not stored");
                 }
-                Action::Event(event) => self.observer.handle_event(now, &event),
+                Action::Event(event) => self.observer.handle_event(self.now, &event),
                 Action::Halt(Halt::Crash) => self.outcome = Some(Outcome::Crash),
                 Action::Halt(Halt::Done) => self.outcome = Some(Outcome::Done),
                 Action::Halt(Halt::Unfinished) => self.outcome = Some(Outcome::Unfinished),
@@ -254,21 +241,21 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         }
     }
 
-    fn dial(&mut self, now: Instant, conn: Conn, to: RemoteId) {
+    fn dial(&mut self, conn: Conn, to: RemoteId) {
         let address = self.remotes.address(to);
         let Some(Ok((socket, connected))) = address.map(|address| self.system.dial(address)) else {
-            ignore_stale(self.machine.handle_dialled(now, conn, Dialled::Failed));
+            ignore_stale(self.machine.handle_dialled(self.now, conn, Dialled::Failed));
             return;
         };
         self.insert(Connection::new(conn, socket, Stage::Dialling));
         if connected {
-            self.end_dial(now, conn);
+            self.end_dial(conn);
         } else {
             self.changes.push(Change::Write(conn));
         }
     }
 
-    pub(super) fn send(&mut self, now: Instant, conn: Conn) {
+    pub(super) fn send(&mut self, conn: Conn) {
         let Some(Some(connection)) = self.connections.get_mut(conn.slot()) else {
             return;
         };
@@ -288,7 +275,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                 Attempt::Done(count) => {
                     connection.has_sent = true;
                     budget -= count;
-                    ignore_stale(self.machine.handle_sent(now, conn, count));
+                    ignore_stale(self.machine.handle_sent(self.now, conn, count));
                 }
                 Attempt::Blocked => {
                     connection.blocked = true;
@@ -301,7 +288,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                     // There may be unread input from before the break. Its reader handles that,
                     // then finds the end.
                     if connection.paused || connection.stage == Stage::Finished {
-                        self.report_broken(now, conn);
+                        self.report_broken(conn);
                     } else {
                         connection.blocked = true;
                         connection.write_failed = true;
@@ -312,20 +299,21 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         }
     }
 
-    pub(super) fn close(&mut self, now: Instant, conn: Conn) {
+    pub(super) fn close(&mut self, conn: Conn) {
         let Some(connection) = self.remove(conn) else {
             return;
         };
-        self.close_socket(now, connection);
+        self.close_socket(connection);
     }
 
     /// Closes a connection that the machine no longer uses.
-    pub(super) fn close_socket(&mut self, now: Instant, connection: Connection<S::Stream>) {
+    pub(super) fn close_socket(&mut self, connection: Connection<S::Stream>) {
         if !connection.has_sent || S::INJECTED_FAULT == Some(InjectedFault::NoLinger) {
             self.system.shutdown(&connection.socket);
             return;
         }
-        self.lingering.add(&mut self.system, now, connection.socket);
+        self.lingering
+            .add(&mut self.system, self.now, connection.socket);
         if self.stopping.is_none() {
             self.lingering.enforce_limit(&mut self.system);
         }

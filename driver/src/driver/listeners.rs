@@ -18,59 +18,75 @@ const MAX_ACCEPTS: usize = 32;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub(super) struct Listener<T> {
-    pub(super) socket: Arc<T>,
+pub(super) struct Listener<S: System> {
+    pub(super) socket: Arc<S::Listener>,
     pub(super) address: SocketAddr,
     /// Whether the machine wants to accept connections.
     open: bool,
     /// The end of the pause after `accept` failed.
     paused_until: Option<Instant>,
+    /// A connection that was accepted just before the machine paused the listener. It waits here,
+    /// as it would have in the system's backlog.
+    waiting: Option<(S::Stream, IpAddr)>,
 }
 
-impl<T> Listener<T> {
-    pub(super) fn new(socket: T, address: SocketAddr) -> Self {
+impl<S: System> Listener<S> {
+    pub(super) fn new(socket: S::Listener, address: SocketAddr) -> Self {
         Self {
             socket: Arc::new(socket),
             address,
             open: true,
             paused_until: None,
+            waiting: None,
         }
     }
 
     fn accepts(&self) -> bool {
         self.open && self.paused_until.is_none()
     }
+
+    /// Returns when the listener needs attention although its socket is not readable.
+    fn due_at(&self) -> Option<Instant> {
+        let can_admit = self.open && self.waiting.is_some();
+        self.paused_until.or(can_admit.then_some(Instant::ZERO))
+    }
 }
 
 impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
-    pub(super) fn accept_some(&mut self, now: Instant, id: ListenerId) -> Progress {
+    pub(super) fn accept_some(&mut self, id: ListenerId) -> Progress {
         for _ in 0..MAX_ACCEPTS {
-            let Some(listener) = self.listeners.get(usize::from(id.0)) else {
+            let Some(listener) = self.listeners.get_mut(usize::from(id.0)) else {
                 return Progress::Over;
             };
             if !listener.accepts() || self.outcome.is_some() {
                 return Progress::Idle;
             }
-            match self.system.accept(&listener.socket) {
+            let accepted = match listener.waiting.take() {
+                Some((socket, from)) => Accept::Done(socket, from),
+                None => self.system.accept(&listener.socket),
+            };
+            match accepted {
                 Accept::Done(socket, from) => {
-                    self.read_recent(now);
-                    // Input from one of them may have ended the run.
-                    if self.outcome.is_some() {
+                    self.read_recent();
+                    // Input from one of them may have paused the listener, or ended the run.
+                    let listener = &mut self.listeners[usize::from(id.0)];
+                    if !listener.accepts() || self.outcome.is_some() {
+                        listener.waiting = Some((socket, from));
                         return Progress::Idle;
                     }
-                    self.admit(now, id, socket, from);
+                    self.admit(id, socket, from);
                 }
                 Accept::Blocked => return Progress::Wait,
                 Accept::Aborted => {}
                 // Prefer accepting a new connection over keeping a lingering one open.
                 Accept::NoDescriptor if self.lingering.close_oldest(&mut self.system) => {}
                 Accept::NoDescriptor | Accept::Failed => {
-                    self.accept_failed(now, id);
+                    self.accept_failed(id);
                     return Progress::Idle;
                 }
             }
             // The machine may pause the listener after any connection.
-            self.drain(now);
+            self.drain();
         }
         Progress::More
     }
@@ -78,7 +94,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// Admits a connection and handles the bytes that were received before it was accepted: one
     /// read, and the end of the stream after it. Nothing else is needed for a client that has
     /// already left.
-    fn admit(&mut self, now: Instant, id: ListenerId, socket: S::Stream, from: IpAddr) {
+    fn admit(&mut self, id: ListenerId, socket: S::Stream, from: IpAddr) {
         let source = match from {
             IpAddr::V4(ip) => ip.to_ipv6_mapped(),
             IpAddr::V6(ip) => ip,
@@ -87,20 +103,21 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             source: source.to_bits(),
             gone: self.system.is_gone(&socket),
         };
-        let Ok(conn) = self.machine.handle_accepted(now, id, remote) else {
+        self.read_clock();
+        let Ok(conn) = self.machine.handle_accepted(self.now, id, remote) else {
             return;
         };
         self.insert(Connection::new(conn, socket, Stage::Open));
         self.changes.push(Change::Opened(conn));
-        self.drain(now);
-        let progress = self.read(now, conn);
-        self.drain(now);
+        self.drain();
+        let progress = self.read(conn);
+        self.drain();
         if progress != Progress::Wait {
             return;
         }
         if remote.gone {
-            let _ = self.read(now, conn);
-            self.drain(now);
+            let _ = self.read(conn);
+            self.drain();
         } else {
             self.recent.truncate(MAX_RECENT - 1);
             self.recent.push_front(conn);
@@ -110,7 +127,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// Reads from recently accepted connections before the next one is admitted. So if one
     /// connection is finished before another is opened, the machine handles the end of the first
     /// one first.
-    fn read_recent(&mut self, now: Instant) {
+    fn read_recent(&mut self) {
         if self.recent.is_empty() {
             return;
         }
@@ -123,8 +140,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         // The oldest connection is last.
         for i in self.system.wait(&sockets, Duration::ZERO).into_iter().rev() {
             if let Some(conn) = recent.remove(i) {
-                let _ = self.read(now, conn);
-                self.drain(now);
+                let _ = self.read(conn);
+                self.drain();
             }
         }
         self.recent = recent;
@@ -132,24 +149,21 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
 
     /// Pauses a listener and tells the machine that it lacks a resource to accept connections
     /// there.
-    pub(super) fn accept_failed(&mut self, now: Instant, id: ListenerId) {
-        self.set_listener(id, |listener| {
-            listener.paused_until = Some(now + ACCEPT_PAUSE)
-        });
-        self.machine.handle_accept_failed(now, id);
-        self.drain(now);
+    pub(super) fn accept_failed(&mut self, id: ListenerId) {
+        let until = self.now + ACCEPT_PAUSE;
+        self.set_listener(id, |listener| listener.paused_until = Some(until));
+        self.machine.handle_accept_failed(self.now, id);
+        self.drain();
     }
 
-    /// Returns when the first paused listener resumes.
+    /// Returns when [`Self::resume_listeners`] has something to do.
     pub(super) fn resumes_at(&self) -> Option<Instant> {
-        self.listeners
-            .iter()
-            .filter_map(|listener| listener.paused_until)
-            .min()
+        self.listeners.iter().filter_map(Listener::due_at).min()
     }
 
-    /// Resumes every listener whose pause is over.
-    pub(super) fn resume_listeners(&mut self, now: Instant) {
+    /// Resumes every listener whose pause is over, and admits the connection that waited there.
+    pub(super) fn resume_listeners(&mut self) {
+        let now = self.now;
         if self.resumes_at().is_none_or(|at| now < at) {
             return;
         }
@@ -157,6 +171,10 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             self.set_listener(id, |listener| {
                 listener.paused_until = listener.paused_until.filter(|&until| now < until);
             });
+            if self.listeners[usize::from(id.0)].waiting.is_some() {
+                // The runtime finds out whether there are more.
+                let _ = self.accept(id);
+            }
         }
     }
 
@@ -168,7 +186,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         self.set_listener(id, |listener| listener.open = open);
     }
 
-    fn set_listener(&mut self, id: ListenerId, set: impl FnOnce(&mut Listener<S::Listener>)) {
+    fn set_listener(&mut self, id: ListenerId, set: impl FnOnce(&mut Listener<S>)) {
         let Some(listener) = self.listeners.get_mut(usize::from(id.0)) else {
             return;
         };

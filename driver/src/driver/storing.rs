@@ -56,16 +56,16 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
 
     /// Tells the machine that a batch is durable. The next one may be available immediately.
     pub fn stored(&mut self, batch: Batch) {
-        let now = self.system.now();
+        self.read_clock();
         let stored = self.batcher.finish(batch);
         if self.outcome.is_some() {
             return;
         }
         for (volume, count) in stored {
-            ignore_stale(self.machine.handle_stored(now, volume, count));
+            ignore_stale(self.machine.handle_stored(self.now, volume, count));
             self.batcher.recheck(&self.machine, volume);
         }
-        self.drain(now);
+        self.drain();
     }
 
     /// Reports [`Change::Store`] if there is a batch that the runtime was not told about.

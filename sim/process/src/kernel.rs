@@ -209,7 +209,7 @@ impl<N, const FLAW: u8> Kernel<N, FLAW> {
             } else if !socket.input.get().is_empty() && !is_draining {
                 // Output that waits to be sent is lost too.
                 self.close(name, true);
-            } else if socket.output.get().is_empty() {
+            } else if socket.output.get().is_empty() && !(is_draining && socket.ending) {
                 self.close(name, false);
             }
         }
@@ -227,9 +227,20 @@ impl<N, const FLAW: u8> Kernel<N, FLAW> {
         }
     }
 
-    /// Returns whether all output has been sent and all sockets are closed.
-    pub(crate) fn is_flushed(&self) -> bool {
-        self.sockets.iter().all(Option::is_none)
+    /// Closes the sockets of an ending process if all their output has been sent, and returns whether it has.
+    /// Until then they linger, since the driver's own wait for that takes no simulated time.
+    pub(crate) fn close_if_flushed(&mut self) -> bool {
+        let open = self.sockets.iter().flatten();
+        if open
+            .clone()
+            .any(|socket| socket.has_descriptor || !socket.output.get().is_empty())
+        {
+            return false;
+        }
+        for name in Vec::from_iter(open.map(|socket| socket.name)) {
+            self.close(name, false);
+        }
+        true
     }
 
     /// Returns whether a connection waits at a listener.
@@ -297,6 +308,7 @@ impl<N, const FLAW: u8> Kernel<N, FLAW> {
     }
 
     pub(crate) fn sent(&mut self, name: Conn, count: usize) {
+        let is_draining = self.is_draining;
         let Some(socket) = self.socket_mut(name) else {
             return;
         };
@@ -304,7 +316,8 @@ impl<N, const FLAW: u8> Kernel<N, FLAW> {
         if !socket.output.get().is_empty() {
             return;
         }
-        if !socket.has_descriptor {
+        let lingers = is_draining && socket.ending;
+        if !socket.has_descriptor && !lingers {
             self.close(name, false);
         } else if socket.ending {
             self.report_end(name);
@@ -375,13 +388,14 @@ impl<N: chatroom_machine::Event, const FLAW: u8> System for Kernel<N, FLAW> {
             return Accept::Blocked;
         };
         let source = self.socket(socket).map_or(0, |socket| socket.source);
-        self.shared.accepted.set(socket);
         let closed = Rc::clone(&self.closed);
         let from = IpAddr::V6(Ipv6Addr::from_bits(source));
         Accept::Done(Descriptor { socket, closed }, from)
     }
 
     fn is_gone(&mut self, descriptor: &Descriptor) -> bool {
+        // The driver asks this right before it admits a connection, which may be long after `accept`.
+        self.shared.admitting.set(descriptor.socket);
         let socket = self.socket(descriptor.socket);
         socket.is_none_or(|socket| socket.finished || socket.broken)
     }
@@ -485,7 +499,7 @@ impl<N: chatroom_machine::Event, const FLAW: u8> System for Kernel<N, FLAW> {
         ready
     }
 
-    /// Always true: the process itself waits for [`is_flushed`](Self::is_flushed).
+    /// Always true: the process itself waits [until all is sent](Self::close_if_flushed).
     fn is_acknowledged(&mut self, _: &Descriptor) -> Option<bool> {
         Some(true)
     }

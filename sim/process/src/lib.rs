@@ -27,6 +27,8 @@ mod event;
 mod kernel;
 mod observed;
 mod observer;
+#[cfg(test)]
+mod preemption;
 mod process;
 mod subject;
 

@@ -18,8 +18,8 @@ pub(crate) struct Shared<N> {
     sockets: RefCell<Vec<Option<(Conn, Conn)>>>,
     /// The machine's handle of the connection that the driver is about to dial.
     pub(crate) dialling: Cell<Conn>,
-    /// The kernel's handle of the socket that the driver accepted last.
-    pub(crate) accepted: Cell<Conn>,
+    /// The kernel's handle of the socket that the driver is about to admit.
+    pub(crate) admitting: Cell<Conn>,
 }
 
 impl<N> Shared<N> {
@@ -29,7 +29,7 @@ impl<N> Shared<N> {
             out: RefCell::default(),
             sockets: RefCell::default(),
             dialling: nobody.clone(),
-            accepted: nobody,
+            admitting: nobody,
         })
     }
 
@@ -106,7 +106,7 @@ impl<M: Machine> Machine for ObservedMachine<M> {
         listener: ListenerId,
         remote: Incoming,
     ) -> Result<Conn, Refused> {
-        let socket = self.shared.accepted.get();
+        let socket = self.shared.admitting.get();
         let accepted = self.machine.handle_accepted(now, listener, remote);
         self.shared.emit(match accepted {
             Ok(conn) => {

@@ -349,7 +349,7 @@ impl<M: Machine, const FLAW: u8> Process<M, FLAW> {
     fn exit_if_flushed(&mut self, now: Instant) {
         if let Some((halt, latest)) = self.exiting
             && !self.halted
-            && (self.driver.system().is_flushed() || now >= latest)
+            && (self.driver.system_mut().close_if_flushed() || now >= latest)
         {
             self.halt(halt);
         }

@@ -4,10 +4,12 @@
 use chatroom_process::Driven;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
-use chatroom_sim::subject::{Subject, run_seed};
+use chatroom_sim::plan::Plan;
+use chatroom_sim::subject::{Subject, judge, run_seed};
 use chatroom_worlds::agents::AgentServers;
 use chatroom_worlds::chat::{ChatServers, server};
 use chatroom_worlds::commit;
+use chatroom_worlds::kv::Store;
 use chatroom_worlds::paxos::{ChatRoom, Servers};
 use std::ops::Range;
 
@@ -41,6 +43,19 @@ fn protocols_with_volumes_keep_their_properties() {
         let found = first(&Driven::new(AgentServers::default()), profile, 0..15);
         assert_eq!(found, None, "{profile}");
     }
+}
+
+#[test]
+fn a_client_that_still_sends_gets_the_last_reply_of_an_ending_server() {
+    let agents = Driven::new(AgentServers::default());
+    assert_eq!(first(&agents, Profile::Swarm, 434..435), None);
+}
+
+#[test]
+fn a_server_that_begins_to_stop_admits_no_further_connection() {
+    let plan = Plan::parse(include_bytes!("stop-between-two-accepts.plan")).unwrap();
+    let judged = judge(&Driven::new(Servers::<Store>::new(None)), &plan).unwrap();
+    assert_eq!(judged.verdict.violation, None);
 }
 
 #[test]

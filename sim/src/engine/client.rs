@@ -56,11 +56,14 @@ impl Run<'_> {
 
     /// Queues bytes of a client for sending.
     pub(super) fn client_send(&mut self, client: Client, bytes: &[u8]) -> Flow {
+        let Some(bytes) = self.recall.fill(bytes) else {
+            return Ok(());
+        };
         let state = self.client(client);
         if state.link.is_none() || state.finishing {
             return Ok(());
         }
-        state.output.extend_from_slice(bytes);
+        state.output.extend_from_slice(&bytes);
         self.client_pump(client)
     }
 
@@ -139,6 +142,7 @@ impl Run<'_> {
         let pipe = &held.pipes[1];
         let count = pipe.arrived(self.now, usize::MAX);
         if count > 0 {
+            self.recall.record(client, held.serial, pipe.front(count));
             let event = Event::ClientReceived {
                 client,
                 link: held.serial,

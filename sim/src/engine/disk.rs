@@ -7,7 +7,7 @@ use super::{Flow, Run};
 use crate::disk::{DiskError, SimDisk};
 use crate::names::Host;
 use crate::observer::{DiskEvent, Ending, Event};
-use crate::plan::{Change, CrashMode, DiskFault};
+use crate::plan::{CrashMode, DiskFault};
 use crate::random::Choice;
 use chatroom_machine::{Duration, Machine, VolumeId};
 use chatroom_storage::{Batch, Batcher, Disk, Recovered, Store};
@@ -18,6 +18,8 @@ pub(super) struct DiskState {
     /// How the current incarnation uses it.
     in_use: Option<DiskUse>,
     commits: u32,
+    /// Whether a fault has replaced, shortened or removed files since the disk was last empty.
+    is_tampered: bool,
 }
 
 /// An incarnation's use of its disk.
@@ -36,6 +38,7 @@ impl DiskState {
             disk: SimDisk::new(choice),
             in_use: None,
             commits: 0,
+            is_tampered: false,
         })
     }
 }
@@ -128,6 +131,9 @@ impl Run<'_> {
         self.check_refusal(host)?;
         if self.machines[host].is_none() {
             return Ok(());
+        }
+        if self.disk(host).is_tampered {
+            self.rollback.reach(host);
         }
         self.disk(host).in_use = Some(DiskUse {
             store: store.with_segment_size(segment),
@@ -259,7 +265,7 @@ impl Run<'_> {
     }
 
     /// Ends an incarnation that can't run with the contents of its disk. This is a violation if
-    /// they are what its predecessors stored, and all bytes arrived as they were sent. Whether a
+    /// they are what its predecessors stored, and no damaged byte has reached the host. Whether a
     /// machine without a disk may refuse to go on is for the observer to judge.
     pub(super) fn check_refusal(&mut self, host: usize) -> Flow {
         let Some(machine) = &self.machines[host] else {
@@ -269,18 +275,21 @@ impl Run<'_> {
         let Some(reason) = machine.refusal().map(str::to_owned) else {
             return Ok(());
         };
-        let excuses = |change: &Change| {
-            matches!(
-                change,
-                Change::Disk(
-                    _,
-                    DiskFault::Restore | DiskFault::CutFile(_) | DiskFault::LoseFile(_)
-                ) | Change::Damage(..)
-            )
-        };
-        if stores && !self.plan.events.iter().any(|event| excuses(&event.change)) {
-            let text = format!("host {host} refuses its own files: {reason}");
-            return self.fail("refused", text);
+        if stores {
+            let exemption = if self.disk(host).is_tampered {
+                "exempt: refused files that were replaced or shortened"
+            } else if self.rollback.has_reached(host) && self.disk(host).in_use.is_some() {
+                // A slot may have been decided twice, and this host outvoted. It must still read its own files.
+                "exempt: ended after hearing from a host with older files"
+            } else if self.damage.has_reached(host) {
+                "exempt: refused to run after a damaged byte"
+            } else if self.world.may_refuse(&reason) {
+                "exempt: refused files that another program wrote"
+            } else {
+                let text = format!("host {host} refuses its own files: {reason}");
+                return self.fail("refused", text);
+            };
+            self.exemptions.hit(exemption);
         }
         self.disk_failed(host, &reason)
     }
@@ -324,19 +333,27 @@ impl Run<'_> {
             DiskFault::Lose => {
                 self.end(host, Ending::Killed(CrashMode::Silence))?;
                 self.disk(host).disk.clear();
+                self.disk(host).is_tampered = false;
             }
             DiskFault::Copy => self.disk(host).disk.copy(),
             DiskFault::Restore if self.disk(host).disk.is_copied() => {
                 self.end(host, Ending::Killed(CrashMode::Silence))?;
                 self.disk(host).disk.restore();
+                self.disk(host).is_tampered = true;
             }
             DiskFault::Restore => {}
             DiskFault::Hang(on) => self.hang_disk(host, on)?,
             DiskFault::Full(full) => self.disk(host).disk.set_full(full),
             DiskFault::FailSync => self.disk(host).disk.fail_sync(true),
             DiskFault::Flip(bit) => self.disk(host).disk.flip(bit),
-            DiskFault::CutFile(byte) => self.disk(host).disk.cut_file(byte),
-            DiskFault::LoseFile(byte) => self.disk(host).disk.lose_file(byte),
+            DiskFault::CutFile(byte) => {
+                self.disk(host).disk.cut_file(byte);
+                self.disk(host).is_tampered = true;
+            }
+            DiskFault::LoseFile(byte) => {
+                self.disk(host).disk.lose_file(byte);
+                self.disk(host).is_tampered = true;
+            }
         }
         Ok(())
     }

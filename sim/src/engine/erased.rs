@@ -63,6 +63,7 @@ fn typed_mut<M: Machine + 'static>(machine: &mut AnyMachine) -> Option<&mut M> {
 pub(super) trait AnyWorld {
     fn spawn_on(&self, args: &Spawn, disk: &mut dyn FnMut() -> SimDisk) -> AnyMachine;
     fn route(&self, from: Host, to: RemoteId) -> Option<(Host, ListenerId)>;
+    fn may_refuse(&self, reason: &str) -> bool;
     fn finished(&self, machine: &mut AnyMachine) -> Option<Conn>;
     fn resets(&self, machine: &mut AnyMachine, conn: Conn) -> bool;
     fn disk(&self, host: Host, disk: SimDisk) -> Box<dyn Disk<Error = DiskError>>;
@@ -76,6 +77,10 @@ impl<W: World> AnyWorld for W {
 
     fn route(&self, from: Host, to: RemoteId) -> Option<(Host, ListenerId)> {
         World::route(self, from, to)
+    }
+
+    fn may_refuse(&self, reason: &str) -> bool {
+        World::may_refuse(self, reason)
     }
 
     fn finished(&self, machine: &mut AnyMachine) -> Option<Conn> {

@@ -10,7 +10,9 @@ mod disk;
 mod erased;
 mod host;
 mod queue;
+mod recall;
 mod reporter;
+mod spread;
 mod stream;
 
 use crate::disk::{DiskError, SimDisk};
@@ -20,13 +22,16 @@ use crate::net::link::Link;
 use crate::observer::{Event, Observer, Violation};
 use crate::plan::{Change, Plan};
 use crate::random::Choice;
+use crate::sometimes::Sometimes;
 use chatroom_machine::Instant;
 use chatroom_machine::{Checked, Conn, ListenerId, Machine, RemoteId};
 use chatroom_storage::Disk;
 use erased::{AnyMachine, AnyObserver, AnyWorld, Shared};
 use host::HostState;
 use queue::{At, Kind, Queue};
+use recall::Recall;
 use reporter::EventReporter;
+use spread::Spread;
 use std::any::Any;
 use std::cell::{RefCell, RefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -74,6 +79,13 @@ pub trait World {
         false
     }
 
+    /// Returns whether a machine may refuse intact files for this reason, because the world has changed the
+    /// program between incarnations. By default that is a violation.
+    fn may_refuse(&self, reason: &str) -> bool {
+        let _ = reason;
+        false
+    }
+
     /// Returns the disk that an incarnation's store uses: `disk` itself, unless a test wraps it to
     /// plant a fault.
     fn disk(&self, host: Host, disk: SimDisk) -> Box<dyn Disk<Error = DiskError>> {
@@ -112,6 +124,8 @@ pub struct Outcome<O> {
     pub ended: Instant,
     /// The observer.
     pub observer: O,
+    /// How often a fault excused what would otherwise be a violation of the engine's own properties.
+    pub(crate) exemptions: Sometimes,
 }
 
 /// One run of one plan.
@@ -206,6 +220,7 @@ impl<'a, O: 'a> Engine<'a, O> {
             reporter,
             events,
             now,
+            exemptions,
             ..
         } = self.run;
         let (hash, steps) = (reporter.hash(), reporter.steps);
@@ -220,6 +235,7 @@ impl<'a, O: 'a> Engine<'a, O> {
             events,
             ended: Instant::from_micros(now),
             observer: observer.into_inner(),
+            exemptions,
         }
     }
 }
@@ -246,10 +262,16 @@ struct Run<'a> {
     /// Indexed by `from * hosts + to`.
     directions: Vec<DirectionState>,
     reporter: EventReporter<'a>,
+    recall: Recall,
     events: u64,
     /// The host whose machine was called last, and the call, to which a panic is attributed.
     last_call: (u16, &'static str),
     violation: Option<Violation>,
+    /// How far damaged bytes have spread.
+    damage: Spread,
+    /// How far the contents of replaced or shortened files have spread.
+    rollback: Spread,
+    exemptions: Sometimes,
     over: bool,
 }
 
@@ -280,9 +302,13 @@ impl<'a> Run<'a> {
             serials: 0,
             directions: vec![DirectionState::new(); count * count],
             reporter: EventReporter::new(observer),
+            recall: Recall::new(plan),
             events: 0,
             last_call: (0, "handle_start"),
             violation: None,
+            damage: Spread::default(),
+            rollback: Spread::default(),
+            exemptions: Sometimes::new(),
             over: false,
         };
         engine.find_next_change();

@@ -60,6 +60,11 @@ impl Run<'_> {
             let offset = pipe.sent;
             pipe.append(bytes);
             let link_serial = self.links[link].serial;
+            for fault in [&mut self.damage, &mut self.rollback] {
+                if fault.has_reached(host) {
+                    fault.mark(link_serial, side, offset);
+                }
+            }
             let event = Event::Sent {
                 who,
                 conn,
@@ -107,10 +112,12 @@ impl Run<'_> {
                 usize::try_from(len).unwrap_or(left)
             };
             let at = self.flight(link, side, choice.at(PIECE + piece));
+            let serial = self.links[link].serial;
             let pipe = &mut self.links[link].pipes[side];
             let harm = choice.at(DAMAGE + piece);
             if harm.chance(damage) {
                 pipe.damage(left, len, harm.at(0));
+                self.damage.mark(serial, side, pipe.sent - left as u64);
             }
             pipe.schedule(at, len);
             left -= len;
@@ -206,6 +213,9 @@ impl Run<'_> {
             }
             let who = self.who(host);
             let pipe = &held.pipes[1 - side];
+            for fault in [&mut self.damage, &mut self.rollback] {
+                fault.read(host, serial, 1 - side, pipe.read + count as u64);
+            }
             let bytes = pipe.front(count);
             let event = Event::Received {
                 who,

@@ -1,0 +1,69 @@
+//! Serves all sockets before a timeout that may suspect peers.
+//!
+//! Two rules pull in opposite directions. The clock is read after input, so that input is never
+//! backdated. But a connection counts as silent only if it was polled after the clock was read. So
+//! whenever input has advanced the time, the connections that had none are polled again.
+
+use super::{Driver, Observer, get};
+use crate::{InjectedFault, System};
+use chatroom_machine::{Conn, Duration, Machine};
+
+/// After a pass that took this long, the connections that it read first may look silent again: the
+/// process was probably paused. The pass is repeated only once, so that load can't starve timeouts.
+const SLOW_PASS: Duration = Duration::from_millis(10);
+
+impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
+    /// Reads from every connection that has input, and continues all blocked writes.
+    pub(super) fn catch_up(&mut self) {
+        let started = self.now;
+        self.serve_all();
+        if self.now.since(started) >= SLOW_PASS {
+            self.serve_all();
+        }
+    }
+
+    fn serve_all(&mut self) {
+        let connections = self.connections.iter().flatten();
+        let mut silent = connections.map(|connection| connection.conn).collect();
+        let mut polled_at = self.now;
+        self.read_ready(&mut silent);
+        // This would hide that a socket became writable unnoticed.
+        if S::INJECTED_FAULT != Some(InjectedFault::LostWakeUp) {
+            self.write_all();
+        }
+        // The time advances only if `silent` shrinks, so this ends.
+        while polled_at < self.now {
+            polled_at = self.now;
+            self.read_ready(&mut silent);
+        }
+    }
+
+    /// Reads once from each connection in `silent` that has input and is not paused, and removes it.
+    fn read_ready(&mut self, silent: &mut Vec<Conn>) {
+        if S::INJECTED_FAULT == Some(InjectedFault::SuspectsUnread) {
+            return;
+        }
+        let (conns, sockets): (Vec<_>, Vec<_>) = silent
+            .iter()
+            .filter_map(|conn| get(&self.connections, *conn))
+            .filter(|connection| connection.is_read())
+            .map(|connection| (connection.conn, &*connection.socket))
+            .unzip();
+        let mut was_read = vec![false; self.connections.len()];
+        for index in self.system.wait(&sockets, Duration::ZERO) {
+            // Remaining input does not matter: one byte proves that the peer is alive.
+            let _ = self.read(conns[index]);
+            self.drain();
+            was_read[conns[index].slot()] = true;
+        }
+        silent.retain(|conn| !was_read[conn.slot()]);
+    }
+
+    fn write_all(&mut self) {
+        let connections = self.connections.iter().flatten();
+        let blocked = connections.filter(|connection| connection.blocked);
+        for conn in blocked.map(|blocked| blocked.conn).collect::<Vec<_>>() {
+            self.continue_writing(conn);
+        }
+    }
+}
