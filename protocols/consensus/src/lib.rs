@@ -56,6 +56,8 @@ extern crate alloc;
 mod acceptor;
 mod attempt;
 mod ballot;
+#[doc(hidden)]
+pub mod checksum;
 mod consensus;
 mod election;
 mod group;

@@ -13,15 +13,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-
-/// The state is compared while it has at most this many bytes, and otherwise only the log: to write a
-/// large state would take too long.
-const STATE_MAX: usize = 1 << 20;
-/// A state of up to this many bytes is compared each time.
-const SMALL: usize = 4 << 10;
-/// A larger one is compared after this many times its bytes of the log were applied: to write it costs
-/// about as much as to apply them.
-const INTERVAL: u64 = 16;
+use chatroom_consensus::checksum::{Schedule, add};
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Audit {
@@ -33,9 +25,7 @@ pub(crate) struct Audit {
     differs: Option<u64>,
     /// As the leader: whether each peer has the same state.
     verdicts: BTreeMap<u32, bool>,
-    /// How many bytes the state had when it was last written, and how much of the log was applied
-    /// by then.
-    written: (usize, u64),
+    schedule: Schedule,
     /// The last slot whose sums were told to all peers.
     told: u64,
 }
@@ -55,23 +45,15 @@ impl Audit {
     }
 }
 
-/// Adds bytes to a sum. Equal sums mean equal bytes, unless somebody looks for a collision.
-pub(crate) fn add(sum: u64, bytes: &[u8]) -> u64 {
-    const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
-    let mix = |sum: u64, word: u64| (sum ^ word).wrapping_mul(FACTOR).rotate_left(29);
-    let (words, rest) = bytes.as_chunks::<8>();
-    let words = words.iter().map(|word| u64::from_le_bytes(*word));
-    let sum = words.fold(mix(sum, bytes.len() as u64), mix);
-    let rest = rest.iter().fold(0, |all, byte| all << 8 | u64::from(*byte));
-    mix(mix(sum, rest), 0)
-}
-
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the sums of this server's state.
     fn sums(&mut self, with_state: bool) -> Sums {
         let state = with_state.then(|| {
             let snapshot = self.state.snapshot();
-            self.audit.written = (snapshot.len(), self.state.bytes);
+            self.audit.schedule = Schedule {
+                size: snapshot.len(),
+                applied: self.state.bytes,
+            };
             add(0, &snapshot)
         });
         Sums {
@@ -84,10 +66,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns whether it is worth to compare the state itself. It may have grown since it was last
     /// written.
     fn compares_state(&self) -> bool {
-        let (length, at) = self.audit.written;
         let size = usize::try_from(self.state.machine.size().1).unwrap_or(usize::MAX);
-        let length = length.max(self.snapshots.size()).max(size);
-        length <= SMALL || length <= STATE_MAX && self.state.bytes - at >= INTERVAL * length as u64
+        self.audit
+            .schedule
+            .is_due(size.max(self.snapshots.size()), self.state.bytes)
     }
 
     /// Tells a peer the sums of this leader, or all peers if it has applied more since the last time.
@@ -226,32 +208,4 @@ fn outvoted(from: u64, to: u64) -> String {
          because an older copy of some server's files was brought back or the service is not \
          deterministic: start with an empty directory, then send `replace ID` to another server"
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sums_differ_for_different_texts() {
-        let texts = [
-            "",
-            "\0",
-            "a",
-            "b",
-            "ab",
-            "ba",
-            "12345678",
-            "123456781",
-            "1234567812345678",
-        ];
-        let mut sums: Vec<_> = texts.iter().map(|text| add(7, text.as_bytes())).collect();
-        sums.push(add(add(7, b"a"), b"b"));
-        sums.push(add(add(7, b"b"), b"a"));
-        sums.push(add(8, b"a"));
-        sums.sort_unstable();
-        let count = sums.len();
-        sums.dedup();
-        assert_eq!(sums.len(), count);
-    }
 }

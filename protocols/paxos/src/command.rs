@@ -6,7 +6,7 @@ use crate::reads::Query;
 use crate::requests::OVERHEAD;
 use crate::rules::Rules;
 use crate::state_machine::{Consistency, Request, StateMachine};
-use crate::{Cx, ErrorCode, Paxos};
+use crate::{BYTES_KNOWN, Cx, ErrorCode, Paxos};
 use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -206,7 +206,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if self.state.machine.needs_upgrade(command) {
             let up = self.consensus.group().up().map(|(id, _)| id);
             let mut concerned = self.state.memberships.latest().ids().chain(up);
-            return match concerned.find(|id| !self.knows_bytes[*id as usize]) {
+            return match concerned.find(|id| self.versions[*id as usize] < Some(BYTES_KNOWN)) {
                 None => Ok(command.into()),
                 Some(id) => Err((
                     ErrorCode::Unavailable,

@@ -55,6 +55,8 @@ pub struct KeyValue {
     leases: Leases,
     /// The number of the restoration that is in progress.
     restoration: Option<u64>,
+    /// See [`StateMachine::set_first_id`]. It is 0 in histories that earlier releases began.
+    first_id: u64,
 }
 
 /// A parsed command that changes the store.
@@ -277,6 +279,13 @@ impl StateMachine for KeyValue {
     const FULL: &'static str = "the store is full: delete some keys first";
     const BACKUPS: bool = true;
     const WATCH_ARGUMENTS: bool = true;
+    const ISSUES_IDS: bool = true;
+
+    fn set_first_id(&mut self, first_id: u64) {
+        self.first_id = first_id;
+        self.history.revision = self.history.revision.max(first_id);
+        self.leases.last = self.leases.last.max(first_id);
+    }
 
     fn error_code(reason: &str) -> ErrorCode {
         let codes = [

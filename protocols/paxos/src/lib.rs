@@ -60,6 +60,7 @@ mod command;
 mod crash;
 mod escape;
 mod event;
+mod first_id;
 mod flaws;
 mod framing;
 mod journal;
@@ -171,9 +172,8 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     max_value_len: usize,
     max_body_len: usize,
     max_command_len: usize,
-    /// Whether the release of each server takes commands of any bytes: as far as known, also of those that
-    /// are down.
-    knows_bytes: Vec<bool>,
+    /// The protocol version with which each server was last seen, also if it is down now.
+    versions: Vec<Option<u32>>,
     /// The minimum number of bytes between two snapshots.
     interval: usize,
     /// The initial members, in force until the log changes them.
@@ -240,7 +240,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Returns whether all servers take commands of any bytes.
     pub(crate) fn all_know_bytes(&self) -> bool {
-        self.knows_bytes.iter().all(|knows| *knows)
+        self.versions
+            .iter()
+            .all(|version| *version >= Some(BYTES_KNOWN))
     }
 
     /// Sends a message to a server. A message to this server is handled immediately.
@@ -316,7 +318,11 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         },
     ];
 
-    const VERSION: u32 = BYTES_KNOWN;
+    const VERSION: u32 = if S::ISSUES_IDS {
+        first_id::VERSION
+    } else {
+        BYTES_KNOWN
+    };
     const BYTES: bool = true;
     const FRAMES: bool = S::FRAMES;
     const FLUSHES: bool = true;
@@ -365,7 +371,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             max_value_len: SAFE_TEXT - OVERHEAD,
             max_body_len: config.limits.message() - OVERHEAD,
             max_command_len: max_command_len(&config.limits),
-            knows_bytes: (0..config.servers).map(|id| id == config.id).collect(),
+            versions: (0..config.servers)
+                .map(|id| (id == config.id).then_some(Self::VERSION))
+                .collect(),
             interval: options.snapshot,
             refusal: Refusal::default(),
             state: State::new(servers, first),
@@ -454,7 +462,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn peer_version(&mut self, cx: &mut Cx<'_>, peer: u32, version: u32) {
-        self.knows_bytes[peer as usize] = version >= BYTES_KNOWN;
+        self.versions[peer as usize] = Some(version);
         self.send_sums(cx, Some(peer));
         self.max_value_len = cx.safe_text().saturating_sub(OVERHEAD);
     }

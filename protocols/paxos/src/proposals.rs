@@ -35,8 +35,10 @@ impl Proposals {
     }
 
     /// Returns the value to propose next.
-    pub(crate) fn next(&mut self) -> Option<Value> {
-        self.queue.pop_front().map(|batch| Value::batch(&batch))
+    pub(crate) fn next(&mut self, first_id: Option<u64>) -> Option<Value> {
+        self.queue
+            .pop_front()
+            .map(|batch| Value::with_first_id(first_id, &batch))
     }
 
     /// Queues commands. Skips a command that is already proposed or decided, and one

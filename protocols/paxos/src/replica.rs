@@ -143,7 +143,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn propose(&mut self, cx: &mut Cx<'_>) {
         self.before_proposals(cx.now());
         let waits = !self.proposals.are_empty() || self.reads.rounds.waits();
-        { &mut self.consensus }.propose(cx.now(), waits, || self.proposals.next());
+        let first_id = self.choose_first_id(cx.now());
+        self.consensus
+            .propose(cx.now(), waits, || self.proposals.next(first_id));
         self.run(cx);
     }
 

@@ -15,7 +15,7 @@ use crate::record::Record;
 use crate::rules::Rules;
 use crate::state_machine::StateMachine;
 use crate::value::{Batch, Entries, Entry, push_next};
-use crate::{Cx, ErrorCode, Paxos, flaws};
+use crate::{Cx, ErrorCode, Paxos, first_id, flaws};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
@@ -317,7 +317,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         flaws::rewind(&self.rules, &mut self.proposals.streams, || {
             Entries::of(entries).next()
         });
-        self.proposals.push(entries, end, self.max_value_len);
+        let reserved = if self.may_set_first_id() {
+            first_id::MAX_LEN
+        } else {
+            0
+        };
+        self.proposals
+            .push(entries, end, self.max_value_len - reserved);
     }
 
     /// Proposes a server's commands, or forwards them to the leader.

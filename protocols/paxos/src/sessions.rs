@@ -26,6 +26,8 @@ const NO_SESSION: &str = "no session ";
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Sessions<S> {
     sessions: BTreeMap<u64, Session>,
+    /// A session's id is this number plus the log position at which it was opened.
+    first_id: u64,
     service: S,
 }
 
@@ -59,8 +61,9 @@ impl<S> Sessions<S> {
             last_used: index,
             ..Session::default()
         };
-        self.sessions.insert(index, session);
-        Reply::Client(format!("session {index}").into())
+        let id = self.first_id + index;
+        self.sessions.insert(id, session);
+        Reply::Client(format!("session {id}").into())
     }
 }
 
@@ -119,6 +122,12 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     const FULL: &'static str = S::FULL;
     const BACKUPS: bool = S::BACKUPS;
     const WATCH_ARGUMENTS: bool = S::WATCH_ARGUMENTS;
+    const ISSUES_IDS: bool = true;
+
+    fn set_first_id(&mut self, first_id: u64) {
+        self.first_id = first_id;
+        self.service.set_first_id(first_id);
+    }
 
     fn error_code(reason: &str) -> ErrorCode {
         match reason.starts_with(NO_SESSION) {
@@ -252,6 +261,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         }
         Some(Self {
             sessions,
+            first_id: 0,
             service: S::restore_bytes(rest)?,
         })
     }

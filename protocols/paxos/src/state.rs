@@ -1,6 +1,6 @@
 //! The replicated state: that of the service, and the progress of each server's commands.
 
-use crate::audit;
+use crate::first_id;
 use crate::message::LogSum;
 use crate::numbers::number;
 use crate::state_machine::{Origin, Reply, StateMachine, write_all};
@@ -86,6 +86,8 @@ pub(crate) struct State<S> {
     pub(crate) sum: LogSum,
     pub(crate) streams: Streams,
     pub(crate) memberships: Memberships,
+    /// The number from which the service counts its ids, unless an earlier release began the log.
+    first_id: Option<u64>,
     pub(crate) machine: S,
 }
 
@@ -98,6 +100,7 @@ impl<S: StateMachine> State<S> {
             sum: LogSum::default(),
             streams: Streams::new(servers),
             memberships: Memberships::new(first),
+            first_id: None,
             machine: S::default(),
         }
     }
@@ -113,9 +116,16 @@ impl<S: StateMachine> State<S> {
         if let Some(change) = value.change() {
             self.memberships.apply(window, self.next, change);
         }
+        if S::ISSUES_IDS
+            && self.index == 0
+            && let Some(first_id) = value.first_id()
+        {
+            self.first_id = Some(first_id);
+            self.machine.set_first_id(first_id);
+        }
         self.next += 1;
         self.bytes += value.bytes().len() as u64;
-        self.sum.sum = audit::add(self.sum.sum, value.bytes());
+        self.sum.sum = chatroom_consensus::checksum::add(self.sum.sum, value.bytes());
         for entry in value.commands() {
             let origin = Origin {
                 index: self.index,
@@ -139,7 +149,7 @@ impl<S: StateMachine> State<S> {
         for stream in streams {
             let _ = write!(text, "{} {} ", stream.epoch, stream.last);
         }
-        text.into_bytes()
+        [first_id::encode(self.first_id), text.into_bytes()].concat()
     }
 
     /// Returns a snapshot of the whole state.
@@ -171,12 +181,16 @@ impl<S: StateMachine> State<S> {
     /// servers. `first` are the members if they never changed.
     pub(crate) fn restore(mut bytes: &[u8], servers: usize, first: &Members) -> Option<Self> {
         let state = Self::restore_head(&mut bytes, servers, first)?;
-        let machine = S::restore_bytes(bytes)?;
+        let mut machine = S::restore_bytes(bytes)?;
+        if let Some(first_id) = state.first_id {
+            machine.set_first_id(first_id);
+        }
         Some(Self { machine, ..state })
     }
 
     /// Restores everything but the service's own state, which is the rest.
     pub(crate) fn restore_head(bytes: &mut &[u8], servers: usize, first: &Members) -> Option<Self> {
+        let first_id = first_id::take(bytes);
         let memberships = Memberships::read(bytes, first)?;
         for members in [memberships.at(0), memberships.latest()] {
             if members.ids().any(|id| id as usize >= servers) {
@@ -198,6 +212,7 @@ impl<S: StateMachine> State<S> {
             sum: LogSum { from: next, sum: 0 },
             streams,
             memberships,
+            first_id,
             machine: S::default(),
         })
     }

@@ -96,6 +96,18 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// Whether `watch` with arguments is a line for the service. Without any it never is.
     const WATCH_ARGUMENTS: bool = false;
 
+    /// Whether the service hands out ids that clients keep, and so needs a [first id](Self::set_first_id).
+    const ISSUES_IDS: bool = false;
+
+    /// Sets the number from which ids count, which is below 2<sup>61</sup>. Clients can outlive a group's
+    /// history, so each history has its own range of ids, and refuses those of the others.
+    ///
+    /// It is called before the first command. Snapshots need not contain the number: it is set again
+    /// after each [restore](Self::restore), which must not lower any counter.
+    fn set_first_id(&mut self, first_id: u64) {
+        let _ = first_id;
+    }
+
     /// Returns the code of the reply `error REASON`.
     #[must_use]
     fn error_code(reason: &str) -> ErrorCode {

@@ -2,6 +2,7 @@
 //! it.
 
 use crate::escape::to_text;
+use crate::first_id;
 use crate::numbers::{long_number, number, push_number};
 use alloc::format;
 use alloc::string::String;
@@ -239,7 +240,8 @@ impl fmt::Display for Value {
             let command = command.as_bytes();
             batch.push(&Entry { command, ..entry });
         }
-        f.write_str(&String::from_utf8_lossy(batch.bytes()))
+        let text = Self::with_first_id(self.first_id(), &batch);
+        f.write_str(&String::from_utf8_lossy(text.bytes()))
     }
 }
 
@@ -270,6 +272,18 @@ impl Value {
         Self(batch.bytes().into())
     }
 
+    /// Returns a batch that sets the [first id](first_id), if it has the log's first command.
+    pub(crate) fn with_first_id(first_id: Option<u64>, batch: &Batch) -> Self {
+        if first_id.is_none() {
+            return Self::batch(batch);
+        }
+        Self([&first_id::encode(first_id), batch.bytes()].concat().into())
+    }
+
+    pub(crate) fn first_id(&self) -> Option<u64> {
+        first_id::take(&mut self.bytes())
+    }
+
     /// Parses the output of [`Display`](fmt::Display); returns `None` for any other text.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -281,8 +295,9 @@ impl Value {
     ///
     /// # Errors
     /// The reason to close the sender's link.
-    pub(crate) fn parse_in_grid(bytes: &[u8], servers: usize) -> Result<Self, CloseReason> {
+    pub(crate) fn parse_in_grid(mut bytes: &[u8], servers: usize) -> Result<Self, CloseReason> {
         let value = Self(bytes.into());
+        first_id::take(&mut bytes);
         match bytes.first() {
             Some(b'-') if value.is_noop() => {}
             Some(b'+') => {
@@ -330,7 +345,13 @@ impl Value {
 
     /// Returns the commands in order.
     pub fn commands(&self) -> impl Iterator<Item = Entry<'_, [u8]>> {
-        Entries::of(if self.has_command() { &self.0 } else { b"" })
+        let mut entries = if self.has_command() {
+            self.bytes()
+        } else {
+            b""
+        };
+        first_id::take(&mut entries);
+        Entries::of(entries)
     }
 }
 

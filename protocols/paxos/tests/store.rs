@@ -223,3 +223,38 @@ fn new_commands_wait_until_all_members_know_them() {
         }
     }
 }
+
+/// Returns the only voter of a grid of two, whose peer announces this version.
+fn beside_learner(incarnation: u64, version: u32, disk: Disk) -> (Server, Conn) {
+    let mut config = Config::<Options>::new(0, 2);
+    (config.incarnation, config.protocol.members) = (incarnation, vec![0]);
+    let mut server = Server::new(config, disk);
+    let link = server.accept(LINKS);
+    let hello = format!("ping 1\nhello kv 1 2 5 messages={version}\nkv 1 status - 0 0 0\n");
+    server
+        .node
+        .handle_bytes(server.now, link, hello.as_bytes())
+        .expect("it is open");
+    let client = server.client();
+    (server, client)
+}
+
+#[test]
+fn lease_survives_a_restart_but_not_a_new_history() {
+    let (mut server, client) = beside_learner(9, 3, Disk::default());
+    let lease = server.ask(client, "lease 1000");
+    for (disk, expected) in [(server.disk, "ok"), (Disk::default(), "error expired ")] {
+        let (mut server, client) = beside_learner(10, 3, disk);
+        assert_ne!(server.ask(client, "lease 1000"), lease);
+        let reply = server.ask(client, &lease.replace("lease", "renew"));
+        assert!(reply.starts_with(expected), "{reply}");
+    }
+}
+
+#[test]
+fn log_begun_beside_an_earlier_release_keeps_its_ids() {
+    let (mut server, client) = beside_learner(9, 2, Disk::default());
+    assert_eq!(server.ask(client, "lease 1000"), "lease 1");
+    let (mut server, client) = beside_learner(10, 3, server.disk);
+    assert_eq!(server.ask(client, "lease 1000"), "lease 2");
+}

@@ -2,7 +2,7 @@
 
 use super::history::History;
 use super::leases::{Leases, MAX_HELD, MAX_LEASES, held_size};
-use super::update::{Restore, Transaction, Update};
+use super::update::{NUMBERS, Restore, Transaction, Update};
 use super::{KeyValue, MAX_SIZE, size};
 use crate::state_machine::StateMachine;
 use alloc::borrow::Cow;
@@ -28,7 +28,7 @@ impl KeyValue {
     pub(super) fn update(&mut self, index: u64, update: Update<'_>) -> Outcome {
         self.is_upgraded = true;
         match update {
-            Update::BeginRestoration => return self.begin_restoration(index),
+            Update::BeginRestoration => return self.begin_restoration(self.first_id + index),
             Update::Restore(number, step) => self.restore_step(number, step)?,
             _ if self.restoration.is_some() => return Err(RESTORING.into()),
             Update::Transaction(all) => {
@@ -112,7 +112,7 @@ impl KeyValue {
 
     /// Begins to restore a backup, instead of one that was not finished. Until its end the store serves
     /// nobody else, so no client sees a part of it.
-    fn begin_restoration(&mut self, index: u64) -> Outcome {
+    fn begin_restoration(&mut self, number: u64) -> Outcome {
         let (keys, leases) = (self.pairs.len(), self.leases.all.len());
         if self.restoration.is_none() && keys + leases > 0 {
             return Err(format!(
@@ -124,8 +124,8 @@ impl KeyValue {
         (self.history, self.leases) = (History::default(), Leases::default());
         (self.history.revision, self.leases.last) = (revision, last);
         (self.pairs, self.size) = Default::default();
-        self.restoration = Some(index);
-        Ok(format!("restore {index}").into())
+        self.restoration = Some(number);
+        Ok(format!("restore {number}").into())
     }
 
     fn restore_step(&mut self, number: u64, step: Restore<'_>) -> Result<(), String> {
@@ -150,6 +150,8 @@ impl KeyValue {
                 return Err(format!("{count} keys were restored: expected {keys}"));
             }
             Restore::End(_, next) => {
+                // `next` comes from the backup, so it is the same in every group that restores it.
+                let next = (next + self.first_id).min(*NUMBERS.end());
                 self.history.revision = self.history.revision.max(next);
                 self.leases.last = self.leases.last.max(next);
                 self.restoration = None;

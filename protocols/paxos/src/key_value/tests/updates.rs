@@ -312,3 +312,42 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn each_restore_of_a_backup_has_its_own_ids_above_those_of_the_backup() {
+    let mut original = KeyValue::default();
+    original.set_first_id(9_000);
+    dialogue(
+        &mut original,
+        "lease 500 => lease 9001\nhold 9001 lock ann => ok",
+    );
+    let number = |reply: String| {
+        reply
+            .rsplit(' ')
+            .next()
+            .and_then(|word| word.parse::<u64>().ok())
+            .expect("an id")
+    };
+    let mut earlier =
+        ["lease 500", "revision"].map(|line| number(ask(&mut original.clone(), line)));
+    for first_id in [2_000, 1_000] {
+        let mut store = KeyValue::default();
+        store.set_first_id(first_id);
+        let begun = ask(&mut store, "restore");
+        for step in through_snapshot(&original).restoration() {
+            let line = [begun.as_bytes(), &step.join(&b' ')].join(&b' ');
+            assert_eq!(ask(&mut store, line), "ok");
+        }
+        let own = ["lease 500", "revision"].map(|line| number(ask(&mut store, line)));
+        assert!(own.iter().all(|id| *id > 9_002), "{own:?}");
+        let [lease, revision] = core::mem::replace(&mut earlier, own);
+        for line in [format!("renew {lease}"), format!("watch {revision}")] {
+            assert_eq!(
+                code(&ask(&mut store, &line)),
+                Some(ErrorCode::Expired),
+                "{line}"
+            );
+        }
+        dialogue(&mut store, "renew 9001 => ok\nget lock => value ann");
+    }
+}
