@@ -14,13 +14,16 @@ impl Agent for Stock {
     const MESSAGES: &'static [&'static str] = &["add ITEM 1..9", "take ITEM"];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
-        let message = String::from_utf8_lossy(message);
+        let message = str::from_utf8(message).unwrap_or_default();
         let answer = match *message.split(' ').collect::<Vec<_>>() {
-            ["add", item, count] => {
-                let left = self.0.entry(item.to_owned()).or_default();
-                *left += count.parse::<u32>().map_or(0, u64::from);
-                format!("{left} {item}")
-            }
+            ["add", item, count] => match count.parse::<u32>() {
+                Ok(count) => {
+                    let left = self.0.entry(item.to_owned()).or_default();
+                    *left = left.saturating_add(count.into());
+                    format!("{left} {item}")
+                }
+                Err(_) => "error expected a number as COUNT".to_owned(),
+            },
             ["take", item] => match self.0.get_mut(item) {
                 Some(left) if *left > 0 => {
                     *left -= 1;
@@ -40,22 +43,34 @@ impl Agent for Stock {
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
-        let lines = std::str::from_utf8(snapshot).ok()?.lines();
-        let items = lines.map(|line| {
-            let (item, count) = line.split_once(' ')?;
-            Some((item.to_owned(), count.parse().ok()?))
-        });
-        Some(Self(items.collect::<Option<_>>()?))
+        let (mut stock, mut rest) = (Self::default(), str::from_utf8(snapshot).ok()?);
+        // Not line by line: an item has no space, but one from another agent may have a line feed.
+        while !rest.is_empty() {
+            let (item, after) = rest.split_once(' ')?;
+            let (count, after) = after.split_once('\n')?;
+            stock.0.insert(item.to_owned(), count.parse().ok()?);
+            rest = after;
+        }
+        Some(stock)
     }
 
     fn key(message: &[u8]) -> Key<'_> {
-        Key::One(message.split(|it| *it == b' ').nth(1).unwrap_or_default())
+        let mut words = message.split(|byte| *byte == b' ');
+        Key::One(words.nth(1).unwrap_or_default())
     }
 }
 
 /// Customers that wait until the stock has answered, each with an item.
 #[derive(Clone, Debug, Default, Hash)]
 struct Till(VecDeque<(Address, String)>);
+
+/// Returns whether the stock, the store of receipts and the till's snapshot can all take this name.
+/// The stock's errors name no item, so the till could not tell which customer to answer.
+fn is_item(name: &str) -> bool {
+    let is_allowed =
+        |letter: char| !(letter.is_whitespace() || letter.is_control() || letter == '%');
+    (1..=64).contains(&name.chars().count()) && name.chars().all(is_allowed)
+}
 
 impl Agent for Till {
     const MESSAGES: &'static [&'static str] = &["buy ITEM"];
@@ -65,11 +80,11 @@ impl Agent for Till {
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
         let message = String::from_utf8_lossy(message);
         match (turn.port(), message.split_once(' ')) {
-            ("", Some(("buy", item))) => {
+            ("", Some(("buy", item))) if is_item(item) => {
                 self.0.push_back((turn.sender().clone(), item.to_owned()));
                 turn.send("stock", format!("take {item}"));
             }
-            ("stock", Some((answer, item))) => {
+            ("stock", Some((answer @ ("took" | "no"), item))) => {
                 let Some(first) = self.0.iter().position(|(_, wanted)| wanted == item) else {
                     return;
                 };
@@ -83,11 +98,13 @@ impl Agent for Till {
                     }
                     _ => format!("no {item} left"),
                 };
-                customer.iter().for_each(|it| turn.answer(it, &*answer));
+                if let Some(customer) = customer {
+                    turn.answer(&customer, answer);
+                }
             }
-            // The store has filed a receipt.
-            ("receipts", _) => {}
-            _ => turn.reply("error expected buy ITEM"),
+            // An answer is never answered, or two agents would exchange errors for ever.
+            ("stock" | "receipts", _) => {}
+            _ => turn.reply("error expected buy ITEM, with up to 64 characters and no space or %"),
         }
     }
 
@@ -125,6 +142,29 @@ mod tests {
     fn agents_are_deterministic() {
         check::<Stock>(1_000);
         check::<Till>(1_000);
+    }
+
+    const ODD_ITEMS: [&str; 6] = ["", "a b", "a\nb", "\n", "a\r", "50%"];
+
+    #[test]
+    fn the_stock_restores_any_item() {
+        let mut stock = Alone::<Stock>::default();
+        for item in ODD_ITEMS {
+            stock.tell("", &format!("add {item} 1"));
+        }
+        assert!(stock.ask("add tea lots")[0].starts_with("error "));
+        let mut snapshot = Vec::new();
+        stock.agent.snapshot(&mut snapshot);
+        assert_eq!(Stock::restore(&snapshot).unwrap().0, stock.agent.0);
+    }
+
+    #[test]
+    fn the_till_refuses_what_it_could_not_sell() {
+        let mut till = Alone::<Till>::default();
+        for item in ODD_ITEMS {
+            assert!(till.ask(&format!("buy {item}"))[0].starts_with("error "));
+        }
+        assert_eq!(till.sent, []);
     }
 
     #[test]

@@ -68,6 +68,10 @@ pub(crate) struct Target {
     /// the file.
     #[arg(long = "server", value_name = "ADDRESS", value_delimiter = ',', value_parser = address)]
     servers: Vec<SocketAddr>,
+    /// Let an agent that has lost its state with its disks begin again, empty. Shards that are not lost
+    /// keep their state.
+    #[arg(long, value_name = "AGENT", value_delimiter = ',')]
+    reset: Vec<String>,
     #[command(flatten)]
     tls: Tls,
 }
@@ -157,6 +161,8 @@ fn came_between() -> Failure {
 /// A client of any server of a grid.
 struct Operator {
     file: GridFile,
+    /// The lines that ask for resets, until these are applied.
+    resets: String,
     dialler: Dialler,
     servers: Vec<SocketAddr>,
     connection: Option<BufReader<Stream>>,
@@ -180,7 +186,9 @@ impl Operator {
                 .filter_map(|at| address(&at.to_string()).ok())
                 .collect();
         }
+        let reset = |name: &String| format!("@grid want reset {}\n", name.escape_default());
         Ok(Self {
+            resets: target.reset.iter().map(reset).collect(),
             file: GridFile::read(&target.file)?,
             dialler,
             servers,
@@ -243,7 +251,7 @@ impl Operator {
 
     /// Returns the version of the grid's table, and the steps from there.
     fn plan(&mut self) -> Result<(u64, Vec<String>), Failure> {
-        let mut answer = self.insist(&(self.file.orders() + "@grid plan\n"))?;
+        let mut answer = self.insist(&(self.file.orders() + &self.resets + "@grid plan\n"))?;
         let version = numbers(&answer, "plan")
             .first()
             .copied()
@@ -253,7 +261,8 @@ impl Operator {
 
     /// Begins the change from a version, and returns the next one.
     fn apply(&mut self, from: u64) -> Result<u64, Failure> {
-        let answer = self.ask(&format!("{}@grid apply {from}\n", self.file.orders()));
+        let orders = self.file.orders() + &std::mem::take(&mut self.resets);
+        let answer = self.ask(&format!("{orders}@grid apply {from}\n"));
         let answer = answer.map_err(|(Problem::Passing(it) | Problem::Lasting(it))| it)?;
         numbers(&answer, "applied")
             .first()

@@ -29,14 +29,14 @@ READY
     leader. So it is safe to restart one server after the other if you wait for each.
 
 EXIT STATUS
-    0  it is ready, or, with --live, it answers
+    0  it is ready, or, with --live, its event loop runs
     1  it is not
     2  the command line is wrong")]
 pub(crate) struct Health {
     /// The address on which the server serves its metrics.
     #[arg(env = "CHATROOM_METRICS", value_name = "ADDRESS:PORT")]
     metrics: SocketAddr,
-    /// Check only whether the server responds, regardless of its peers.
+    /// Check only that the server does not hang, regardless of its peers.
     #[arg(long)]
     live: bool,
 }

@@ -45,9 +45,13 @@ impl Ask {
                 }
             })?;
             is_answered &= !answer.starts_with("error ");
-            match stdout().is_terminal() {
-                true => print_line(escape_untrusted(&answer)),
-                false => print_line(answer),
+            if stdout().is_terminal() {
+                answer
+                    .split('\n')
+                    .map(escape_untrusted)
+                    .try_for_each(print_line)
+            } else {
+                print_line(answer)
             }
         };
         if self.words.is_empty() {

@@ -18,17 +18,29 @@ pub fn register(types: impl IntoIterator<Item = AgentType>) {
 /// `fifo`, the chat, and `commit`, the playlist of three-phase commit.
 #[must_use]
 pub fn types() -> Vec<AgentType> {
+    let own = OWN_TYPES.get().into_iter().flatten().copied();
+    own.chain(built_in()).collect()
+}
+
+fn built_in() -> impl Iterator<Item = AgentType> {
     let groups = [
         AgentType::group::<Chat>("fifo"),
         AgentType::group::<Commit>("commit"),
     ];
-    let own = OWN_TYPES.get().into_iter().flatten().copied();
-    own.chain(chatroom_agents::types()).chain(groups).collect()
+    chatroom_agents::types().into_iter().chain(groups)
 }
 
-/// Returns the types as servers run them: a panic of an agent ends none.
+/// Returns how many of a program's types are its own. They precede the built-in ones.
+pub(crate) fn count_own(types: &[AgentType]) -> usize {
+    types.len().saturating_sub(built_in().count())
+}
+
+/// Returns the types for the replay of a recording, which survives panics as its server did.
 pub(crate) fn guarded(types: &[AgentType]) -> Vec<AgentType> {
-    types.iter().map(|it| it.guarded(process::guard)).collect()
+    types
+        .iter()
+        .map(|kind| kind.guarded(process::guard))
+        .collect()
 }
 
 /// Parses the name of a zone.

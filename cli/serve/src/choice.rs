@@ -32,7 +32,8 @@ macro_rules! protocols {
                 replicated::<Sessions<KeyValue>>, replicated::<Store>;
 
             /// The agents in the grid's file, the default if it has any.
-            Agents: "agents", Agents, ["durability", "record", "state", "zone"], agents, agents;
+            Agents: "agents", Agents, ["durability", "record", "state", "zone", "suspend-agent", "accept-replay"],
+                agents, agents;
 
             /// Chain replication: a playlist in memory, changed at the head and read at the tail.
             Chain: "chain", Chain, ["framing"], chain, chain;

@@ -26,14 +26,16 @@ use std::path::Path;
 use std::sync::Arc;
 use toml::de::{DeTable, DeValue};
 
-/// Options that select a grid and a server, and therefore cannot be set in the file.
-const NOT_IN_FILE: [&str; 6] = [
+/// Options that cannot be set in the file: they select a grid and a server, or are meant for one start.
+const NOT_IN_FILE: [&str; 8] = [
     "grid",
     "id",
     "id-from-hostname",
     "host",
     "base-port",
     "zone",
+    "suspend-agent",
+    "accept-replay",
 ];
 /// Keys of the file and of a server that are not options.
 const TOP_KEYS: [&str; 3] = ["name", "server", "agent"];

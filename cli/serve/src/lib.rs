@@ -50,6 +50,8 @@ mod hints;
 #[cfg(unix)]
 mod journal;
 #[cfg(unix)]
+mod liveness;
+#[cfg(unix)]
 pub mod metrics;
 #[cfg(unix)]
 mod observer;
@@ -72,11 +74,15 @@ mod source;
 #[cfg(unix)]
 mod state;
 #[cfg(unix)]
+mod supervisor;
+#[cfg(unix)]
 mod tapped;
 #[cfg(unix)]
 mod threads;
 #[cfg(unix)]
 mod tls;
+#[cfg(unix)]
+mod watchdog;
 #[cfg(unix)]
 mod what_if;
 #[cfg(unix)]

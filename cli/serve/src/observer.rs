@@ -6,6 +6,7 @@
 
 use crate::grid::{PeerTracker, StartConfig};
 use crate::hints::{self, ServerInfo};
+use crate::liveness::Monitored;
 use crate::metrics::Metrics;
 use crate::server::{AnyServer, TextEvent, is_logged};
 use crate::window_counter::{ClosedWindow, WindowCounter};
@@ -198,7 +199,7 @@ fn kind(event: &NodeEvent<TextEvent>) -> Kind {
     }
 }
 
-impl<'a> Observer<Secured<AnyServer<'a>>> for Reporter {
+impl<'a> Observer<Monitored<Secured<AnyServer<'a>>>> for Reporter {
     fn handle_event(&mut self, now: Instant, event: &NodeEvent<TextEvent>) {
         self.now = now;
         self.peers.check(now);
@@ -250,10 +251,10 @@ impl<'a> Observer<Secured<AnyServer<'a>>> for Reporter {
         }
     }
 
-    fn inspect(&mut self, now: Instant, machine: &Secured<AnyServer<'a>>) {
+    fn inspect(&mut self, now: Instant, machine: &Monitored<Secured<AnyServer<'a>>>) {
         self.now = now;
         self.peers.check(now);
-        let (server, machine) = (self.server, machine.machine());
+        let (server, machine) = (self.server, machine.machine().machine());
         self.kinds.end(now, |ended| log_suppressed(server, &ended));
         let count = machine.counters().refused - self.refused;
         self.refused += count;

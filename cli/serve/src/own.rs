@@ -124,6 +124,7 @@ fn is_foreign<P: Protocol>(option: &str) -> bool {
     match option {
         "state" => P::VOLUMES.is_empty(),
         "record" => false,
+        "suspend-agent" | "accept-replay" => P::WORD != chatroom_agents::Agents::WORD,
         _ => is_of_protocol(option),
     }
 }

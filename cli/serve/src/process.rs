@@ -79,9 +79,9 @@ thread_local! {
 
 /// A [`Guard`](chatroom_agents::Guard).
 pub(crate) fn guard(call: &mut dyn FnMut()) -> bool {
-    IS_GUARDED.set(true);
+    let was_guarded = IS_GUARDED.replace(true);
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(call));
-    IS_GUARDED.set(false);
+    IS_GUARDED.set(was_guarded);
     result.is_ok()
 }
 

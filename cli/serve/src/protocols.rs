@@ -211,7 +211,20 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
             "use --grid with a file that has some, as in docs/COMPOSING.md",
         ));
     };
-    let mut composition = file.all_agents(&crate::agent_types::guarded(&serve.types))?;
+    let has_own_types = crate::agent_types::count_own(&serve.types) > 0;
+    let calls = has_own_types.then(|| *serve.calls.get_or_init(|| Box::leak(Box::default())));
+    let mut composition = file.all_agents(&serve.recovery.supervise(&serve.types, calls))?;
+    serve.recovery.check(&composition)?;
+    if serve.record.is_some()
+        && let Some((option, _)) = serve.recovery.given().next()
+    {
+        return Err(Failure::usage(
+            format!(
+                "--record conflicts with {option}, because the recording could not be replayed"
+            ),
+            "leave --record out until the agent is repaired",
+        ));
+    }
     composition.own_zone = serve.zone.clone().unwrap_or_default();
     let fixed = Some("the replicas of its agents are on the servers that it started with");
     let has_groups = composition.services(0).is_some();

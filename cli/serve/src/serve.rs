@@ -8,6 +8,7 @@ use crate::failure::Failure;
 use crate::grid::StartConfig;
 use crate::grid_file::GridFile;
 use crate::hints::ServerInfo;
+use crate::liveness::{HANG_TIMEOUT, Liveness, Monitored};
 use crate::logging::{self, LogFormat, Verbosity};
 use crate::metrics::{self, Metrics, Ready};
 use crate::observer::Reporter;
@@ -19,10 +20,12 @@ use crate::server::{AnyServer, NodeWrapper};
 use crate::settings::{self, Settings};
 use crate::site::{Route, Site};
 use crate::state;
+use crate::supervisor::{Calls, Recovery};
 use crate::switch::Switch;
 use crate::tapped::Tapped;
 use crate::threads;
 use crate::tls::{Tls, TlsMetrics};
+use crate::watchdog;
 use chatroom_agents::{AgentType, Agents};
 use chatroom_commit::PIPELINE_MAX;
 use chatroom_core::{Config, ConfigError, LINKS, MASTERS, Node, Protocol, Times};
@@ -39,7 +42,7 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The lowest port for masters with `ID N PORT`. The ports below are for the links of the largest
 /// grid.
@@ -74,7 +77,7 @@ EXIT STATUS
     1  a port is in use, or a resource is not available
     2  the command line is wrong
     3  a master sent `crash`
-    4  shut down by a signal before everything accepted had arrived
+    4  shut down by a signal before everything accepted had arrived, or while it hung
     5  the server cannot run with what its files (--state) contain")]
 pub struct Serve {
     /// The id of this server, starting at 0.
@@ -180,6 +183,9 @@ pub struct Serve {
     /// The types of the agents that the file may have.
     #[arg(skip = crate::agent_types::types())]
     pub(crate) types: Vec<AgentType>,
+    /// The calls into own agents, if the server may run any.
+    #[arg(skip)]
+    pub(crate) calls: OnceLock<&'static Calls>,
     /// Whether the routes come from the command line or the environment, not from the file.
     #[arg(skip)]
     pub(crate) has_own_routes: bool,
@@ -353,6 +359,8 @@ pub struct Serve {
     )]
     ready: Ready,
 
+    #[command(flatten)]
+    pub(crate) recovery: Recovery,
     #[command(flatten)]
     pub(crate) tls: Tls,
     #[command(flatten)]
@@ -570,7 +578,18 @@ impl Serve {
             let own = tls.as_ref().map(|tls| tls.own.clone());
             reload::follow(self, &site, remotes, own, hangups, fixed)?;
         }
-        let measured = self.metrics.map(|at| self.serve_metrics(&site, at, tls));
+        for (option, agent) in self.recovery.given() {
+            tracing::warn!(
+                server = site.id,
+                "running with {option} {agent}: remove the option once the agent is repaired"
+            );
+        }
+        let liveness = Liveness::new(times.patience(HANG_TIMEOUT));
+        let calls = self.calls.get().copied();
+        let watchdog = watchdog::start(site.id, Arc::clone(&liveness), calls, &stop)?;
+        let measured = self
+            .metrics
+            .map(|at| self.serve_metrics(&site, at, tls, &liveness));
         let (metrics, metrics_at) = measured.transpose()?.unzip();
         let server_info = ServerInfo {
             id: site.id,
@@ -590,8 +609,10 @@ impl Serve {
             expects_all: self.protocol != Choice::Chain || self.file.is_some(),
         };
         let reporter = Reporter::new(server_info, grid, metrics);
-        let machine = Secured::new(server, layer);
-        match self.runtime.run(machine, addresses, reporter, &stop) {
+        let machine = Monitored::new(Secured::new(server, layer), liveness);
+        let outcome = self.runtime.run(machine, addresses, reporter, &stop);
+        drop(watchdog);
+        match outcome {
             Ok(Outcome::Done) => {
                 drop(log);
                 Ok(ExitCode::SUCCESS)
@@ -615,7 +636,7 @@ impl Serve {
             // One reader per connection, if all are busy.
             Runtime::Std => (
                 servers as usize,
-                "raise the limit (ulimit -u, or pids.max of the control group), or use --runtime smol, which needs one or two threads",
+                "raise the limit (ulimit -u, or pids.max of the control group), or use --runtime smol, which needs no thread per connection",
             ),
             // The thread of async-io.
             Runtime::Smol => (
@@ -623,7 +644,7 @@ impl Serve {
                 "raise the limit (ulimit -u, or pids.max of the control group)",
             ),
         };
-        let count = log + scrapers + runtime + usize::from(stores);
+        let count = log + scrapers + watchdog::THREADS + runtime + usize::from(stores);
         threads::check(count).map_err(|(made, cause)| {
             let server = format!("a server in a grid of {servers} on {}", self.runtime.name());
             Failure::denied(
@@ -640,9 +661,11 @@ impl Serve {
         site: &Site,
         at: SocketAddr,
         tls: Option<TlsMetrics>,
+        liveness: &Arc<Liveness>,
     ) -> Result<(Arc<Metrics>, SocketAddr), Failure> {
         self.check_exposure(at.ip())?;
         let metrics = Metrics::new(site.id, site.servers(), self.runtime.name());
+        metrics.monitor(Arc::clone(liveness));
         let others = tls.into_iter().map(|tls| Box::new(tls) as _).collect();
         let at = metrics.serve(at, self.ready, others)?;
         Ok((metrics, at))

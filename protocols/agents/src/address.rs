@@ -13,6 +13,12 @@ impl fmt::Display for Address {
     }
 }
 
+impl fmt::Debug for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Address").field(&self.0).finish()
+    }
+}
+
 impl FromStr for Address {
     type Err = &'static str;
 
@@ -42,7 +48,7 @@ mod tests {
             request: 7,
         };
         for origin in [Origin::Timer, client, Origin::Agent(place, "stock".into())] {
-            let address = Address(origin);
+            let address = Address::new(origin);
             let text = address.to_string();
             assert!(!text.contains(' '));
             assert_eq!(text.parse(), Ok(address));

@@ -1,6 +1,10 @@
 //! The interface of an agent: what a developer writes.
 
 use crate::codec::{Read, Write};
+use crate::format::Format;
+use crate::probe::Probe;
+use crate::supervisor::Supervisor;
+use crate::types::Store;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -9,9 +13,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::{Node, Protocol, ServiceList};
 use chatroom_machine::Duration;
-use core::any::Any;
+use core::any::{Any, TypeId};
 use core::fmt;
-use core::hash::Hash;
+use core::hash::{Hash, Hasher};
 
 /// The maximum length in bytes of what an agent sends, to whomever.
 pub const MAX_MESSAGE: usize = 1 << 20;
@@ -52,7 +56,8 @@ pub trait Agent: Clone + fmt::Debug + Default + Hash + Send + Sync + 'static {
     /// Examples of all messages, for checks of the grid's file, for clients in simulations and for help.
     ///
     /// A word in capitals stands for a word, which is the same now and then; `A..B` for a number;
-    /// `REPLY` for the last word of an earlier reply. All other words stand for themselves.
+    /// `REPLY` for the last word of an earlier reply. All other words stand for themselves. Placeholders also
+    /// work between punctuation, as in `{"name":"NAME","amount":1..9}`.
     const MESSAGES: &'static [&'static str];
 
     /// The routes to which it [sends](Turn::send). The grid's file says where each one leads. With `*` it
@@ -119,8 +124,8 @@ pub enum Key<'a> {
 
 /// Who sent a message, and may be answered, at once or later. An agent can keep it in its state, and
 /// send it to others, as [bytes](Self::to_bytes).
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Address(pub(crate) Origin);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Address(pub(crate) Origin, pub(crate) Probe);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Origin {
@@ -145,9 +150,14 @@ pub(crate) struct Place {
 }
 
 impl Address {
+    pub(crate) const fn new(origin: Origin) -> Self {
+        Self(origin, Probe::OFF)
+    }
+
     /// Returns the address as bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
+        self.1.note_copy();
         let mut bytes = Vec::new();
         self.write(&mut bytes);
         bytes
@@ -194,7 +204,7 @@ impl Address {
     }
 
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        Some(Self(match from.byte()? {
+        Some(Self::new(match from.byte()? {
             0 => Origin::Timer,
             1 => Origin::Client {
                 server: from.small()?,
@@ -225,6 +235,11 @@ impl Place {
 /// the message is decided and, if the agent is stored, durable.
 #[derive(Debug)]
 pub struct Turn<'a> {
+    /// The format of the log at this message.
+    pub(crate) format: Format,
+    /// The bucket that handles the message, and the epoch in which its state began.
+    pub(crate) place: Place,
+    pub(crate) epoch: u64,
     pub(crate) index: u64,
     pub(crate) now: Duration,
     pub(crate) port: &'a str,
@@ -233,6 +248,25 @@ pub struct Turn<'a> {
     pub(crate) outputs: &'a mut Vec<Output>,
     /// Whether this replica does anything with a reply: another one's client gets it from that one.
     pub(crate) is_heard: bool,
+}
+
+/// The unique [id](Turn::id) of a message. It prints as one word of at most 64 characters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TurnId {
+    place: Place,
+    epoch: u64,
+    index: u64,
+}
+
+impl fmt::Display for TurnId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            place,
+            epoch,
+            index,
+        } = self;
+        write!(f, "{:x}-{epoch:x}-{}-{index}", place.agent, place.bucket)
+    }
 }
 
 /// What an agent sends.
@@ -250,11 +284,31 @@ impl Turn<'_> {
     /// The port at which an agent receives its own [`wake`](Self::wake).
     pub const TIMER: &'static str = "timer";
 
-    /// Returns how many messages the agent has handled before. The number is the same on all replicas,
-    /// and no other message has it.
+    /// Returns how many messages this state of the agent has handled before, which is the same on all replicas.
+    ///
+    /// The number is not unique: each bucket of a sharded agent counts from 0, and so does an agent that has
+    /// lost its state. Use [`id`](Self::id) to name orders, receipts or idempotency keys.
     #[must_use]
     pub const fn index(&self) -> u64 {
         self.index
+    }
+
+    /// Returns an id that is the same on all replicas, and that no other message in the grid has: not in
+    /// another agent or bucket, nor after the agent has lost its state or was deleted and added again.
+    ///
+    /// A [local read](Agent::changes) is not in the log, and sees the id of the bucket's next message.
+    #[must_use]
+    pub const fn id(&self) -> TurnId {
+        TurnId {
+            place: self.place,
+            epoch: self.epoch,
+            index: self.index,
+        }
+    }
+
+    /// Returns the number from which this history's tokens, leases and revisions count.
+    pub(crate) const fn first_id(&self) -> u64 {
+        crate::state::first_id(self.epoch)
     }
 
     /// Returns the time since the agent began, on the clock of its log: it never goes back, and stands
@@ -285,7 +339,8 @@ impl Turn<'_> {
     }
 
     /// Answers the sender. For a client this is a line. If an agent answers a client with nothing, the
-    /// client receives nothing.
+    /// client receives nothing. If it copies the [sender](Self::sender)'s address instead, it owes one later
+    /// [answer](Self::answer), for which the client's further replies wait.
     ///
     /// # Panics
     /// Like all ways to send, if there are more than [`MAX_MESSAGE`] bytes.
@@ -330,6 +385,7 @@ pub(crate) trait AnyAgent: Any + fmt::Debug + Send + Sync {
     fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool;
     fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize>;
     fn duplicate(&self) -> Arc<dyn AnyAgent>;
+    fn hash_state(&self, hasher: &mut dyn Hasher);
 }
 
 impl<A: Agent> AnyAgent for A {
@@ -352,13 +408,26 @@ impl<A: Agent> AnyAgent for A {
     fn duplicate(&self) -> Arc<dyn AnyAgent> {
         Arc::new(self.clone())
     }
+
+    fn hash_state(&self, mut hasher: &mut dyn Hasher) {
+        self.hash(&mut hasher);
+    }
 }
 
 /// Calls a function, and returns whether it ended without a panic. That takes `std`, so programs have one.
 pub type Guard = fn(&mut dyn FnMut()) -> bool;
 
-/// The answer to a client whose message let its agent panic.
-const PANICKED: &str = "error the agent has failed on this message";
+/// How a turn ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Done,
+    Panicked,
+    /// The agent replied to an error reply with another error, which was dropped.
+    EchoedError,
+}
+
+/// The reply to a request on which its agent panicked.
+pub(crate) const PANICKED: &str = "error the agent has failed on this message";
 
 /// A type of agents, by the name that it has in the grid's file.
 #[derive(Clone, Copy)]
@@ -371,9 +440,13 @@ pub struct AgentType {
     pub routes: &'static [&'static str],
     /// See [`Agent::ATTRIBUTES`].
     pub attributes: &'static [&'static str],
+    /// Whether its code is ours: deterministic, and changed only with the [`Format`].
+    pub(crate) is_built_in: bool,
     pub(crate) guard: Option<Guard>,
+    pub(crate) supervisor: Option<&'static dyn Supervisor>,
     /// Adds the service of a group agent with a name.
     pub(crate) service: Option<fn(ServiceList, &str) -> ServiceList>,
+    pub(crate) type_id: fn() -> TypeId,
     pub(crate) key: fn(&[u8]) -> Key<'_>,
     pub(crate) changes: fn(&[u8]) -> bool,
     pub(crate) new: fn() -> Box<dyn AnyAgent>,
@@ -390,8 +463,11 @@ impl AgentType {
             messages: A::MESSAGES,
             routes: A::ROUTES,
             attributes: A::ATTRIBUTES,
+            is_built_in: false,
             guard: None,
+            supervisor: None,
             service: None,
+            type_id: TypeId::of::<A>,
             key: A::key,
             changes: A::changes,
             new: || Box::new(A::default()),
@@ -428,6 +504,17 @@ impl AgentType {
         }
     }
 
+    pub(crate) const fn built_in(self) -> Self {
+        Self {
+            is_built_in: true,
+            ..self
+        }
+    }
+
+    pub(crate) fn is_store(&self) -> bool {
+        (self.type_id)() == TypeId::of::<Store>()
+    }
+
     /// Returns whether it is that of [group agents](Self::group).
     #[must_use]
     pub const fn is_group(&self) -> bool {
@@ -435,7 +522,7 @@ impl AgentType {
     }
 
     /// Lets servers survive a message on which the agent panics, as each replica would in turn, and again
-    /// after every start. What it has sent in that turn is dropped, a client is told, and its state stays as
+    /// after every start. What it has sent in that turn is dropped, the sender is told, and its state stays as
     /// the panic left it, alike on all replicas.
     #[must_use]
     pub const fn guarded(self, guard: Guard) -> Self {
@@ -445,25 +532,73 @@ impl AgentType {
         }
     }
 
-    /// Lets an agent handle a message. Returns `false` if it has panicked.
+    /// Runs all code of this type under a supervisor, which replaces a [guard](Self::guarded).
+    #[must_use]
+    pub const fn supervised(self, supervisor: &'static dyn Supervisor) -> Self {
+        Self {
+            supervisor: Some(supervisor),
+            ..self
+        }
+    }
+
+    /// Runs `code`, which calls `function` of the agent named `agent`. Returns `None` if it panicked.
+    pub(crate) fn call<T>(
+        &self,
+        agent: &str,
+        function: &'static str,
+        code: impl FnOnce() -> T,
+    ) -> Option<T> {
+        let (mut code, mut result) = (Some(code), None);
+        let mut run = || result = code.take().map(|code| code());
+        if let Some(supervisor) = self.supervisor {
+            supervisor.call(agent, function, &mut run);
+        } else if let Some(guard) = self.guard {
+            guard(&mut run);
+        } else {
+            run();
+        }
+        result
+    }
+
+    /// Lets the agent named `name` handle a message.
     pub(crate) fn handle(
         &self,
+        name: &str,
         agent: &mut dyn AnyAgent,
         turn: &mut Turn<'_>,
         message: &[u8],
-    ) -> bool {
-        let Some(guard) = self.guard else {
-            agent.handle(turn, message);
-            return true;
+    ) -> Outcome {
+        let (is_request, is_reply) = match &turn.sender.0 {
+            Origin::Client { .. } => (true, false),
+            // Only a message by a route names a port for its reply.
+            Origin::Agent(_, port) if turn.format >= Format::V1 => {
+                (!port.is_empty(), port.is_empty())
+            }
+            Origin::Agent(..) | Origin::Timer => (false, false),
         };
-        let is_fine = guard(&mut || agent.handle(turn, message));
-        if !is_fine {
+        if self
+            .call(name, "handle", || agent.handle(turn, message))
+            .is_none()
+        {
             turn.outputs.clear();
-            if let Origin::Client { .. } = turn.sender.0 {
+            if is_request {
                 turn.reply(PANICKED);
             }
+            return Outcome::Panicked;
         }
-        is_fine
+        // Two agents that don't understand each other would otherwise exchange errors for ever.
+        if is_reply && is_error(message) {
+            let is_echo = |output: &mut Output| matches!(output, Output::Answer(to, text) if to == turn.sender && is_error(text));
+            if turn.outputs.extract_if(.., is_echo).count() > 0 {
+                return Outcome::EchoedError;
+            }
+        }
+        Outcome::Done
+    }
+
+    /// Returns whether a message only reads. If `changes` panics, the message goes through the log.
+    pub(crate) fn is_read(&self, name: &str, message: &[u8]) -> bool {
+        self.call(name, "changes", || (self.changes)(message)) == Some(false)
     }
 
     pub(crate) fn upgrade(&self, old: &dyn AnyAgent) -> Option<Box<dyn AnyAgent>> {
@@ -471,15 +606,23 @@ impl AgentType {
     }
 
     pub(crate) fn can_upgrade(&self, old: &Self) -> bool {
-        self.upgrade(&*(old.new)()).is_some()
+        self.call(self.name, "upgrade", || {
+            self.upgrade(&*(old.new)()).is_some()
+        }) == Some(true)
     }
 
     /// Returns the examples among its messages that concern the whole state, so that a shard has no
     /// answer to them.
     pub fn unsharded(&self) -> impl Iterator<Item = &'static str> {
-        let concerns_all = |message: &&str| (self.key)(message.as_bytes()) == Key::All;
+        let concerns_all = |message: &&str| {
+            self.call(self.name, "key", || (self.key)(message.as_bytes())) == Some(Key::All)
+        };
         self.messages.iter().copied().filter(concerns_all)
     }
+}
+
+fn is_error(message: &[u8]) -> bool {
+    message.split(|byte| b" :".contains(byte)).next() == Some(b"error")
 }
 
 /// The state of a group agent, which has none here.
@@ -515,7 +658,7 @@ impl PartialEq for AgentType {
 impl Eq for AgentType {}
 
 impl Hash for AgentType {
-    fn hash<H: core::hash::Hasher>(&self, state: &mut H) {
+    fn hash<H: Hasher>(&self, state: &mut H) {
         self.name.hash(state);
     }
 }

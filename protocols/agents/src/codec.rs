@@ -9,6 +9,8 @@ pub(crate) const PIECE: usize = 32 << 10;
 pub(crate) trait Write {
     fn number(&mut self, number: u64);
     fn bytes(&mut self, bytes: &[u8]);
+    /// Writes eight bytes, which is shorter for a number whose bits are all in use.
+    fn checksum(&mut self, checksum: u64);
 
     /// Writes items after their number.
     fn list<I>(&mut self, items: I, mut write: impl FnMut(&mut Self, I::Item))
@@ -34,6 +36,10 @@ impl Write for Vec<u8> {
         self.push(number as u8);
     }
 
+    fn checksum(&mut self, checksum: u64) {
+        self.extend(checksum.to_le_bytes());
+    }
+
     fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.extend_from_slice(bytes);
@@ -44,6 +50,7 @@ impl Write for Vec<u8> {
 pub(crate) trait Read<'a> {
     fn byte(&mut self) -> Option<u8>;
     fn number(&mut self) -> Option<u64>;
+    fn checksum(&mut self) -> Option<u64>;
     fn bytes(&mut self) -> Option<&'a [u8]>;
 
     /// Returns a number that must fit into a smaller type.
@@ -87,6 +94,12 @@ impl<'a> Read<'a> for &'a [u8] {
             }
         }
         None
+    }
+
+    fn checksum(&mut self) -> Option<u64> {
+        let (bytes, rest) = self.split_first_chunk()?;
+        *self = rest;
+        Some(u64::from_le_bytes(*bytes))
     }
 
     fn bytes(&mut self) -> Option<&'a [u8]> {

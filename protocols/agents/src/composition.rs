@@ -305,7 +305,12 @@ impl Composition {
             }
             Some(_) | None => {}
         }
-        if agent.local_reads && kind.messages.iter().all(|it| (kind.changes)(it.as_bytes())) {
+        if agent.local_reads
+            && !kind
+                .messages
+                .iter()
+                .any(|message| kind.is_read(&agent.name, message.as_bytes()))
+        {
             let problem = format!(
                 "each message of the type {} may change the state",
                 kind.name

@@ -1,9 +1,11 @@
 //! One version of the table, as a server looks things up in it.
 
 use crate::agent::{AgentType, Key, Place};
-use crate::keys::{BUCKETS, GroupId, hash};
+use crate::format::Format;
+use crate::keys::{GroupId, bucket_of};
 use crate::settings::{Settings, Target};
 use crate::table::{Group, Listed, Register, TABLE, Table};
+use crate::types::Respelled;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -20,8 +22,35 @@ pub(crate) struct Agent {
     pub(crate) durable: bool,
     pub(crate) local_reads: bool,
     pub(crate) is_sharded: bool,
+    /// Whether the operator wants this server to run none of its handlers.
+    pub(crate) is_suspended: bool,
     /// The index of its first group.
     first: usize,
+}
+
+impl Agent {
+    pub(crate) fn is_sharded_store(&self) -> bool {
+        self.is_sharded && self.kind.is_store()
+    }
+
+    /// Returns the buckets of a message, if they depend on the format.
+    pub(crate) fn respelled(&self, message: &[u8]) -> Option<Respelled> {
+        self.is_sharded_store().then(|| Respelled::of(message))?
+    }
+
+    /// Explains why a message has no bucket.
+    pub(crate) fn why_unroutable(&self, message: &[u8]) -> String {
+        let (name, echo) = (&self.name, crate::agent::echo(message));
+        if self
+            .kind
+            .call(name, "key", || (self.kind.key)(message))
+            .is_some()
+        {
+            format!("{echo}: {name} is sharded, and this concerns all of its keys")
+        } else {
+            format!("{echo}: the `key` of {name} panicked on this message")
+        }
+    }
 }
 
 /// Agents and groups are known by their index here, which is another one in the next version.
@@ -54,7 +83,9 @@ impl Directory {
             ..Self::default()
         };
         if directory.kind(TABLE).is_none() {
-            directory.types.push(AgentType::of::<Register>(TABLE));
+            directory
+                .types
+                .push(AgentType::of::<Register>(TABLE).built_in());
         }
         for (listed, settings) in table.agents.iter().zip(table.settings()) {
             let (index, spec) = (directory.agents.len(), &listed.spec);
@@ -67,11 +98,18 @@ impl Directory {
                     )
                 })
             };
-            listed.former.iter().try_for_each(|it| kind(it).map(drop))?;
+            // Once an upgrade is finished, checkpoints have replaced what the old type handled.
+            if let Some(old) = listed.former.last().filter(|_| listed.is_upgrading) {
+                kind(old)?;
+            }
+            let kind = kind(&spec.kind)?;
             let agent = Agent {
                 name: spec.name.as_str().into(),
                 id: listed.id,
-                kind: kind(&spec.kind)?,
+                kind,
+                is_suspended: kind
+                    .supervisor
+                    .is_some_and(|supervisor| supervisor.is_suspended(&spec.name)),
                 settings: Arc::new(settings),
                 durable: spec.durable,
                 local_reads: spec.local_reads,
@@ -159,29 +197,62 @@ impl Directory {
         self.register.map(|agent| self.agents[agent].first)
     }
 
-    /// Returns the place that a message to an agent concerns; `None` if it concerns several.
+    /// Returns the place that a message to an agent concerns in the latest format; `None` if it concerns
+    /// several, or `key` panics.
     pub(crate) fn place(&self, agent: usize, message: &[u8]) -> Option<Place> {
         let agent = &self.agents[agent];
+        let bucket = if agent.is_sharded {
+            bucket(&agent.kind, &agent.name, Format::LATEST, message)?
+        } else {
+            0
+        };
         Some(Place {
             agent: agent.id,
-            bucket: bucket(agent.is_sharded, agent.kind.key, message)?,
+            bucket,
         })
     }
 
-    /// Returns the place that a message by a route concerns; `None` if it concerns several.
+    /// Does the same for a message by a route.
     pub(crate) fn target(&self, target: &Target, message: &[u8]) -> Option<Place> {
-        let kind = self.kind(&target.kind)?;
+        self.target_in(Format::LATEST, target, message)
+    }
+
+    /// Does the same for a sender whose log has this format.
+    pub(crate) fn target_in(
+        &self,
+        format: Format,
+        target: &Target,
+        message: &[u8],
+    ) -> Option<Place> {
+        let bucket = if target.is_sharded {
+            let agent = self.agent(target.agent).map(|index| &self.agents[index]);
+            // A replay may name a type that was upgraded and dropped. Its successor has the same keys.
+            let kind = self.kind(&target.kind).or(agent.map(|agent| &agent.kind))?;
+            bucket(
+                kind,
+                agent.map_or(kind.name, |agent| &agent.name),
+                format,
+                message,
+            )?
+        } else {
+            0
+        };
         Some(Place {
             agent: target.agent,
-            bucket: bucket(target.is_sharded, kind.key, message)?,
+            bucket,
         })
     }
 }
 
-fn bucket(is_sharded: bool, key: fn(&[u8]) -> Key<'_>, message: &[u8]) -> Option<u16> {
-    match is_sharded.then(|| key(message)) {
-        None => Some(0),
-        Some(Key::One(key)) => Some((hash(key) % u64::from(BUCKETS)) as u16),
-        Some(Key::All) => None,
+fn bucket(kind: &AgentType, name: &str, format: Format, message: &[u8]) -> Option<u16> {
+    if format >= Format::V1
+        && kind.is_store()
+        && let Some(buckets) = Respelled::of(message)
+    {
+        return Some(buckets.canonical);
+    }
+    match kind.call(name, "key", || (kind.key)(message))? {
+        Key::One(key) => Some(bucket_of(key)),
+        Key::All => None,
     }
 }

@@ -101,6 +101,30 @@ pub enum AgentsEvent {
         /// The message.
         observed: Observed,
     },
+    /// A peer is ignored, because its release can't read the format that the grid has moved on to.
+    #[non_exhaustive]
+    EarlierRelease {
+        /// The peer.
+        peer: u32,
+    },
+    /// Something about an agent needs the attention of its developer or operator. The agent goes on.
+    #[non_exhaustive]
+    Warning {
+        /// The name of the agent.
+        agent: Arc<str>,
+        /// What happened, and what to do about it.
+        text: String,
+    },
+    /// A replica on this server has stopped applying its log and answering. It keeps its data.
+    #[non_exhaustive]
+    Stopped {
+        /// The name of the agent.
+        agent: Arc<str>,
+        /// The number of the shard.
+        shard: u32,
+        /// Why, and what to do about it.
+        reason: String,
+    },
 }
 
 impl Event for AgentsEvent {
@@ -115,6 +139,9 @@ impl Event for AgentsEvent {
             Self::Table(_) => Level::Info,
             Self::Lost { .. }
             | Self::Outdated
+            | Self::EarlierRelease { .. }
+            | Self::Warning { .. }
+            | Self::Stopped { .. }
             | Self::Unreadable { .. }
             | Self::Panicked { .. }
             | Self::Differs { .. }
@@ -127,6 +154,9 @@ impl Event for AgentsEvent {
             Self::Leading { .. } => ("leading", None),
             Self::Lost { .. } => ("lost", None),
             Self::Table(_) => ("table", None),
+            Self::EarlierRelease { peer } => ("earlier_release", Some(*peer)),
+            Self::Warning { .. } => ("agent_warning", None),
+            Self::Stopped { .. } => ("agent_stopped", None),
             Self::Outdated => ("outdated", None),
             Self::Unreadable { .. } => ("unreadable", None),
             Self::Panicked { .. } => ("panicked", None),
@@ -156,6 +186,14 @@ impl fmt::Display for AgentsEvent {
                     Stage::Moving => "a change is being carried out",
                 };
                 write!(f, "version {} of the table of agents: {stage}", table.version)
+            }
+            Self::EarlierRelease { peer } => write!(
+                f,
+                "server {peer} is ignored: its release can't read the records of this grid, so upgrade it"
+            ),
+            Self::Warning { agent, text } => write!(f, "agent {agent}: {text}"),
+            Self::Stopped { agent, shard, reason } => {
+                write!(f, "agent {agent}, shard {shard}, has stopped on this server: {reason}")
             }
             Self::Outdated => f.write_str(
                 "the file has other agents than the running grid: `chatroom grid plan` shows the difference",

@@ -1,6 +1,5 @@
 //! Messages made from the [examples](crate::Agent::MESSAGES) of an agent, for tests and simulations.
 
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -10,33 +9,93 @@ const WORDS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// Returns the message for an example. `choose` returns a number below its argument, and `reply` is an
 /// earlier answer.
+///
+/// Placeholders may also stand between punctuation, as in `{"name":"NAME","amount":1..9}`. Capitals there
+/// may be meant literally, as in `{"method":"GET"}`, so they are replaced only half of the time.
 pub fn fill(example: &str, mut choose: impl FnMut(u64) -> u64, reply: &str) -> String {
-    let word = |word: &str| {
+    let words = example.split(' ').map(|word| {
         if word == "REPLY" {
             let last = reply.rsplit(' ').next().unwrap_or_default();
-            return if last.is_empty() { "-" } else { last }.to_string();
+            if last.is_empty() { "-" } else { last }.to_string()
+        } else if is_name(word) {
+            WORDS[choose(WORDS.len() as u64) as usize].to_string()
+        } else {
+            fill_within(word, &mut choose, reply)
         }
-        if let Some((from, to)) = word.split_once("..")
-            && let (Ok(from), Ok(to)) = (from.parse::<u64>(), to.parse::<u64>())
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+/// Replaces the placeholders within a word.
+fn fill_within(mut rest: &str, choose: &mut impl FnMut(u64) -> u64, reply: &str) -> String {
+    let mut filled = String::new();
+    while let Some(first) = rest.chars().next() {
+        // In `seat-1..9` the hyphen is no sign.
+        if !filled.ends_with(char::is_alphanumeric)
+            && let Some((from, after)) = split_number(rest)
+            && let Some((to, after)) = after.strip_prefix("..").and_then(split_number)
+            && let Ok(span) = u64::try_from(from.abs_diff(to))
         {
-            return format!("{}", from + choose((to - from).saturating_add(1)));
+            filled += &(from.min(to) + i128::from(choose(span.saturating_add(1)))).to_string();
+            rest = after;
+            continue;
         }
-        let is_name = word.starts_with(|c: char| c.is_ascii_uppercase())
-            && word
-                .chars()
-                .all(|c| c.is_ascii_uppercase() || c.is_ascii_digit());
-        if is_name {
-            return WORDS[choose(WORDS.len() as u64) as usize].to_string();
-        }
-        word.to_string()
-    };
-    let words: Vec<_> = example.split(' ').map(word).collect();
-    words.join(" ")
+        let length = rest.find(is_punctuation).unwrap_or(rest.len());
+        let (token, after) = rest.split_at(length.max(first.len_utf8()));
+        filled += if token == "REPLY" {
+            reply
+                .rsplit(is_punctuation)
+                .find(|word| !word.is_empty())
+                .unwrap_or("0")
+        } else if is_name(token) {
+            WORDS
+                .get(choose(2 * WORDS.len() as u64) as usize)
+                .unwrap_or(&token)
+        } else {
+            token
+        };
+        rest = after;
+    }
+    filled
+}
+
+/// Returns the integer at the start of a text, and what follows it.
+fn split_number(text: &str) -> Option<(i128, &str)> {
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let rest = unsigned.trim_start_matches(|letter: char| letter.is_ascii_digit());
+    Some((text[..text.len() - rest.len()].parse().ok()?, rest))
+}
+
+fn is_punctuation(letter: char) -> bool {
+    !letter.is_alphanumeric() && letter != '_'
+}
+
+fn is_name(word: &str) -> bool {
+    word.starts_with(|letter: char| letter.is_ascii_uppercase())
+        && word
+            .bytes()
+            .all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn placeholders_between_punctuation_are_replaced() {
+        let json = r#"{"to":"NAME","sums":[-5..5, 9..1],"id":REPLY}"#;
+        assert_eq!(
+            fill(json, |_| 0, r#"{"id":17}"#),
+            r#"{"to":"a","sums":[-5, 1],"id":17}"#
+        );
+        assert_eq!(
+            fill(json, |limit| limit - 1, ""),
+            r#"{"to":"NAME","sums":[5, 9],"id":0}"#
+        );
+        assert_eq!(fill("seat-1..9 to=NAME", |_| 1, ""), "seat-2 to=b");
+        let literal = "café… ../1.. userID  A_B 1.5";
+        assert_eq!(fill(literal, |_| 0, ""), literal);
+    }
 
     #[test]
     fn words_in_capitals_are_replaced() {

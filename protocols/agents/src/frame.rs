@@ -1,6 +1,7 @@
 //! What a frame between two servers consists of.
 
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use crate::keys::GroupId;
 use crate::parcel::Parcel;
 use alloc::string::String;
@@ -20,6 +21,13 @@ pub(crate) enum Item<'a> {
     Follows(GroupId),
     /// Whether the sender's replica of a group has enough others to elect a leader, and none yet.
     Elects(GroupId, bool),
+    /// Whether the sender's replica of a group knows too few voters that still have their disks, in a version
+    /// of the table.
+    Stranded {
+        version: u64,
+        group: GroupId,
+        is_stranded: bool,
+    },
     /// A piece of the sender's table, and whether it is the last one. It precedes everything that
     /// depends on that version.
     Table(bool, &'a [u8]),
@@ -27,6 +35,8 @@ pub(crate) enum Item<'a> {
     Holds(GroupId, Vec<(u16, u64)>),
     /// The sender's replicas of these groups have stored what a version of the table waits for.
     Done(u64, Vec<GroupId>),
+    /// The grid has moved on to a format. Precedes everything that is written in it.
+    Format(Format),
 }
 
 /// What a server says of itself.
@@ -80,6 +90,16 @@ impl<'a> Item<'a> {
                 out.number(*group);
                 out.push((*elects).into());
             }
+            Self::Stranded {
+                version,
+                group,
+                is_stranded,
+            } => {
+                out.push(20);
+                out.number(*version);
+                out.number(*group);
+                out.push((*is_stranded).into());
+            }
             Self::Table(is_last, piece) => {
                 out.extend([5, u8::from(*is_last)]);
                 out.bytes(piece);
@@ -91,6 +111,10 @@ impl<'a> Item<'a> {
                     out.number((*bucket).into());
                     out.number(*moves);
                 });
+            }
+            Self::Format(format) => {
+                out.push(9);
+                format.write(out);
             }
             Self::Done(version, groups) => {
                 out.push(7);
@@ -122,6 +146,12 @@ impl<'a> Item<'a> {
             ),
             7 => Self::Done(from.number()?, from.numbers()?),
             8 => Self::Elects(from.number()?, from.flag()?),
+            9 => Self::Format(Format::read(from)?),
+            20 => Self::Stranded {
+                version: from.number()?,
+                group: from.number()?,
+                is_stranded: from.flag()?,
+            },
             _ => return None,
         })
     }

@@ -1,28 +1,37 @@
 //! The clients of a server, and what they wait for. Towards agents the server is a sender like any other:
 //! it numbers its clients' messages, and repeats them until they took effect.
+//!
+//! Backpressure is per client: one that has too much open, or adds to an agent's full backlog, is not read from
+//! until half of that is left. All others go on.
+
+mod barrier;
+mod pipeline;
+mod relay;
 
 use crate::agent::{Address, Origin, Place};
 use crate::codec::Write;
 use crate::letter::{Entry, Letter, Party, Position, RESEND};
 use crate::parcel::{Content, Parcel};
-use crate::state::Text;
+use crate::reply::Reply;
 use crate::window::{Window, find};
 use alloc::borrow::ToOwned;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use barrier::Barrier;
 use chatroom_consensus::Attempt;
-use chatroom_core::ErrorCode;
+use chatroom_core::{ErrorCode, Limits};
 use chatroom_machine::{Conn, Duration, Instant};
+use core::iter::from_fn;
+use pipeline::Pipeline;
+use relay::Relays;
 
-/// The size of all waiting messages in bytes beyond which clients are not read from, until half of it is
-/// left.
-const MAX_WAITING: usize = 4 << 20;
-/// What is counted for each of them in addition to its text.
+/// What is counted for a waiting message in addition to its payload.
 const OVERHEAD: usize = 128;
-/// How many requests of a client that its agent handled without an answer may be answered later. Beyond
-/// that the oldest one is forgotten.
-const MAX_UNANSWERED: usize = 1_024;
+/// How many requests that ended without their answer are remembered. Beyond that, a further answer to an older
+/// request causes no warning.
+const MAX_GIVEN_UP: usize = 4_096;
 /// The size in bytes beyond which a letter gets no more messages.
 const RUN: usize = 16 << 10;
 /// The room in bytes with which a place begins: to grow step by step costs more than its messages.
@@ -35,19 +44,6 @@ const WORTH: usize = 64;
 /// How many times longer a message may wait while its agent has a leader or elects one: the disks or
 /// links are just slow.
 const WITH_LEADER: u64 = 16;
-
-/// What a client is sent: nothing if an agent has no answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reply {
-    Text(Option<Text>),
-    Error(ErrorCode, String),
-}
-
-impl Reply {
-    pub(crate) fn text(text: impl Into<Vec<u8>>) -> Self {
-        Self::Text(Some(Text::Owned(text.into())))
-    }
-}
 
 /// What clients may be sent now, each after the number of its request.
 pub(crate) type Replies = Vec<(Conn, u64, Reply)>;
@@ -72,20 +68,48 @@ pub(crate) struct Gateway {
     pub(crate) unsent: Vec<Place>,
     /// The last answer of each place that this server was sent.
     answered: BTreeMap<Place, Position>,
-    size: usize,
-    is_full: bool,
+    /// The size of the waiting messages of each agent that has any.
+    backlogs: BTreeMap<u64, usize>,
+    /// The size of a client's or an agent's backlog beyond which a client that adds to it is throttled.
+    budget: usize,
+    /// The size of an agent's backlog beyond which its messages are refused. Only clients that leave their
+    /// requests behind get there.
+    max_backlog: usize,
+    /// The clients that are not read from, each with its latest request.
+    throttled: BTreeMap<Conn, u64>,
+    /// One of them that the node does not know of yet.
+    pub(crate) newly_throttled: Option<Conn>,
+    /// Whether any reply may be waiting for an earlier one.
+    is_blocked: bool,
+    /// The clock for deferred requests: the number of calls of [`Self::tick_deferred`].
+    ticks: u64,
+    /// The latest requests that ended without their answer.
+    given_up: BTreeSet<u64>,
+    /// When a peer last sent a hello, after which replicas need some round trips to find each other.
+    pub(crate) greeted_at: Instant,
+    pub(crate) relays: Relays,
 }
 
-#[derive(Debug, Default)]
+/// Whether an agent can decide, as far as this server knows; from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Outlook {
+    /// It has a leader, or is about to.
+    Deciding,
+    /// Enough of its servers are up, but they elect nobody.
+    NoLeader,
+    NoQuorum,
+}
+
+#[derive(Debug)]
 pub(crate) struct Client {
     /// The name of the agent that it chose.
     agent: Option<String>,
     /// The lines that describe the agents which it wants, as an operator.
     wants: String,
-    /// Its requests in order, each with what to send once all earlier ones are answered.
-    pub(crate) replies: VecDeque<(u64, Option<Reply>)>,
-    /// Requests that an agent handled without an answer.
-    unanswered: VecDeque<u64>,
+    /// The request after which it is told how many lines a reply has.
+    counts_lines_after: u64,
+    pub(crate) pipeline: Pipeline,
+    barrier: Option<Barrier>,
 }
 
 /// What was sent to a place and is not known to have taken effect.
@@ -97,6 +121,10 @@ pub(crate) struct Stream {
     /// How many of the last ones were not sent yet.
     unsent: usize,
     sent: Attempt,
+    /// Whether a message took effect since the last tick. Then the rest is queued somewhere, not lost.
+    has_progressed: bool,
+    /// The last tick at which its agent could decide.
+    led_at: Instant,
     /// Their texts, from the offset `dropped` among all that it ever had.
     texts: Vec<u8>,
     dropped: u64,
@@ -112,6 +140,10 @@ pub(crate) struct Waiting {
 }
 
 impl Stream {
+    fn has(&self, request: u64) -> bool {
+        find(&self.waiting, request, |waiting| waiting.request).is_some()
+    }
+
     fn text(&self, of: &Waiting) -> &[u8] {
         &self.texts[(of.text.0 - self.dropped) as usize..][..of.text.1]
     }
@@ -143,37 +175,134 @@ impl Stream {
 }
 
 impl Gateway {
-    pub(crate) fn new(server: u32, incarnation: u64) -> Self {
+    pub(crate) fn new(server: u32, incarnation: u64, limits: &Limits) -> Self {
+        let budget = limits.lag / 8;
+        let one_each = limits.masters.saturating_mul(limits.text + OVERHEAD);
         Self {
             server,
             incarnation,
+            budget,
+            max_backlog: one_each.saturating_add(2 * budget),
             ..Self::default()
         }
     }
 
-    pub(crate) const fn is_full(&self) -> bool {
-        self.is_full
-    }
-
     /// Returns whether any message waits.
     pub(crate) const fn is_waiting(&self) -> bool {
-        self.size > 0
+        self.busy > 0
+    }
+
+    /// Returns whether anything can time out.
+    pub(crate) fn needs_ticks(&self) -> bool {
+        self.is_waiting() || self.is_blocked || !self.throttled.is_empty()
     }
 
     /// Returns whether a client waits for anything.
     pub(crate) fn owes(&self, conn: Conn) -> bool {
         let client = self.clients.get(&conn);
-        client.is_some_and(|it| !it.replies.is_empty() || !it.unanswered.is_empty())
+        client.is_some_and(|client| !client.pipeline.is_empty() || client.barrier.is_some())
+    }
+
+    /// Returns why no further message to an agent is accepted, if that is so.
+    pub(crate) fn overload(&self, agent: u64) -> Option<String> {
+        let (size, most) = (*self.backlogs.get(&agent)?, self.max_backlog);
+        (size > most).then(|| {
+            format!(
+                "{size} bytes already wait for the agent on this server: expected at most {most}"
+            )
+        })
+    }
+
+    fn throttle(&mut self, conn: Conn) {
+        self.throttled.insert(conn, self.last);
+        self.newly_throttled = Some(conn);
+    }
+
+    /// Returns the throttled clients that have room again.
+    pub(crate) fn unthrottle(&mut self) -> Vec<Conn> {
+        let mut resumed = Vec::new();
+        self.throttled.retain(|conn, request| {
+            // Once its own request has left the agent's backlog it may send another one, so that a flood
+            // starves no other client.
+            let is_in_backlog = |place: Place| {
+                self.backlogs
+                    .get(&place.agent)
+                    .is_some_and(|size| *size > self.budget / 2)
+                    && self
+                        .streams
+                        .get(&place)
+                        .is_some_and(|stream| stream.has(*request))
+            };
+            let place = self.requests.get(*request).and_then(|(_, place)| *place);
+            let client = self.clients.get(conn);
+            let waits = client.is_some_and(|client| {
+                !client.pipeline.has_room()
+                    || place.is_some_and(is_in_backlog)
+                    || client.barrier.is_some() && client.pipeline.has_in_flight()
+            });
+            if !waits {
+                resumed.push(*conn);
+            }
+            waits
+        });
+        resumed
     }
 
     /// Forgets clients that are gone.
     pub(crate) fn keep(&mut self, is_open: impl Fn(Conn) -> bool) {
+        let count = self.clients.len();
         self.clients.retain(|conn, _| is_open(*conn));
+        if self.clients.len() == count {
+            return;
+        }
         // Those that wait are kept until they took effect, or their time is up.
-        let waiting = self.streams.values().flat_map(|it| &it.waiting);
-        let waiting: BTreeSet<_> = waiting.map(|it| it.request).collect();
-        self.requests
-            .retain(|request, (conn, _)| conn.is_none_or(&is_open) || waiting.contains(&request));
+        let orphans = self.requests.iter().filter(|(request, (conn, place))| {
+            let stream = || self.streams.get(place.as_ref()?);
+            !conn.is_none_or(&is_open) && !stream().is_some_and(|stream| stream.has(*request))
+        });
+        for request in Vec::from_iter(orphans.map(|(request, _)| request)) {
+            self.give_up(request);
+        }
+    }
+
+    /// Ends a request whose answer may still arrive.
+    fn give_up(&mut self, request: u64) {
+        self.requests.remove(request);
+        self.given_up.insert(request);
+        if self.given_up.len() > MAX_GIVEN_UP {
+            self.given_up.pop_first();
+        }
+    }
+
+    /// Returns whether a request is known to have had an answer from its agent.
+    pub(crate) fn was_answered(&self, incarnation: u64, request: u64) -> bool {
+        let is_remembered =
+            self.given_up.len() < MAX_GIVEN_UP || self.given_up.first() < Some(&request);
+        incarnation == self.incarnation
+            && self.requests.get(request).is_none()
+            && is_remembered
+            && !self.given_up.contains(&request)
+    }
+
+    fn client(&mut self, conn: Conn) -> &mut Client {
+        self.clients.entry(conn).or_insert_with(|| Client {
+            agent: None,
+            wants: String::new(),
+            counts_lines_after: u64::MAX,
+            pipeline: Pipeline::new(self.budget),
+            barrier: None,
+        })
+    }
+
+    pub(crate) fn count_lines(&mut self, conn: Conn) {
+        let (last, client) = (self.last, self.client(conn));
+        client.counts_lines_after = client.counts_lines_after.min(last);
+    }
+
+    pub(crate) fn counts_lines(&self, conn: Conn, request: u64) -> bool {
+        self.clients
+            .get(&conn)
+            .is_some_and(|client| request > client.counts_lines_after)
     }
 
     pub(crate) fn knows(&self, conn: Conn) -> bool {
@@ -181,13 +310,7 @@ impl Gateway {
     }
 
     pub(crate) fn choose(&mut self, conn: Conn, agent: &str) {
-        let chosen = self
-            .clients
-            .entry(conn)
-            .or_default()
-            .agent
-            .get_or_insert_default();
-        agent.clone_into(chosen);
+        agent.clone_into(self.client(conn).agent.get_or_insert_default());
     }
 
     pub(crate) fn agent_of(&self, conn: Conn) -> Option<&str> {
@@ -195,14 +318,18 @@ impl Gateway {
     }
 
     pub(crate) fn wants(&mut self, conn: Conn) -> &mut String {
-        &mut self.clients.entry(conn).or_default().wants
+        &mut self.client(conn).wants
     }
 
-    fn begin(&mut self, conn: Option<Conn>, place: Option<Place>) -> u64 {
+    fn begin(&mut self, conn: Option<Conn>, place: Option<Place>, length: usize) -> u64 {
         self.last += 1;
         if let Some(conn) = conn {
-            let client = self.clients.entry(conn).or_default();
-            client.replies.push_back((self.last, None));
+            let request = self.last;
+            let pipeline = &mut self.client(conn).pipeline;
+            pipeline.push(request, length);
+            if pipeline.is_full() {
+                self.throttle(conn);
+            }
         }
         self.requests.push(self.last, (conn, place));
         self.last
@@ -210,13 +337,13 @@ impl Gateway {
 
     /// Gives a reply of the server itself, in order with the answers to earlier messages.
     pub(crate) fn reply(&mut self, conn: Conn, reply: Reply) -> Replies {
-        let request = self.begin(Some(conn), None);
+        let request = self.begin(Some(conn), None, 0);
         self.complete(request, reply)
     }
 
     /// Does the same for an answer that needs no log. Returns the number of the request too.
     pub(crate) fn answer(&mut self, conn: Conn, text: Vec<u8>) -> (u64, Replies) {
-        let request = self.begin(Some(conn), None);
+        let request = self.begin(Some(conn), None, 0);
         (request, self.complete(request, Reply::text(text)))
     }
 
@@ -226,7 +353,7 @@ impl Gateway {
 
     /// Returns how agents know the sender of a request.
     pub(crate) const fn sender(&self, request: u64) -> Address {
-        Address(Origin::Client {
+        Address::new(Origin::Client {
             server: self.server,
             incarnation: self.incarnation,
             request,
@@ -240,19 +367,27 @@ impl Gateway {
         (conn, message): (Option<Conn>, &[u8]),
         place: Place,
     ) -> u64 {
-        let request = self.begin(conn, Some(place));
+        let request = self.begin(conn, Some(place), message.len());
+        let backlog = self.backlogs.entry(place.agent).or_default();
+        *backlog += message.len() + OVERHEAD;
+        if let Some(conn) = conn.filter(|_| *backlog > self.budget) {
+            self.throttle(conn);
+        }
         let epoch = self.incarnation;
         let stream = self.streams.entry(place).or_insert_with(|| Stream {
             last: Position { epoch, number: 0 },
             waiting: VecDeque::new(),
             unsent: 0,
             sent: Attempt::default(),
+            has_progressed: false,
+            led_at: Instant::ZERO,
             texts: Vec::new(),
             dropped: 0,
         });
         if stream.waiting.is_empty() {
             stream.texts.reserve(USUAL);
             self.busy += 1;
+            stream.has_progressed = false;
             stream.sent = Attempt::first(now);
         }
         stream.last.number += 1;
@@ -263,8 +398,6 @@ impl Gateway {
             since: now,
         });
         stream.texts.extend_from_slice(message);
-        self.size += message.len() + OVERHEAD;
-        self.is_full |= self.size >= MAX_WAITING;
         stream.unsent += 1;
         if stream.unsent == 1 || stream.unsent == WORTH {
             self.unsent.push(place);
@@ -324,6 +457,7 @@ impl Gateway {
                 sender: self.sender(first.request),
                 body,
                 more: (last.number - first.number, &more),
+                wants_mail: self.relays.contains(place.agent),
             })
             .write(&mut entry);
             after = last.number;
@@ -335,16 +469,19 @@ impl Gateway {
     }
 
     /// Sends everything again that waits for a place.
-    pub(crate) fn send_all(&mut self, place: Place, parcels: &mut Vec<Parcel>) {
+    pub(crate) fn send_all(&mut self, now: Instant, place: Place, parcels: &mut Vec<Parcel>) {
+        if let Some(stream) = self.streams.get_mut(&place) {
+            stream.sent = Attempt::first(now);
+        }
         self.send(place, usize::MAX, parcels);
     }
 
     /// Handles answers, each after the incarnation and the number of its request.
-    pub(crate) fn handle_answers(&mut self, answers: Vec<(u64, u64, Option<Text>)>) -> Replies {
+    pub(crate) fn handle_answers(&mut self, answers: Vec<(u64, u64, Reply)>) -> Replies {
         let mut sends = Vec::with_capacity(answers.len());
-        for (incarnation, request, text) in answers {
+        for (incarnation, request, reply) in answers {
             if incarnation == self.incarnation {
-                self.complete_into(request, Reply::Text(text), &mut sends);
+                self.complete_into(request, reply, &mut sends);
             }
         }
         sends
@@ -386,53 +523,85 @@ impl Gateway {
             && let Some(length) = stream.remove(request)
         {
             stream.sent.reset();
+            stream.has_progressed |= !matches!(reply, Reply::Error(..));
             stream.unsent = stream.unsent.min(stream.waiting.len());
             if stream.waiting.is_empty() {
                 self.busy -= 1;
             } else if !stream.is_under_way() {
                 self.unsent.push(place);
             }
-            self.size -= length + OVERHEAD;
-            self.is_full &= self.size > MAX_WAITING / 2;
+            if let btree_map::Entry::Occupied(mut backlog) = self.backlogs.entry(place.agent) {
+                *backlog.get_mut() -= length + OVERHEAD;
+                if *backlog.get() == 0 {
+                    backlog.remove();
+                }
+            }
+        }
+        match reply {
+            Reply::Text(Some(_)) | Reply::OneWay => self.requests.remove(request),
+            Reply::Text(None) if conn.is_some_and(|conn| self.knows(conn)) => {}
+            Reply::Text(None) | Reply::Error(..) => self.give_up(request),
         }
         let Some(conn) = conn else {
-            self.requests.remove(request);
             return self.own.push((request, reply));
         };
-        let Some(client) = self.clients.get_mut(&conn) else {
-            return self.requests.remove(request);
+        let Some(Client { pipeline, .. }) = self.clients.get_mut(&conn) else {
+            return;
         };
-        let is_answer = !matches!(reply, Reply::Text(None));
-        if is_answer {
-            self.requests.remove(request);
+        if matches!(reply, Reply::Text(None)) {
+            pipeline.defer(request, self.ticks);
+            while let Some(evicted) = self.client(conn).pipeline.evict(0) {
+                self.give_up(evicted);
+            }
+            return;
         }
-        // Usually the oldest request is answered, and the next one is not yet.
-        if is_answer
-            && client.replies.front().is_some_and(|it| it.0 == request)
-            && client.replies.get(1).is_none_or(|it| it.1.is_none())
-        {
-            client.replies.pop_front();
-            sends.push((conn, request, reply));
-        } else if let Some(at) = find(&client.replies, request, |it| it.0) {
-            client.replies[at].1 = Some(reply);
-            if !is_answer {
-                client.unanswered.push_back(request);
-            }
-            if client.unanswered.len() > MAX_UNANSWERED
-                && let Some(oldest) = client.unanswered.pop_front()
-            {
-                self.requests.remove(oldest);
-            }
-            while client.replies.front().is_some_and(|(_, it)| it.is_some())
-                && let Some((request, Some(reply))) = client.replies.pop_front()
-            {
-                sends.push((conn, request, reply));
-            }
-        } else if is_answer {
-            // The agent answers later than it handled the message.
-            client.unanswered.retain(|it| *it != request);
+        pipeline.complete(request, self.ticks, reply);
+        while let Some((request, reply)) = pipeline.pop() {
             sends.push((conn, request, reply));
         }
+        self.is_blocked |= pipeline.is_blocked();
+    }
+
+    /// Fails the deferred requests that have held up their connection for `timeout` ticks. Returns what clients
+    /// may be sent now, and the agents that have not answered.
+    pub(crate) fn tick_deferred(
+        &mut self,
+        timeout: u64,
+        is_backpressured: impl Fn(Conn) -> bool,
+    ) -> (Replies, BTreeSet<u64>) {
+        self.ticks += 1;
+        let deadline = self.ticks.saturating_sub(timeout);
+        let why = "the agent handled the message, but has not answered it, and later replies were waiting";
+        let error = || Reply::Error(ErrorCode::Uncertain, why.into());
+        let (mut sends, mut overdue, mut evicted) = (Vec::new(), Vec::new(), Vec::new());
+        self.is_blocked = false;
+        for (&conn, Client { pipeline, .. }) in &mut self.clients {
+            if !is_backpressured(conn) {
+                // Their numbers are forgotten, and no request has the number 0.
+                sends.extend((0..pipeline.take_evicted()).map(|_| (conn, 0, error())));
+                sends.extend(
+                    from_fn(|| pipeline.pop()).map(|(request, reply)| (conn, request, reply)),
+                );
+            }
+            if self.throttled.contains_key(&conn) {
+                evicted.extend(from_fn(|| pipeline.evict(deadline)));
+            }
+            overdue.extend(pipeline.overdue(deadline));
+            self.is_blocked |= pipeline.is_blocked();
+        }
+        let agent_of = |request: &u64| Some(self.requests.get(*request)?.1?.agent);
+        let agents = overdue
+            .iter()
+            .chain(&evicted)
+            .filter_map(agent_of)
+            .collect();
+        for request in evicted {
+            self.give_up(request);
+        }
+        for request in overdue {
+            self.complete_into(request, error(), &mut sends);
+        }
+        (sends, agents)
     }
 
     /// Handles the news of how far this server's messages to a place took effect. Only matters if that
@@ -452,7 +621,9 @@ impl Gateway {
         let stream = self.streams.get(&place);
         let stream = stream.filter(|stream| stream.last.epoch == at.epoch);
         let waiting = stream.into_iter().flat_map(|stream| &stream.waiting);
-        let skipped = waiting.take_while(|it| it.number <= at.number);
+        let skipped = waiting.take_while(|it| {
+            it.number <= at.number && !self.relays.covers(place.agent, it.request)
+        });
         let skipped: Vec<_> = skipped.map(|it| it.request).collect();
         let why = "this server was behind and has missed the answer";
         let error = Reply::Error(ErrorCode::Uncertain, why.into());
@@ -491,25 +662,41 @@ impl Gateway {
         &mut self,
         now: Instant,
         place: Place,
-        (has_leader, timeout): (bool, Duration),
+        outlook: Outlook,
+        timeout: Duration,
         parcels: &mut Vec<Parcel>,
     ) -> Replies {
         let Some(stream) = self.streams.get_mut(&place) else {
             return Vec::new();
         };
-        let limit = |it: &Waiting| match has_leader && it.request > self.doubtful {
-            true => timeout.times(WITH_LEADER),
-            false => timeout,
+        if outlook == Outlook::Deciding {
+            stream.led_at = now;
+        }
+        // With enough servers up, a moment without a leader is no reason to fail what has waited long.
+        let may_recover = now.since(stream.led_at.max(self.greeted_at)) < timeout;
+        let is_late = |waiting: &&Waiting| {
+            let has_hope = match outlook {
+                Outlook::Deciding => waiting.request > self.doubtful,
+                Outlook::NoLeader => may_recover,
+                Outlook::NoQuorum => false,
+            };
+            now.since(waiting.since) >= timeout.times(if has_hope { WITH_LEADER } else { 1 })
         };
-        let late = { stream.waiting.iter() }.take_while(|it| now.since(it.since) >= limit(it));
-        let late: Vec<_> = late.map(|it| it.request).collect();
+        let late = stream.waiting.iter().take_while(is_late);
+        let late: Vec<_> = late.map(|waiting| waiting.request).collect();
+        if core::mem::take(&mut stream.has_progressed) {
+            stream.sent = Attempt::first(now);
+        }
         if late.is_empty() && stream.sent.is_late(now, RESEND) {
             stream.sent.repeat(now);
             self.send(place, usize::MAX, parcels);
         }
-        let why = match has_leader {
-            true => "the agent has not answered in time",
-            false => "too few replicas of the agent are up to decide anything",
+        let why = match outlook {
+            Outlook::Deciding => "the agent has not answered in time",
+            Outlook::NoLeader => {
+                "the agent has no leader: `chatroom status` shows what its replicas lack"
+            }
+            Outlook::NoQuorum => "too few replicas of the agent are up to decide anything",
         };
         let error = Reply::Error(ErrorCode::Uncertain, why.into());
         let complete = |request| self.complete(request, error.clone());
@@ -549,7 +736,7 @@ mod tests {
     #[test]
     fn in_a_crowd_messages_wait_for_earlier_answers() {
         for places in [CROWD - 1, CROWD, CROWD + 1] {
-            let gateway = &mut Gateway::new(0, 1);
+            let gateway = &mut Gateway::new(0, 1, &Limits::default());
             let first: Vec<_> = (0..places).map(|it| submit(gateway, it, b"a")).collect();
             assert_eq!(letters(gateway).len(), places);
             submit(gateway, 0, b"b");
@@ -559,7 +746,7 @@ mod tests {
             }
             assert!(letters(gateway).is_empty());
             submit(gateway, 0, b"c");
-            gateway.handle_answers([(1, first[0], None)].into());
+            gateway.handle_answers([(1, first[0], Reply::Text(None))].into());
             assert_eq!(letters(gateway), [b"bc"]);
             for _ in 1..WORTH {
                 submit(gateway, 0, b"d");

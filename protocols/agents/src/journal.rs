@@ -5,6 +5,7 @@
 //! the group with the oldest records stores everything again that it needs, at the end.
 
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
@@ -32,6 +33,8 @@ pub(crate) enum ToStore {
     End(usize),
     /// It will not end.
     Abandon,
+    /// The group can store no checkpoint now. It is asked again when the log has doubled.
+    Postpone,
 }
 
 /// What a group needs of the log.
@@ -45,6 +48,8 @@ struct Needed {
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
+    /// The format of its records. Every checkpoint begins with it, so that an earlier release refuses the log.
+    pub(crate) format: Format,
     /// How many bytes that nobody needs may be in the log, in addition to as many as are needed.
     slack: usize,
     /// The lengths of all records, from the position `first` on.
@@ -58,8 +63,11 @@ pub(crate) struct Journal {
     needed: BTreeMap<Owner, Needed>,
     /// The size of what is needed, in all.
     pub(crate) needed_size: usize,
-    /// The position of the first record of each checkpoint that has not ended.
-    open: BTreeMap<Owner, u64>,
+    /// Each checkpoint that has not ended, with the size of the undecided records that it repeats. Those count as
+    /// needed, or a group that can't decide would store them again without end.
+    open: BTreeMap<Owner, Needed>,
+    /// The size of the log when a group last failed to store a checkpoint.
+    postponed: BTreeMap<Owner, usize>,
     /// Checkpoints that are not durable yet: the position of the last and of the first record.
     checkpoints: VecDeque<(u64, u64, Owner)>,
     /// Replicas that were deleted, each after the position of the record that says so. Until that is
@@ -83,6 +91,7 @@ pub(crate) struct Recovered {
 /// Everything that was recovered.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
+    pub(crate) format: Format,
     pub(crate) groups: BTreeMap<Owner, Recovered>,
 }
 
@@ -107,6 +116,10 @@ impl Recovery {
                     (group.is_whole, group.snapshot, group.from) = (true, snapshot, begin);
                     group.records.retain(|(at, _)| *at > begin);
                 }
+            }
+            4 => {
+                self.format = self.format.max(Format::read(from)?);
+                group.open = Some((position, Vec::new()));
             }
             _ => return None,
         }
@@ -151,6 +164,7 @@ impl Journal {
         what: ToStore,
         mut store: impl FnMut(Vec<u8>) -> u64,
     ) {
+        let format = self.format;
         let mut write = |tag, body: &[u8]| {
             let mut record = Vec::with_capacity(body.len() + 11);
             record.push(tag);
@@ -168,10 +182,23 @@ impl Journal {
             }
             ToStore::Note(record) => {
                 write(0, &record);
+                if let Some((open, length)) = self.open.get_mut(&group).zip(self.lengths.back()) {
+                    open.size += length;
+                }
             }
             ToStore::Begin => {
-                let first = write(1, &[]);
-                self.open.insert(group, first);
+                let first = if format == Format::V0 {
+                    write(1, &[])
+                } else {
+                    write(4, &[format as u8])
+                };
+                self.open.insert(
+                    group,
+                    Needed {
+                        from: first,
+                        size: 0,
+                    },
+                );
             }
             ToStore::Piece(bytes) => {
                 for piece in bytes.chunks(PIECE) {
@@ -179,9 +206,12 @@ impl Journal {
                 }
             }
             ToStore::Abandon => drop(self.open.remove(&group)),
+            ToStore::Postpone => drop(self.postponed.insert(group, self.size)),
             ToStore::End(size) => {
                 let last = write(3, &[]);
-                let first = self.open.remove(&group).expect("the checkpoint has begun");
+                self.postponed.remove(&group);
+                let open = self.open.remove(&group).expect("the checkpoint has begun");
+                let (first, size) = (open.from, open.size + size);
                 let needed = self.needed.entry(group).or_insert(Needed {
                     from: first,
                     size: 0,
@@ -201,6 +231,7 @@ impl Journal {
     /// Notes that the last record deletes a replica.
     pub(crate) fn delete(&mut self, owner: Owner) {
         self.open.remove(&owner);
+        self.postponed.remove(&owner);
         self.deleted
             .push_back((self.end().saturating_sub(1), owner));
     }
@@ -229,8 +260,8 @@ impl Journal {
         let from = match durable {
             0 => None,
             _ => {
-                let needed = self.needed.values().map(|needed| &needed.from);
-                needed.chain(self.open.values()).min().copied()
+                let needed = self.needed.values().chain(self.open.values());
+                needed.map(|needed| needed.from).min()
             }
         };
         let from = from.filter(|from| *from > self.first);
@@ -251,6 +282,10 @@ impl Journal {
         }
         let is_free = |group: &Owner| {
             !self.open.contains_key(group)
+                && self
+                    .postponed
+                    .get(group)
+                    .is_none_or(|size| self.size / 2 > *size)
                 && !self.checkpoints.iter().any(|(.., it)| it == group)
                 && !self.deleted.iter().any(|(_, it)| it == group)
         };
@@ -282,6 +317,20 @@ mod tests {
     fn checkpoint(journal: &mut Journal, group: Owner, size: usize) {
         store(journal, group, ToStore::Begin);
         store(journal, group, ToStore::End(size));
+    }
+
+    #[test]
+    fn undecided_records_cause_no_further_checkpoint() {
+        let mut journal = Journal::new(LEAST);
+        for what in [
+            ToStore::Begin,
+            ToStore::Note(alloc::vec![0; 4 * LEAST]),
+            ToStore::End(1),
+        ] {
+            store(&mut journal, 0, what);
+        }
+        journal.stored(journal.end());
+        assert_eq!(journal.oldest(), []);
     }
 
     #[test]

@@ -15,6 +15,10 @@ pub(crate) fn hash(bytes: &[u8]) -> u64 {
     hash ^ hash >> 32
 }
 
+pub(crate) fn bucket_of(key: &[u8]) -> u16 {
+    (hash(key) % u64::from(BUCKETS)) as u16
+}
+
 /// The identity of a group, which no earlier or later one has.
 pub(crate) type GroupId = u64;
 

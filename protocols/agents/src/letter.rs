@@ -5,7 +5,9 @@
 
 use crate::agent::{Address, Origin, Place};
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use crate::keys::GroupId;
+use crate::reply::Reply;
 use crate::settings::{Orders, Settings};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -48,6 +50,8 @@ pub(crate) struct Letter<'a> {
     /// How many messages of a server's clients follow with the next numbers, and each of them after the
     /// distance of its request from the one before. A run is routed and admitted at the price of one.
     pub(crate) more: (u64, &'a [u8]),
+    /// Whether the replies must be sent to the client's server even if that has a replica. Needs [`Format::V1`].
+    pub(crate) wants_mail: bool,
 }
 
 impl Letter<'_> {
@@ -89,6 +93,13 @@ pub(crate) struct Part<'a> {
     pub(crate) bytes: &'a [u8],
 }
 
+/// Asks whether all buckets of a store have handed over their misplaced keys: see `replica/rehash.rs`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Probe {
+    pub(crate) from: GroupId,
+    pub(crate) unchecked: Vec<u16>,
+}
+
 /// What a group decides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Entry<'a> {
@@ -100,6 +111,64 @@ pub(crate) enum Entry<'a> {
     Part(Part<'a>),
     /// A bucket has arrived at another group, in the move with this number.
     Gave(u16, u64),
+    /// All later entries are applied by the rules of this format.
+    Format(Format),
+    /// Proposed only once no bucket is unchecked. It ends the migration of keys.
+    Probe(Probe),
+    Confirmation(Confirmation),
+}
+
+/// The checksums of what a replica computed for the value of a slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Confirmation {
+    pub(crate) slot: u64,
+    /// Of the replies, messages and timers.
+    pub(crate) outputs: u64,
+    /// Of the state afterwards, if that was due to be compared.
+    pub(crate) state: Option<StateChecksum>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StateChecksum {
+    pub(crate) snapshot: u64,
+    pub(crate) hash: u64,
+}
+
+impl StateChecksum {
+    /// Either half may differ between equal states: a snapshot may list entries in any order, and `Hash` may
+    /// cover a cache or depend on the platform.
+    pub(crate) const fn matches(self, other: Self) -> bool {
+        self.snapshot == other.snapshot || self.hash == other.hash
+    }
+}
+
+impl Confirmation {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
+        out.number(self.slot);
+        out.checksum(self.outputs);
+        out.push(self.state.is_some().into());
+        if let Some(state) = self.state {
+            out.checksum(state.snapshot);
+            out.checksum(state.hash);
+        }
+    }
+
+    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
+        let (slot, outputs) = (from.number()?, from.checksum()?);
+        let state = if from.flag()? {
+            Some(StateChecksum {
+                snapshot: from.checksum()?,
+                hash: from.checksum()?,
+            })
+        } else {
+            None
+        };
+        Some(Self {
+            slot,
+            outputs,
+            state,
+        })
+    }
 }
 
 impl Party {
@@ -166,7 +235,12 @@ impl Entry<'_> {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Letter(letter) => {
-                out.push(if letter.more.0 == 0 { 1 } else { 6 });
+                out.push(match (letter.more.0, letter.wants_mail) {
+                    (0, false) => 1,
+                    (_, false) => 6,
+                    (0, true) => 18,
+                    (_, true) => 19,
+                });
                 out.number(letter.bucket.into());
                 letter.from.write(out);
                 letter.at.write(out);
@@ -201,6 +275,19 @@ impl Entry<'_> {
                 }
                 out.bytes(it.bytes);
             }
+            Self::Confirmation(confirmation) => {
+                out.push(17);
+                confirmation.write(out);
+            }
+            Self::Format(format) => {
+                out.push(7);
+                format.write(out);
+            }
+            Self::Probe(probe) => {
+                out.push(8);
+                out.number(probe.from);
+                out.numbers(&probe.unchecked);
+            }
             Self::Gave(bucket, count) => {
                 out.push(5);
                 out.number((*bucket).into());
@@ -213,7 +300,7 @@ impl Entry<'_> {
 impl<'a> Entry<'a> {
     pub(crate) fn read(from: &mut &'a [u8]) -> Option<Self> {
         Some(match from.byte()? {
-            tag @ (1 | 6) => Self::Letter(Letter {
+            tag @ (1 | 6 | 18 | 19) => Self::Letter(Letter {
                 bucket: from.small()?,
                 from: Party::read(from)?,
                 at: Position::read(from)?,
@@ -221,8 +308,9 @@ impl<'a> Entry<'a> {
                 port: from.text()?,
                 sender: Address::read(from)?,
                 body: from.bytes()?,
+                wants_mail: tag >= 18,
                 more: match tag {
-                    1 => (0, &[]),
+                    1 | 18 => (0, &[]),
                     _ => (from.number()?, from.bytes()?),
                 },
             }),
@@ -239,6 +327,12 @@ impl<'a> Entry<'a> {
                 bytes: from.bytes()?,
             }),
             5 => Self::Gave(from.small()?, from.number()?),
+            7 => Self::Format(Format::read(from)?),
+            8 => Self::Probe(Probe {
+                from: from.number()?,
+                unchecked: from.numbers()?,
+            }),
+            17 => Self::Confirmation(Confirmation::read(from)?),
             _ => return None,
         })
     }
@@ -250,15 +344,23 @@ pub(crate) enum Mail {
     /// A message for an agent, after its port and that for answers.
     Message(Box<str>, Box<str>, Vec<u8>),
     /// The answer to a client's request, by its server's incarnation and number. `None` if the agent
-    /// has no answer.
+    /// has no answer yet.
     Answer(u64, u64, Option<Vec<u8>>),
+    /// A client's message was handled, and can never be answered.
+    OneWay { incarnation: u64, request: u64 },
 }
 
 impl Mail {
     /// Returns what it answers, and how, if it is an answer.
-    pub(crate) fn into_answer(self) -> Option<(u64, u64, Option<Vec<u8>>)> {
+    pub(crate) fn into_answer(self) -> Option<(u64, u64, Reply)> {
         match self {
-            Self::Answer(incarnation, request, text) => Some((incarnation, request, text)),
+            Self::Answer(incarnation, request, text) => {
+                Some((incarnation, request, Reply::Text(text.map(Into::into))))
+            }
+            Self::OneWay {
+                incarnation,
+                request,
+            } => Some((incarnation, request, Reply::OneWay)),
             Self::Message(..) => None,
         }
     }
@@ -270,6 +372,14 @@ impl Mail {
                 out.bytes(port.as_bytes());
                 out.bytes(answers.as_bytes());
                 out.bytes(body);
+            }
+            Self::OneWay {
+                incarnation,
+                request,
+            } => {
+                out.push(3);
+                out.number(*incarnation);
+                out.number(*request);
             }
             Self::Answer(incarnation, request, text) => {
                 out.push(if text.is_some() { 2 } else { 1 });
@@ -291,6 +401,10 @@ impl Mail {
             ),
             1 => Self::Answer(from.number()?, from.number()?, None),
             2 => Self::Answer(from.number()?, from.number()?, Some(from.bytes()?.into())),
+            3 => Self::OneWay {
+                incarnation: from.number()?,
+                request: from.number()?,
+            },
             _ => return None,
         })
     }

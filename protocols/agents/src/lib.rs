@@ -13,6 +13,8 @@
 //!   of its replicas sends it once it is decided, and the next leader goes on.
 //! - The time of an agent is that of its log. It advances as fast as the leader's clock, and never goes
 //!   back.
+//! - What a user's agent answers or sends leaves only once its checksum is in the log. A replica that
+//!   computes another one, because the handler has changed or is not deterministic, stops.
 //! - A sharded agent has [`BUCKETS`] states, one for each part of the keys, and each group of replicas has
 //!   some of them.
 //! - The [`Table`] of agents is decided by an agent of its own, and every server stores it. A change gives
@@ -30,12 +32,15 @@ extern crate std;
 
 mod address;
 mod agent;
+mod backlog;
+mod clock;
 mod codec;
 mod composition;
 mod consensus_codec;
 mod directory;
 mod event;
 pub mod examples;
+mod format;
 mod frame;
 mod gateway;
 pub mod harness;
@@ -43,27 +48,31 @@ mod journal;
 mod keys;
 mod letter;
 mod parcel;
+mod probe;
 mod proposals;
 mod reference;
 mod replica;
+mod reply;
 mod server;
 mod settings;
 mod spec_text;
 mod state;
+mod supervisor;
 mod table;
 mod trace;
 mod types;
 mod window;
 
-pub use agent::{Address, Agent, AgentType, Guard, Key, MAX_MESSAGE, Output, Turn};
+pub use agent::{Address, Agent, AgentType, Guard, Key, MAX_MESSAGE, Output, Turn, TurnId};
 pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
 pub use event::AgentsEvent;
 pub use keys::BUCKETS;
-pub use reference::{Answer, Fault, Reference, Unfinished};
+pub use reference::{Answer, Dependency, Fault, Pending, Reference, Unfinished};
 #[doc(hidden)]
 pub use server::flaws;
 pub use server::{Agents, Command, Order};
 pub use state::Observed;
+pub use supervisor::Supervisor;
 pub use table::{Placement, Table};
 pub use trace::Traced;
 pub use types::{Locks, Machine, Store, types};

@@ -1,11 +1,13 @@
 //! What a leader has to propose, and the values that it makes of this.
 
+use crate::clock::LogClock;
 use crate::codec::Write;
-use crate::letter::{Entry, Party, Position};
-use crate::state::{Scope, State};
+use crate::format::Format;
+use crate::letter::{Confirmation, Entry, Party, Position};
+use crate::state::{Audit, Scope, State};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use chatroom_consensus::Bytes;
+use chatroom_consensus::{Bytes, checksum};
 use chatroom_machine::{Duration, Instant};
 
 /// The size in bytes beyond which a value gets no more entries.
@@ -18,6 +20,10 @@ const MAX_QUEUE: usize = 4 << 20;
 const PATIENCE: Duration = Duration::from_millis(100);
 /// How much of that news waits at most.
 const MAX_TOOK: usize = 256;
+/// While a timer is pending, the time is logged after this fraction of what is left of it, but at most once in
+/// [`MIN_TIME_STEP`]. That much is lost if all replicas restart.
+const TIME_STEPS: u64 = 16;
+const MIN_TIME_STEP: Duration = Duration::from_millis(1_000);
 
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
@@ -31,36 +37,58 @@ pub(crate) struct Proposals {
     took_since: Instant,
     /// The version of the settings that this leader has proposed.
     settings: Option<u64>,
-    /// The time of the log, and that of this server then.
-    clock: (u64, Instant),
+    /// The format that all servers support, and the one that this leader has proposed.
+    pub(crate) format: Format,
+    proposed_format: Format,
+    pub(crate) clock: LogClock,
     /// The time of the last value.
     last: u64,
+    /// The checksum that the log will have after this leader's values. `None` until it has applied all that
+    /// it inherited, and may propose.
+    log: Option<u64>,
+    /// That checksum after each of its values that is not applied yet. The log's window bounds them.
+    in_flight: VecDeque<u64>,
+    /// Batches below this slot have a confirmation among this leader's values.
+    confirmed: u64,
+    /// Whether to propose a value even if it only carries the time.
+    pub(crate) wants_time: bool,
+    /// Whether the server is about to exit, so that the agent gets no more messages.
+    pub(crate) is_draining: bool,
 }
 
 impl Proposals {
-    /// Begins anew, as the leader of a group whose log is at this time.
-    pub(crate) fn begin(&mut self, now: Instant, log_time: u64) {
+    /// Called when this replica begins or ceases to lead.
+    pub(crate) fn reset(&mut self) {
         *self = Self {
-            clock: (log_time, now),
+            clock: self.clock,
+            format: self.format,
+            is_draining: self.is_draining,
             ..Self::default()
         };
     }
 
-    /// Notes that the log is at this time: an earlier leader may have been further.
-    pub(crate) fn advance(&mut self, now: Instant, log_time: u64) {
-        if log_time > self.time(now) {
-            self.clock = (log_time, now);
+    /// Lets a leader propose, whose state has all values of earlier leaders.
+    pub(crate) fn open(&mut self, state: &State) {
+        if self.log.is_none() {
+            (self.log, self.last) = (Some(state.audit.log), state.now);
         }
     }
 
-    /// Returns the time of a value that is proposed now.
-    fn time(&self, now: Instant) -> u64 {
-        self.clock.0 + now.since(self.clock.1).as_micros()
+    /// Notes that a value has changed the log's checksum. Returns whether an earlier leader's value has
+    /// overtaken this one's, as when a late promise reports it. Those in flight will then be skipped.
+    pub(crate) fn is_overtaken_by(&mut self, log: u64) -> bool {
+        self.log.is_some() && self.in_flight.pop_front() != Some(log)
     }
 
-    /// Returns when the log will be at this time.
-    fn when(&self, log_time: u64) -> Instant {
-        self.clock.1 + Duration::from_micros(log_time.saturating_sub(self.clock.0))
+    pub(crate) fn are_in_flight(&self, state: &State) -> bool {
+        self.log.is_some_and(|log| log != state.audit.log)
+    }
+
+    /// Notes that a value with this time was applied. A leader's own values would only put its clock behind.
+    pub(crate) fn follow_log(&mut self, now: Instant, log_time: u64) {
+        if self.log.is_none() || log_time > self.clock.time(now) {
+            self.clock.set(now, log_time);
+        }
     }
 
     /// Queues a letter, if it is the next one of its stream. `taken` is the last one that took effect.
@@ -98,6 +126,11 @@ impl Proposals {
         self.admitted.retain(|(of, _), _| *of != bucket);
     }
 
+    /// Does the same for all buckets.
+    pub(crate) fn forget_all(&mut self) {
+        self.admitted.clear();
+    }
+
     /// Notes that what a bucket sent to a party took effect.
     pub(crate) fn note_taken(&mut self, now: Instant, bucket: u16, by: Party, at: Position) {
         if self.took.is_empty() {
@@ -111,15 +144,33 @@ impl Proposals {
     pub(crate) fn due(&self, state: &State) -> Option<Instant> {
         let took = (!self.took.is_empty()).then(|| self.took_since + PATIENCE);
         let timer = state.next_timer().filter(|at| *at > self.last);
-        took.into_iter().chain(timer.map(|at| self.when(at))).min()
+        let step = |at: u64| ((at - self.last) / TIME_STEPS).max(MIN_TIME_STEP.as_micros());
+        let timer =
+            timer.and_then(|at| self.clock.when(at.min(self.last.saturating_add(step(at)))));
+        took.into_iter().chain(timer).min()
     }
 
     /// Returns whether there is anything to propose.
     pub(crate) fn wait(&self, now: Instant, state: &State, scope: Scope<'_>) -> bool {
-        !self.queue.is_empty()
+        !self.queue.is_empty() && !self.is_draining
+            || self.wants_time
+            || self.confirmations(state).next().is_some()
+            || self.needs_format(state)
             || self.needs_settings(state, scope)
             || self.took.len() >= MAX_TOOK
             || self.due(state).is_some_and(|at| at <= now)
+    }
+
+    /// Returns the confirmations that this leader has yet to propose.
+    fn confirmations<'a>(&self, state: &'a State) -> impl Iterator<Item = Confirmation> + use<'a> {
+        let (batches, first) = (state.audit.unconfirmed.iter(), self.confirmed);
+        batches
+            .map(|batch| batch.expected)
+            .filter(move |expected| expected.slot >= first)
+    }
+
+    fn needs_format(&self, state: &State) -> bool {
+        self.format > state.format.max(self.proposed_format)
     }
 
     fn needs_settings(&self, state: &State, scope: Scope<'_>) -> bool {
@@ -139,12 +190,25 @@ impl Proposals {
         scope: Scope<'_>,
         epoch: u64,
     ) -> Option<Bytes> {
+        let log = self.log?;
         if !self.wait(now, state, scope) {
             return None;
         }
-        self.last = self.time(now);
-        let mut value = Vec::with_capacity(self.size.min(VALUE) + 16);
+        (self.last, self.wants_time) = (self.clock.time(now), false);
+        let mut value = Vec::with_capacity(self.size.min(VALUE) + 64);
         value.number(self.last);
+        let is_audited = self.format.max(state.format) >= Format::V1;
+        if is_audited {
+            Audit::write_expected(log, &mut value);
+        }
+        for confirmation in self.confirmations(state) {
+            self.confirmed = confirmation.slot + 1;
+            Entry::Confirmation(confirmation).write(&mut value);
+        }
+        if self.needs_format(state) {
+            self.proposed_format = self.format;
+            Entry::Format(self.format).write(&mut value);
+        }
         if self.needs_settings(state, scope) {
             self.settings = Some(scope.group.version);
             let (settings, orders) = (&*scope.agent.settings, scope.listed.orders(scope.group));
@@ -153,12 +217,18 @@ impl Proposals {
         while let Some(((bucket, by), at)) = self.took.pop_first() {
             Entry::Took(bucket, by, at).write(&mut value);
         }
-        while let Some(entry) = self.queue.pop_front() {
+        while !self.is_draining
+            && let Some(entry) = self.queue.pop_front()
+        {
             self.size -= entry.len();
             value.extend_from_slice(&entry);
             if value.len() >= VALUE {
                 break;
             }
+        }
+        if is_audited {
+            self.log = Some(checksum::add(log, &value));
+            self.in_flight.extend(self.log);
         }
         Some(Bytes::Data(value.into()))
     }

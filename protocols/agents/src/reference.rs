@@ -5,13 +5,17 @@
 //! replicas report, and knows thereby what it sent, to whom, and what clients are answered. The work is
 //! linear in the number of messages.
 
+mod progress;
 mod reads;
+
+pub use progress::{Dependency, Pending};
 
 use crate::agent::{Address, AnyAgent, Origin, Output, Place, Turn};
 use crate::composition::{Composition, Mistake};
 use crate::directory::{Agent, Directory};
 use crate::event::AgentsEvent;
 use crate::keys::{GroupId, hash};
+use crate::probe::Probe;
 use crate::settings::Settings;
 use crate::state::Observed;
 use crate::table::Table;
@@ -96,6 +100,10 @@ struct Group {
     losses: usize,
     /// Whether one did since the first message of the last epoch.
     forgot_again: bool,
+    /// Whether it has handled a message. Until then it may need all of its initial voters.
+    has_begun: bool,
+    /// The number of the event that showed the last table in which it changed.
+    changed: Option<u64>,
 }
 
 /// One bucket of an agent: a life for each epoch.
@@ -170,6 +178,8 @@ struct Request {
     message: Vec<u8>,
     /// Whether the client was sent an error. The message may take effect nevertheless.
     is_over: bool,
+    /// Whether its agent neither replied nor kept the address, so that later replies don't wait for it.
+    is_one_way: bool,
     /// With local reads: the state after it, and whether it is such a read.
     seen: Option<(Seen, bool)>,
     /// What the agents answered so far. `None` if one handled the message without an answer.
@@ -238,7 +248,8 @@ fn echo(bytes: &[u8]) -> String {
 impl Reference {
     /// All replicas handle the same message at each index, at the same time of the log, and skip none.
     pub const AGREEMENT: &'static str = "agreement";
-    /// An agent keeps its state while a majority of its replicas does.
+    /// An agent keeps its state while a majority of its replicas does. A durable one that has lost it does
+    /// not begin again while the table survives.
     pub const DURABILITY: &'static str = "durability";
     /// What an agent sends takes effect once and in order at its receivers, and nothing else does.
     pub const DELIVERY: &'static str = "delivery";
@@ -289,6 +300,12 @@ impl Reference {
                 ..Group::default()
             });
             known.servers.extend(it.hosts());
+            let before = self.directory.find_group(it.id);
+            let is_same = before.is_some_and(|before| self.directory.group(before) == it);
+            // Groups begin with the first version that is decided.
+            if directory.register.is_some() && (!is_same || self.directory.table.version == 0) {
+                known.changed = Some(step);
+            }
             // A chain may shrink to one replica.
             let is_chain = it.chain.is_some() && !self.is_ephemeral;
             known.voters = known.voters.min(if is_chain { 1 } else { it.voters.len() });
@@ -324,6 +341,12 @@ impl Reference {
     fn is_fragile(&self, agent: u64) -> bool {
         let mut groups = self.groups.values().filter(|it| it.agent == agent);
         groups.any(|it| it.servers.intersection(&self.lost_disks).count() > (it.voters - 1) / 2)
+    }
+
+    /// Returns whether a table survives that can tell a group without disks from a new one.
+    fn remembers_groups(&self) -> bool {
+        let register = self.directory.register;
+        register.is_some_and(|agent| !self.is_fragile(self.directory.agents[agent].id))
     }
 
     /// Returns the group of a place, if its agent exists and does not move.
@@ -401,8 +424,15 @@ impl Reference {
             AgentsEvent::Unreadable { agent } => check(false, Self::DURABILITY, [step], || {
                 format!("{agent} can't restore a bucket that moves")
             })?,
+            AgentsEvent::Stopped { agent, reason, .. } => {
+                check(false, Self::AGREEMENT, [step], || {
+                    format!("server {server} has stopped its replica of {agent}: {reason}")
+                })?
+            }
             AgentsEvent::Leading { .. }
             | AgentsEvent::Outdated
+            | AgentsEvent::EarlierRelease { .. }
+            | AgentsEvent::Warning { .. }
             | AgentsEvent::Panicked { .. }
             | AgentsEvent::Restored { .. }
             | AgentsEvent::Lost { .. }
@@ -450,6 +480,7 @@ impl Reference {
                 agent,
                 message: message.into(),
                 is_over: false,
+                is_one_way: false,
                 seen: None,
                 answers: Vec::new(),
             });
@@ -481,11 +512,13 @@ impl Reference {
             .map(core::mem::take)
             .unwrap_or_default();
         while let Some(first) = open.front().copied().filter(|it| *it <= request) {
-            let it = gateway.get(first);
-            let may_wait = it.is_none_or(|it| it.answers.iter().any(|(_, it)| it.is_none()));
-            check(first == request || may_wait, Self::ANSWERS, [step], || {
-                format!("{sender} is answered before request {first} of the same client")
-            })?;
+            let has_no_reply = gateway.get(first).is_none_or(|earlier| earlier.is_one_way);
+            check(
+                first == request || has_no_reply,
+                Self::ANSWERS,
+                [step],
+                || format!("{sender} is answered before request {first} of the same client"),
+            )?;
             open.pop_front();
         }
         // Unless the client has left.
@@ -598,6 +631,11 @@ impl Reference {
 
     /// Notes that the state of a bucket begins, which that of its group may only do once unless it was lost.
     fn begin(&mut self, step: u64, agent: &Agent, place: Place, epoch: u64) -> Result<(), Fault> {
+        let home = self.directory.home_of(place);
+        let home = home.map(|home| self.directory.group(home).id);
+        if let Some(group) = home.and_then(|id| self.groups.get_mut(&id)) {
+            group.has_begun = true;
+        }
         let id = self.fixed_group(place);
         let may_begin = match id.and_then(|id| self.groups.get_mut(&id)) {
             Some(group) if group.epochs.contains(&epoch) => true,
@@ -612,12 +650,12 @@ impl Reference {
             None => {
                 !self.buckets.contains_key(&place)
                     || !self.is_kept(agent)
-                    || self.is_fragile(agent.id)
+                    || self.is_fragile(agent.id) && !self.remembers_groups()
             }
         };
         check(may_begin, Self::DURABILITY, [step], || {
             format!(
-                "{} begins again, though most of its replicas kept its state",
+                "{} begins again empty, though most of its replicas, or the table, kept their state",
                 agent.name
             )
         })
@@ -788,8 +826,14 @@ impl Reference {
             return;
         };
         let settings = Arc::clone(&life.settings.1);
-        let (mut outputs, sender) = (Vec::new(), &observed.sender);
+        let (mut outputs, sender) = (
+            Vec::new(),
+            &Address(observed.sender.0.clone(), Probe::armed()),
+        );
         let mut turn = Turn {
+            format: crate::format::Format::LATEST,
+            place,
+            epoch: observed.epoch,
             index: observed.index,
             now: observed.now,
             port: &observed.port,
@@ -799,7 +843,8 @@ impl Reference {
             is_heard: true,
         };
         spec.kind
-            .handle(&mut *life.agent, &mut turn, &observed.message);
+            .handle(&spec.name, &mut *life.agent, &mut turn, &observed.message);
+        let is_one_way = sender.1.is_uncopied();
         // All answers to the client that sent the message are one.
         let mut answer: Option<Vec<u8>> = None;
         let mut answers = Vec::new();
@@ -834,6 +879,13 @@ impl Reference {
                     for target in settings.routes.get(&*route).into_iter().flatten() {
                         if let Some(to) = self.directory.target(target, &body) {
                             send(to, &target.port, &route, body.clone());
+                        } else {
+                            send(
+                                place,
+                                &route,
+                                "",
+                                crate::state::unroutable(&route, &body).into(),
+                            );
                         }
                     }
                 }
@@ -858,130 +910,12 @@ impl Reference {
             {
                 request.answers.push((author, answer));
                 request.advanced = step;
+                request.is_one_way |= is_one_way && to == *sender;
                 if to == *sender && spec.local_reads {
                     request.seen = Some(((observed.epoch, observed.index + 1), false));
                 }
             }
         }
-    }
-
-    /// Returns everything that should still happen: messages that must arrive, clients that must be
-    /// answered, and timers that must fire.
-    #[must_use]
-    pub fn unfinished(&self) -> Vec<Unfinished> {
-        let mut found = Vec::new();
-        let mut add = |since, places: &[Place], client: Option<u32>, text| {
-            let servers: Option<Vec<_>> = places.iter().map(|it| self.servers_for(*it)).collect();
-            if let Some(servers) = servers {
-                let servers = servers.into_iter().flatten().chain(client).collect();
-                found.push(Unfinished {
-                    since,
-                    servers,
-                    text,
-                });
-            }
-        };
-        let table = &self.directory.table;
-        if !table.is_settled() && table.agents.iter().all(|it| !self.is_fragile(it.id)) {
-            let text = format!(
-                "the change in version {} of the table is unfinished",
-                table.version
-            );
-            let since = self
-                .versions
-                .get(&table.version)
-                .map_or(0, |(step, _)| *step);
-            let places = table.agents.iter().map(|it| Place {
-                agent: it.id,
-                bucket: 0,
-            });
-            add(since, &places.collect::<Vec<_>>(), None, text);
-        }
-        for (from, lives) in &self.buckets {
-            let own = *from;
-            let Some(life) = lives.last() else {
-                continue;
-            };
-            let group = self.fixed_group(own).map(|id| &self.groups[&id]);
-            if group.is_some_and(|it| it.epochs.last() != Some(&life.epoch) || it.is_lost()) {
-                continue;
-            }
-            for (set, body) in life.timers.values() {
-                let text = format!("{} waits for its timer {}", self.name(*from), echo(body));
-                add(*set, &[own], None, text);
-            }
-            for (to, sent) in &life.sent {
-                let places = [own, *to];
-                let receivers = self.buckets.get(to).into_iter().flatten();
-                let next = receivers.filter_map(|it| it.next.get(&(own, life.epoch)));
-                let next = next.max().copied().unwrap_or_default();
-                if let Some(message) = sent.get(next.max(sent.forgotten)) {
-                    let (from, to) = (self.name(*from), self.name(*to));
-                    let text = format!("{to} has not received {} of {from}", echo(&message.body));
-                    add(message.step, &places, None, text);
-                }
-            }
-        }
-        for ((server, _), gateway) in self.gateways.iter().filter(|(_, it)| !it.is_over) {
-            // An answer also waits for those to the earlier messages of its client.
-            let mut awaited = BTreeMap::<_, (u64, Vec<_>)>::new();
-            let requests = gateway.requests.iter().flatten();
-            for request in
-                requests.filter(|it| !it.is_over && gateway.clients.contains_key(&it.client))
-            {
-                let Some((name, place)) = &request.agent else {
-                    continue;
-                };
-                let answered = request.answers.iter().find(|(_, text)| text.is_some());
-                let (by, problem) = match answered {
-                    Some(((by, lost), _)) => {
-                        let group = self.fixed_group(*by).map(|id| &self.groups[&id]);
-                        if self.epochs(*by) != *lost || group.is_some_and(Group::is_lost) {
-                            // The answer was part of the state.
-                            continue;
-                        }
-                        (*by, "has not read the answer")
-                    }
-                    None if request.answers.is_empty() => (*place, "waits for the answer"),
-                    None => continue,
-                };
-                let message = echo(&request.message);
-                let text = format!("a client of server {server} {problem} of {name} to {message}");
-                let (since, awaited) = awaited.entry(request.client).or_default();
-                *since = request.advanced.max(*since);
-                if !awaited.contains(&by) {
-                    awaited.push(by);
-                }
-                add(*since, awaited, Some(*server), text);
-            }
-        }
-        found
-    }
-
-    /// Returns the servers without which a place may not go on. `None` if it may never: its agent was
-    /// removed, or too many disks were lost.
-    fn servers_for(&self, place: Place) -> Option<BTreeSet<u32>> {
-        let directory = &self.directory;
-        let index = directory.agent(place.agent)?;
-        let mut servers = BTreeSet::new();
-        let mut moving = Vec::from_iter(directory.register);
-        match self.fixed_group(place).map(|id| &self.groups[&id]) {
-            // The others still have the state, but can't decide anything.
-            Some(it)
-                if self.is_kept(&directory.agents[index]) && it.voters > 1 && it.most_forgot() =>
-            {
-                return None;
-            }
-            Some(group) => servers.extend(&group.servers),
-            None => moving.push(index),
-        }
-        for agent in moving.into_iter().map(|it| &directory.table.agents[it]) {
-            if self.is_fragile(agent.id) {
-                return None;
-            }
-            servers.extend(agent.groups.iter().flat_map(|it| it.hosts()));
-        }
-        Some(servers)
     }
 }
 

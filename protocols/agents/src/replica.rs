@@ -1,30 +1,46 @@
 //! One replica of a group: its log, its state, and what its leader does for the others.
 
+mod apply;
 mod changes;
+mod flight;
+mod message;
+mod readiness;
+mod rehash;
+mod repair;
 mod rule;
 mod snapshots;
+#[cfg(test)]
+mod type_tests;
+
+pub(crate) use message::ToReplica;
 
 use crate::agent::{Address, Origin};
-use crate::codec::{Read, Write};
-use crate::consensus_codec::{read_message, read_record, write_message, write_record};
+use crate::codec::Write;
+use crate::consensus_codec::{read_record, write_record};
 use crate::event::AgentsEvent;
+use crate::format::Format;
 use crate::journal::ToStore;
-use crate::keys::{GroupId, mix};
+use crate::keys::GroupId;
 use crate::letter::{Entry, Letter, Mail, Party, Position, RESEND};
 use crate::parcel::{Content, Parcel};
 use crate::proposals::Proposals;
-use crate::state::{ALL, Effects, Scope, State, Text, place};
-use crate::table::{Chain, TABLE};
+use crate::reply::Reply;
+use crate::state::{ALL, Backpressure, Scope, State, Stop, new_epoch, place};
+use crate::table::Chain;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use changes::Duties;
 use chatroom_consensus::{
-    Attempt, Bytes, Change, Config, Consensus, Disk, Members, Message, Output, Record, Value,
+    Bytes, Change, Config, Consensus, Disk, Members, Message, Output, Record, Value,
 };
 use chatroom_machine::{Duration, Instant};
 use core::ops::Range;
+use flight::Flight;
+use repair::{Repair, Stops};
 use rule::Rule;
 use snapshots::Snapshots;
 
@@ -32,6 +48,10 @@ use snapshots::Snapshots;
 const HEAD: usize = 24;
 /// What a replica [lacks](Replica::lacks) if its group can decide nothing.
 pub(crate) const NO_QUORUM: &str = "too few of its replicas are up";
+/// The same if it has [stopped](Stop).
+pub(crate) const STOPPED: &str = "it has stopped on this server, whose log says why";
+/// The same if it lacks nothing but the leader's behaviour. Its server is ready, or no deploy would get further.
+pub(crate) const DIVERGED: &str = "it computes other results than its leader";
 
 /// How messages become effective.
 #[derive(Debug)]
@@ -56,10 +76,9 @@ pub(crate) struct Replica {
     /// The first slot that was not applied.
     pub(crate) next: u64,
     proposals: Proposals,
-    /// The last letter to each party that this leader has sent.
-    sent: BTreeMap<(u16, Party), Position>,
+    /// What this leader has sent from each bucket to each party.
+    sent: BTreeMap<(u16, Party), Flight>,
     touched: BTreeSet<(u16, Party)>,
-    resent: Attempt,
     /// Whether its log is stored.
     pub(crate) is_stored: bool,
     /// Whether too much waits for the disk.
@@ -69,15 +88,17 @@ pub(crate) struct Replica {
     snapshots: Snapshots,
     /// The version of its chain's members, if it is in one.
     chain: Option<u64>,
-}
-
-/// A message to the other replicas of a group.
-pub(crate) enum ToReplica {
-    Consensus(Message<Bytes>),
-    /// Part of the snapshot below a slot, after its length and the offset of the part.
-    Piece(u64, u64, u64, Vec<u8>),
-    /// Requests more of the snapshot of a slot, from an offset.
-    Fetch(u64, u64),
+    /// Set while it has stopped.
+    repair: Option<Repair>,
+    stops: Stops,
+    /// The first slot that was not on the disk when the server started.
+    recovered_end: u64,
+    /// The first slot after its last complete checkpoint, and after the last value that ran a user's code.
+    checkpointed: u64,
+    user_code_end: u64,
+    /// Slots below this one should not be replayed again, so a checkpoint must cover them soon.
+    checkpoint_due: u64,
+    pub(crate) pressure: Backpressure,
 }
 
 /// What replicas want from their server.
@@ -90,10 +111,12 @@ pub(crate) struct Wishes {
     /// What to store, in order.
     pub(crate) records: Vec<(usize, ToStore)>,
     /// Answers to clients of this server.
-    pub(crate) answers: Vec<(u64, u64, Option<Text>)>,
+    pub(crate) answers: Vec<(u64, u64, Reply)>,
     pub(crate) events: Vec<AgentsEvent>,
     /// Groups whose replica has skipped messages, because it has installed a snapshot.
     pub(crate) skipped: Vec<usize>,
+    /// Requests of peers to handle again once their links have room, by group and server.
+    pub(crate) retries: Vec<(GroupId, u32, Vec<u8>)>,
     /// Groups that store nothing and have lost their state with most of their replicas.
     pub(crate) lost: Vec<usize>,
     /// The buckets that groups with a leader here have taken, each after so many moves.
@@ -113,7 +136,9 @@ impl Wishes {
     }
 
     pub(crate) fn has_none(&self) -> bool {
-        self.is_empty() && self.parcels.len() + self.answers.len() + self.events.len() == 0
+        self.is_empty()
+            && self.retries.is_empty()
+            && self.parcels.len() + self.answers.len() + self.events.len() == 0
     }
 }
 
@@ -128,6 +153,10 @@ pub(crate) struct Here<'a> {
     pub(crate) servers: u32,
     pub(crate) incarnation: u64,
     pub(crate) now: Instant,
+    /// The format that all servers of the grid support.
+    pub(crate) format: Format,
+    /// Whether no replica of the group runs a release without formats, which ignores a history's first id.
+    pub(crate) replicas_are_current: bool,
     pub(crate) observes: bool,
     /// How often the group is known to have begun again: replicas of different generations know nothing
     /// of each other. Always 0 if its state is stored.
@@ -135,74 +164,25 @@ pub(crate) struct Here<'a> {
     /// The size in bytes of the decided slots that are kept in memory for replicas that are slightly
     /// behind. There may be twice as many.
     pub(crate) kept: usize,
+    /// The configured limit from which the bounds of a group's backlog follow.
+    pub(crate) high_water: usize,
     /// How many bytes of a snapshot are written or stored at a time.
     pub(crate) piece: usize,
+    /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
+    pub(crate) window: usize,
     /// The group's chain. Without stored states there is none, since its last member could not come back.
     pub(crate) chain: Option<&'a Chain>,
 }
 
 impl Here<'_> {
+    fn warn(&self, text: impl Into<String>, wishes: &mut Wishes) {
+        let (agent, text) = (Arc::clone(&self.scope.agent.name), text.into());
+        wishes.events.push(AgentsEvent::Warning { agent, text });
+    }
+
     /// Returns the seat of this server.
     fn own(&self) -> u32 {
         self.scope.group.seat(self.server).unwrap_or_default()
-    }
-
-    /// Returns the voters unless the log has others: the members of a chain, or else those that begin it.
-    fn founders(&self) -> Members {
-        let group = self.scope.group;
-        let members: Members = match self.chain {
-            None => Members::initial(0..group.founders),
-            Some(chain) => { chain.members.iter() }
-                .filter_map(|it| {
-                    Some((
-                        group.seat(it.server)?,
-                        mix(it.disk, group.since(it.server)?),
-                    ))
-                })
-                .collect(),
-        };
-        match members.is_empty() {
-            // No server has this disk.
-            true => [(0, u64::MAX)].into_iter().collect(),
-            false => members,
-        }
-    }
-}
-
-impl ToReplica {
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Consensus(message) => {
-                out.push(0);
-                write_message(out, message);
-            }
-            Self::Piece(slot, length, at, bytes) => {
-                out.push(1);
-                for number in [*slot, *length, *at] {
-                    out.number(number);
-                }
-                out.bytes(bytes);
-            }
-            Self::Fetch(slot, at) => {
-                out.push(2);
-                out.number(*slot);
-                out.number(*at);
-            }
-        }
-    }
-
-    pub(crate) fn read(from: &mut &[u8], replicas: u32) -> Option<Self> {
-        Some(match from.byte()? {
-            0 => Self::Consensus(read_message(from, replicas)?),
-            1 => Self::Piece(
-                from.number()?,
-                from.number()?,
-                from.number()?,
-                from.bytes()?.into(),
-            ),
-            2 => Self::Fetch(from.number()?, from.number()?),
-            _ => return None,
-        })
     }
 }
 
@@ -229,12 +209,18 @@ impl Replica {
             proposals: Proposals::default(),
             sent: BTreeMap::new(),
             touched: BTreeSet::new(),
-            resent: Attempt::default(),
             is_stored,
             disk_is_full: false,
             recorded: 0,
             snapshots: Snapshots::default(),
             chain: here.chain.map(|it| it.version),
+            repair: None,
+            stops: Stops::default(),
+            recovered_end: 0,
+            checkpointed: 0,
+            user_code_end: 0,
+            checkpoint_due: 0,
+            pressure: Backpressure::None,
         }
     }
 
@@ -247,10 +233,11 @@ impl Replica {
 
     /// Returns whether this replica decides what the agent receives.
     pub(crate) fn leads(&self) -> bool {
-        match &self.log {
-            Log::Direct => true,
-            Log::Decided(consensus) => consensus.leads().is_some(),
-        }
+        self.repair.is_none()
+            && match &self.log {
+                Log::Direct => true,
+                Log::Decided(consensus) => consensus.leads().is_some(),
+            }
     }
 
     /// Returns the seat of the leader, if it is another one.
@@ -263,60 +250,40 @@ impl Replica {
 
     /// Returns whether enough replicas are up to elect a leader, and there is none yet.
     pub(crate) fn elects(&self) -> bool {
-        matches!(&self.log, Log::Decided(it) if !it.knows_leader() && it.has_quorum())
-    }
-
-    /// Returns why this replica could not replace another one.
-    pub(crate) fn lacks(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
-        let Log::Decided(consensus) = &self.log else {
-            return None;
-        };
-        // Nobody counts on a replica that is about to get its vote, or has given it up.
-        let (group, memberships) = (scope.group, consensus.group().memberships());
-        let seat = group.seat(server).unwrap_or_default();
-        let is_voter = |members: &Members| members.disk(seat).is_some();
-        let is_voter = is_voter(memberships.latest()) && is_voter(memberships.at(self.next));
-        if group.is_spare || group.is_changing && !is_voter && !group.steady.contains(&server) {
-            return None;
-        }
-        let chain = self.chain.and(group.chain.as_ref());
-        let joins = chain.is_some_and(|it| !it.is_complete_at(server));
-        if !consensus.has_quorum() {
-            Some(NO_QUORUM)
-        } else if !consensus.knows_leader() {
-            Some("no leader is known")
-        } else if consensus.is_behind() {
-            Some("this server is behind")
-        } else if !consensus.has_vote() || joins {
-            Some("this server has no vote yet")
-        } else {
-            None
-        }
+        self.repair.is_none()
+            && matches!(&self.log, Log::Decided(it) if !it.knows_leader() && it.has_quorum())
     }
 
     /// Begins with what was recovered: the parts of the last checkpoint, then other records. Returns
     /// whether all of it was valid.
-    pub(crate) fn recover(&mut self, here: Here<'_>, checkpoint: &[u8], records: &[&[u8]]) -> bool {
-        if !checkpoint.is_empty() && self.restore(here, checkpoint).is_none() {
-            return false;
+    pub(crate) fn recover(
+        &mut self,
+        here: Here<'_>,
+        checkpoint: &[u8],
+        records: &[&[u8]],
+    ) -> Result<bool, Stop> {
+        if !checkpoint.is_empty()
+            && here
+                .scope
+                .require("restore", || self.restore(here, checkpoint))?
+                .is_none()
+        {
+            return Ok(false);
         }
-        for mut record in records.iter().copied() {
-            let Some(record) = read_record(&mut record, here.servers) else {
-                return false;
-            };
-            if !self.consensus().is_some_and(|it| it.recover(record)) {
-                return false;
-            }
-        }
-        true
+        Ok(records.iter().copied().all(|mut record| {
+            let record = read_record(&mut record, here.servers);
+            record
+                .zip(self.consensus())
+                .is_some_and(|(record, log)| log.recover(record))
+        }))
     }
 
     /// Starts with the identity of what it stores its log on.
     pub(crate) fn start(&mut self, here: Here<'_>, disk: u64, wishes: &mut Wishes) {
         if let Some(consensus) = self.consensus() {
             consensus.set_disk_id(disk);
-        } else {
-            self.proposals.begin(here.now, self.state.now);
+            let accepted = consensus.accepted().map(|(slot, _)| slot + 1);
+            self.recovered_end = accepted.fold(consensus.frontier(), u64::max);
         }
         self.run(here, wishes);
     }
@@ -344,7 +311,35 @@ impl Replica {
         is_spare && consensus.leads().is_some()
     }
 
+    /// Called when the server is about to exit. A leader logs the time, and hands its agent no more work.
+    pub(crate) const fn wind_down(&mut self) {
+        (self.proposals.is_draining, self.proposals.wants_time) = (true, true);
+    }
+
+    pub(crate) fn has_values_in_flight(&self) -> bool {
+        self.proposals.are_in_flight(&self.state)
+    }
+
+    /// Makes a checkpoint due if a restart would run a user's code on stored values. Returns whether that is new.
+    pub(crate) fn request_checkpoint(&mut self) -> bool {
+        let before = self.checkpoint_due;
+        self.checkpoint_due = before.max(self.user_code_end);
+        self.checkpoint_due > before
+    }
+
+    pub(crate) fn describe_backlog(&self) -> String {
+        let (outboxes, timers) = (self.state.backlog.outboxes, self.state.backlog.timers);
+        format!(
+            "{outboxes} bytes of its messages wait for other agents, and it has {timers} bytes of timers"
+        )
+    }
+
     pub(crate) fn handle_peer(&mut self, peer: u32, is_up: bool) {
+        if is_up {
+            self.retry_repair(peer);
+            // The peer's clock has stood still while it was away.
+            self.proposals.wants_time |= !self.state.buckets.is_empty();
+        }
         self.snapshots.forget(peer);
         match self.consensus() {
             Some(consensus) if is_up => consensus.handle_peer_up(peer),
@@ -370,7 +365,7 @@ impl Replica {
             ToReplica::Consensus(message) => {
                 let mut from = from;
                 if let Message::Tip(_) = message {
-                    self.handle_tip(here, from);
+                    self.handle_tip(here, from, wishes);
                 } else if let Message::P2a(ballot, ..) = message
                     && self.chain.is_some()
                     && ballot.server != here.own()
@@ -382,6 +377,9 @@ impl Replica {
                     consensus.handle_message(here.now, from, message);
                 }
             }
+            ToReplica::Repair { from_slot } => self.handle_repair(from, from_slot),
+            ToReplica::Stopped => self.handle_stopped(from),
+            ToReplica::Resumed => self.retry_repair(from),
             ToReplica::Fetch(slot, at) => self.send_snapshot(here, from, (slot, at), wishes),
             ToReplica::Piece(slot, length, at, bytes) => {
                 self.handle_piece(here, from, (slot, length, at), &bytes, wishes);
@@ -410,6 +408,8 @@ impl Replica {
     /// Handles a letter or part of a bucket, if this replica leads.
     pub(crate) fn receive(&mut self, here: Here<'_>, entry: Vec<u8>, wishes: &mut Wishes) {
         let letter = match Entry::read(&mut &*entry) {
+            Some(Entry::Probe(probe)) => return self.handle_probe(here, probe, wishes),
+            Some(Entry::Letter(letter)) if self.defers(here, &letter) => return,
             Some(Entry::Letter(letter)) if self.state.holds(here.scope, letter.bucket) => letter,
             Some(Entry::Part(part)) if self.state.moves.count(part.bucket) >= part.count => {
                 let content = Content::Arrived((part.bucket, part.count), ALL);
@@ -423,9 +423,17 @@ impl Replica {
         };
         let (bucket, from, at, after) = (letter.bucket, letter.from, letter.last(), letter.after);
         let taken = self.state.taken(bucket, from, at.epoch);
+        let held_off_at = if from.is_agent() {
+            Backpressure::Agents
+        } else {
+            Backpressure::Clients
+        };
         if at > taken {
-            self.proposals
-                .admit((bucket, from), (at, after), taken, entry);
+            // The shards of a store that migrates would otherwise wait for each other.
+            if self.pressure < held_off_at || here.scope.is_sibling(from) {
+                self.proposals
+                    .admit((bucket, from), (at, after), taken, entry);
+            }
         } else if at.epoch < taken.epoch || from.is_agent() {
             // A server learns from the answer that its client's message took effect.
             self.confirm(here, (bucket, from, at.epoch), wishes);
@@ -434,14 +442,17 @@ impl Replica {
 
     /// Notes that what a bucket sent took effect.
     pub(crate) fn handle_taken(&mut self, now: Instant, bucket: u16, by: Party, at: Position) {
+        if let Some(flight) = self.sent.get_mut(&(bucket, by)) {
+            flight.acknowledge(now, at);
+            self.touched.insert((bucket, by));
+        }
         if self.state.waits_for(bucket, by, at) {
-            self.resent = Attempt::first(now);
             self.proposals.note_taken(now, bucket, by, at);
         }
     }
 
     /// Sends everything again that waits for some parties.
-    pub(crate) fn send_again(&mut self, now: Instant, concerns: impl Fn(Party) -> bool) {
+    pub(crate) fn send_again(&mut self, concerns: impl Fn(Party) -> bool) {
         let concerned = self
             .state
             .addressees()
@@ -449,7 +460,6 @@ impl Replica {
         for stream in concerned {
             self.sent.remove(&stream);
             self.touched.insert(stream);
-            self.resent = Attempt::first(now);
         }
         let mut takers = self.state.moves.leaving.values();
         if takers.any(|it| concerns(Party::Group(it.to))) {
@@ -482,6 +492,9 @@ impl Replica {
         (bucket, from, epoch): (u16, Party, u64),
         wishes: &mut Wishes,
     ) {
+        if self.is_forwarding(here, bucket, from) {
+            return;
+        }
         let at = self.state.taken(bucket, from, epoch);
         wishes.parcels.push(Parcel {
             to: from,
@@ -491,10 +504,14 @@ impl Replica {
 
     /// Returns whether [`tick`](Self::tick) is needed.
     pub(crate) fn needs_ticks(&self) -> bool {
+        if self.state.rehash.is_migrating() {
+            return true;
+        }
         match &self.log {
             Log::Direct => self.state.waiting > 0,
             Log::Decided(consensus) => {
                 consensus.needs_ticks()
+                    || self.repair.is_some()
                     || self.disk_is_full
                     || self.is_stored && self.recorded < self.next
                     || consensus.leads().is_some()
@@ -512,6 +529,7 @@ impl Replica {
 
     /// Called every 100 ms while it is needed.
     pub(crate) fn tick(&mut self, here: Here<'_>, disk: Disk, wishes: &mut Wishes) {
+        self.send_probe(here, wishes);
         if let Log::Decided(consensus) = &mut self.log {
             if self.is_stored {
                 consensus.set_disk(disk);
@@ -519,22 +537,25 @@ impl Replica {
             }
             consensus.handle_tick(here.now);
             self.record(here, wishes);
+            self.request_repair(here, wishes);
             if self.chain.is_none() {
                 self.mend_members(here, wishes);
                 self.change_voters(here, wishes);
             }
         }
-        if self.leads() && self.state.waiting > 0 && self.resent.is_late(here.now, RESEND) {
-            self.resent.repeat(here.now);
-            self.sent.clear();
-            self.touched.extend(self.state.addressees());
+        for (stream, flight) in &mut self.sent {
+            if flight.time_out(here.now) {
+                self.touched.insert(*stream);
+            }
         }
         self.run(here, wishes);
     }
 
     /// Stores how far the log is decided.
     pub(crate) fn record(&mut self, here: Here<'_>, wishes: &mut Wishes) {
-        if self.is_stored && self.recorded < self.next {
+        // A repair goes back in the log, and its checkpoint gets the later values only at its end.
+        let goes_back = self.repair.is_some() && self.snapshots.is_arriving();
+        if self.is_stored && self.recorded < self.next && !goes_back {
             self.recorded = self.next;
             let note = ToStore::Note(encode(&Record::Decided(self.next)));
             wishes.records.push((here.group, note));
@@ -571,20 +592,32 @@ impl Replica {
     /// Does everything that follows from what was handled.
     pub(crate) fn run(&mut self, here: Here<'_>, wishes: &mut Wishes) {
         let (now, scope) = (here.now, here.scope);
-        // It differs between groups too: a bucket whose state was lost may begin again in another one.
-        let epoch = here.incarnation + here.generation + (scope.group.id >> 40);
+        let epoch = if self.state.has_begun() {
+            self.state.epoch
+        } else {
+            new_epoch(&here, self.is_stored)
+        };
+        self.proposals.format = here.format;
+        // A new leader must know that it is one, and have applied all decisions, before it makes a value.
+        self.drain(here, wishes);
         loop {
+            self.throttle(here, wishes);
+            let (proposals, state) = (&mut self.proposals, &self.state);
             match &mut self.log {
+                Log::Direct if self.repair.is_some() => break,
                 Log::Direct => {
-                    let next = self.proposals.next(now, &self.state, scope, epoch);
-                    let Some(Bytes::Data(value)) = next else {
+                    proposals.open(state);
+                    let Some(Bytes::Data(value)) = proposals.next(now, state, scope, epoch) else {
                         break;
                     };
                     self.apply(here, 0, &value, wishes);
                 }
                 Log::Decided(consensus) => {
+                    consensus.quorums_mut().is_stopped = self.repair.is_some();
                     consensus.update_candidacy(now);
-                    let (proposals, state) = (&mut self.proposals, &self.state);
+                    if consensus.has_settled() {
+                        proposals.open(state);
+                    }
                     let waits = proposals.wait(now, state, scope);
                     consensus.propose(now, waits, || proposals.next(now, state, scope, epoch));
                     if !self.drain(here, wishes) {
@@ -596,7 +629,25 @@ impl Replica {
         if let Some(consensus) = self.consensus() {
             consensus.shrink();
         }
+        if self.checkpoint_due > self.snapshots.last_begun.max(self.checkpointed) {
+            self.checkpoint(here, wishes);
+        }
         self.post(here, wishes);
+    }
+
+    /// Updates the backpressure, and pauses the log's clock while the agent can't or must not do anything.
+    fn throttle(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        let pressure = self.state.backlog.pressure(here.high_water);
+        if core::mem::replace(&mut self.pressure, pressure) < pressure {
+            let backlog = self.describe_backlog();
+            here.warn(format!("it is full, and holds off new work: {backlog}. --max-high-water scales the bounds"), wishes);
+        }
+        let can_decide = self
+            .consensus()
+            .is_none_or(|log| log.knows_leader() || log.has_quorum());
+        let is_running =
+            can_decide && pressure < Backpressure::Timers && !self.proposals.is_draining;
+        self.proposals.clock.set_running(here.now, is_running);
     }
 
     /// Does what the log asks for, and returns whether there was anything.
@@ -641,20 +692,21 @@ impl Replica {
                 if let Bytes::Data(value) = value {
                     self.apply(here, slot, &value, wishes);
                 }
-                self.shorten(here.kept);
+                if self.repair.is_none() {
+                    self.shorten(here.kept);
+                }
             }
             Output::Leading(_) => {
-                self.proposals.begin(here.now, self.state.now);
+                self.proposals.reset();
                 self.duties = Duties::default();
                 self.sent.clear();
                 self.touched = self.state.addressees().collect();
-                self.resent = Attempt::first(here.now);
                 wishes.events.push(AgentsEvent::Leading {
                     agent: Arc::clone(&here.scope.agent.name),
                     shard: here.scope.shard,
                 });
             }
-            Output::Deposed(_) => self.proposals.begin(here.now, self.state.now),
+            Output::Deposed(_) => self.proposals.reset(),
             Output::Disagreement(slot, _) => wishes.events.push(AgentsEvent::Disagreement {
                 agent: Arc::clone(&here.scope.agent.name),
                 slot,
@@ -662,64 +714,27 @@ impl Replica {
         }
     }
 
-    fn apply(&mut self, here: Here<'_>, slot: u64, value: &[u8], wishes: &mut Wishes) {
-        let mut effects = Effects {
-            observed: (here.observes && *here.scope.agent.name != *TABLE).then(Vec::new),
-            server: here.server,
-            answers: core::mem::take(&mut wishes.answers),
-            ..Effects::default()
-        };
-        if self.state.waiting == 0 {
-            self.resent = Attempt::first(here.now);
-        }
-        self.size += value.len() as u64;
-        self.state.apply(here.scope, slot, value, &mut effects);
-        self.proposals.advance(here.now, self.state.now);
-        wishes.answers = effects.answers;
-        for observed in effects.observed.into_iter().flatten() {
-            wishes.events.push(AgentsEvent::Handled {
-                agent: Arc::clone(&here.scope.agent.name),
-                shard: here.scope.shard,
-                observed,
-            });
-        }
-        if effects.unreadable {
-            let agent = Arc::clone(&here.scope.agent.name);
-            wishes.events.push(AgentsEvent::Unreadable { agent });
-        }
-        if effects.panicked {
-            let agent = Arc::clone(&here.scope.agent.name);
-            wishes.events.push(AgentsEvent::Panicked { agent });
-        }
-        if self.leads() {
-            for stream in effects.took {
-                self.confirm(here, stream, wishes);
-            }
-            self.touched.extend(effects.touched);
-            for bucket in effects.taken {
-                self.adopt(here, bucket, wishes);
-            }
-            for (giver, moved, arrived) in effects.arrived {
-                let (to, content) = (Party::Group(giver), Content::Arrived(moved, arrived));
-                wishes.parcels.push(Parcel { to, content });
-            }
-        }
-    }
-
     /// Sends what the agent sent and is decided.
     fn post(&mut self, here: Here<'_>, wishes: &mut Wishes) {
         if !self.leads() {
+            self.sent.clear();
             return self.touched.clear();
         }
         self.send_buckets(here, wishes);
-        while let Some((bucket, to)) = self.touched.pop_first() {
-            let sent = self.sent.entry((bucket, to)).or_default();
+        for (bucket, to) in core::mem::take(&mut self.touched) {
+            let flight = self.sent.entry((bucket, to)).or_default();
             let from = place(here.scope, bucket);
-            for (at, after, mail) in self.state.mail(bucket, to, *sent) {
-                *sent = at;
+            for (at, after, mail) in self.state.mail(bucket, to, flight.last) {
+                if self.state.would_overtake(here.scope, bucket, to, mail) {
+                    self.touched.insert((bucket, to));
+                    break;
+                }
+                if !flight.admit(here.now, at, mail, here.window) {
+                    break;
+                }
                 let content = match (mail, to) {
                     (Mail::Message(port, answers, body), Party::Agent(place)) => {
-                        let sender = Address(Origin::Agent(from, answers.clone()));
+                        let sender = Address::new(Origin::Agent(from, answers.clone()));
                         let mut entry = Vec::with_capacity(body.len() + 64);
                         Entry::Letter(Letter {
                             bucket: place.bucket,
@@ -730,13 +745,17 @@ impl Replica {
                             sender,
                             body,
                             more: (0, &[]),
+                            wants_mail: false,
                         })
                         .write(&mut entry);
                         Content::Letter(entry)
                     }
-                    (mail, _) => Content::Answer(from, at, after, mail.clone()),
+                    (mail, _) => Content::Answer(from, at, after, flight::sendable(mail)),
                 };
                 wishes.parcels.push(Parcel { to, content });
+            }
+            if flight.last == Position::default() {
+                self.sent.remove(&(bucket, to));
             }
         }
     }

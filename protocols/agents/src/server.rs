@@ -3,26 +3,38 @@
 mod chains;
 #[doc(hidden)]
 pub mod flaws;
+mod isolation;
+mod links;
+mod losses;
 mod operator;
 mod reads;
+mod rehash;
 mod report;
 mod routes;
+mod shutdown;
+#[cfg(test)]
+mod tests;
+mod timeouts;
+mod upgrade;
 mod versions;
 
 pub use operator::Order;
 
 use crate::agent::Place;
+use crate::backlog::Backlog;
 use crate::codec::Read;
 use crate::composition::Composition;
 use crate::directory::Directory;
 use crate::event::AgentsEvent;
+use crate::format::Format;
 use crate::frame::{Hello, Item};
-use crate::gateway::{Gateway, Replies, Reply};
+use crate::gateway::{Gateway, Replies};
 use crate::journal::{Journal, Owner, Recovery, ToStore};
 use crate::keys::{GroupId, mix};
 use crate::letter::Party;
 use crate::parcel::{Content, Parcel};
-use crate::replica::{Here, NO_QUORUM, Replica, ToReplica, Wishes};
+use crate::replica::{DIVERGED, Here, NO_QUORUM, Replica, STOPPED, ToReplica, Wishes};
+use crate::reply::Reply;
 use crate::state::Scope;
 use crate::table::Table;
 use crate::trace;
@@ -37,14 +49,17 @@ use chatroom_core::{
     Refusal, ServiceList, Times,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
+use isolation::Parked;
+use shutdown::Shutdown;
 use versions::{Versions, owner};
 
 /// The only volume.
 const LOG: VolumeId = VolumeId(0);
 /// The interval of the timer while anything is unfinished.
 const TICK: Duration = Duration::from_millis(100);
-/// How long a client's message may wait while too few replicas of its agent are up.
-const TIMEOUT: Duration = Duration::from_millis(2_000);
+/// The command after which a reply of several lines is preceded by [`LINE_COUNT`] and their number.
+const COUNT_LINES: &str = "@grid lines";
+const LINE_COUNT: &str = "@lines ";
 /// The length in bytes from which messages to a peer are sent.
 const FRAME: usize = 32 << 10;
 /// How many steps are taken before the server looks at its links again.
@@ -67,15 +82,20 @@ type Cx<'a> = Context<'a, AgentsEvent>;
 /// All agents of a [`Composition`] that have replicas on this server, and the clients of any agent.
 ///
 /// A client's line is a message to the agent that it has named in a line `agent NAME`, or else to the
-/// first one. Each answer is a line. Lines that begin with `@grid` are an operator's [`Order`]s.
+/// first one. Replies come in the order of the requests. Lines that begin with `@grid` are an operator's [`Order`]s.
 #[derive(Debug)]
 pub struct Agents {
     id: u32,
     incarnation: u64,
+    started: Instant,
+    /// The format that all servers of the grid support.
+    format: Format,
     is_ephemeral: bool,
     times: Times,
-    /// See [`Here::kept`].
-    kept: usize,
+    /// [`Limits::lag`], from which the bounds of flow control derive.
+    lag: usize,
+    /// See [`Limits::high_water`].
+    high_water: usize,
     file: Composition,
     directory: Arc<Directory>,
     versions: Versions,
@@ -93,6 +113,8 @@ pub struct Agents {
     /// The size of each group's state, as its leader last announced it.
     sizes: BTreeMap<GroupId, u64>,
     gateway: Gateway,
+    /// When each recent warning about an agent's answers was given.
+    answer_warnings: BTreeMap<(u64, &'static str), Instant>,
     journal: Journal,
     recovery: Recovery,
     /// The identity of the disk, and the position of its record until that is durable.
@@ -116,8 +138,9 @@ pub struct Agents {
     /// it goes on, and when the next ones may.
     working: BTreeMap<Owner, u64>,
     works_at: Option<Instant>,
-    /// If the server is about to end: the replicas that have led, and know no other leader yet.
-    handing_over: Option<Vec<Owner>>,
+    /// Set once the server is asked to stop.
+    shutdown: Option<Shutdown>,
+    parked: BTreeMap<Owner, Parked>,
 }
 
 #[derive(Debug, Default)]
@@ -136,6 +159,7 @@ struct Peer {
     electing: BTreeSet<GroupId>,
     /// What is sent to it next.
     frame: Vec<u8>,
+    backlog: Backlog,
 }
 
 /// A client's line.
@@ -143,7 +167,7 @@ struct Peer {
 pub enum Command<'a> {
     /// All further messages are for the agent with this name.
     Choose(&'a str),
-    /// A message.
+    /// A message, or the line `@grid lines`.
     Message(&'a str),
     /// A command of an operator.
     Order(Order<'a>),
@@ -158,11 +182,24 @@ impl Agents {
             servers: self.peers.len() as u32,
             incarnation: self.incarnation,
             now: cx.now(),
+            format: self.format,
+            // A group without a disk or a table never moves, and needs all its replicas to begin.
+            replicas_are_current: self.format >= Format::V1
+                || (self.is_ephemeral
+                    || !directory.agent_of(group).durable
+                    || directory.register.is_none())
+                    && directory
+                        .group(group)
+                        .hosts()
+                        .all(|host| host == self.id || cx.version_of(host) >= Format::V1 as u32),
             observes: trace::observes(cx),
             generation: self.replicas[group].as_ref().map_or(0, |it| it.generation),
-            kept: self.kept,
+            window: self.window(),
+            kept: self.high_water / 4,
+            high_water: self.high_water,
             piece: match cx.storing_time() < SLOW_DISK {
-                true => 2 * self.kept,
+                true if self.shutdown.is_some() => shutdown::PIECE.max(self.high_water / 2),
+                true => self.high_water / 2,
                 false => usize::MAX,
             },
             chain: { &directory.group(group).chain }
@@ -198,30 +235,29 @@ impl Agents {
         }
     }
 
-    /// Adds something to the next frame for a peer.
-    fn push(&mut self, cx: &mut Cx<'_>, peer: u32, item: &Item<'_>) {
-        let it = &mut self.peers[peer as usize];
-        if it.hello.is_some() {
-            item.write(&mut it.frame);
-            if it.frame.len() >= FRAME {
-                self.send(cx, peer);
+    /// Sends a message to a place: a client's, or the server's own. Returns the number of the request.
+    fn submit(&mut self, cx: &mut Cx<'_>, message: (Option<Conn>, &[u8]), place: Place) -> u64 {
+        self.ticks_at.get_or_insert(cx.now() + TICK);
+        let request = self.gateway.submit(cx.now(), message, place);
+        self.throttle(cx);
+        request
+    }
+
+    /// Stops reading from a client whose latest request has used up its room.
+    fn throttle(&mut self, cx: &mut Cx<'_>) {
+        if let Some(client) = self.gateway.newly_throttled.take() {
+            cx.throttle(client, true);
+        }
+    }
+
+    /// Reads again from the clients that have room.
+    fn unthrottle(&mut self, cx: &mut Cx<'_>) {
+        for client in self.gateway.unthrottle() {
+            cx.throttle(client, false);
+            if let Some(message) = self.gateway.lift_barrier(client) {
+                self.command(cx, client, Command::Message(&message));
             }
         }
-    }
-
-    fn send(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        let frame = &mut self.peers[peer as usize].frame;
-        if !frame.is_empty() {
-            cx.send(peer, frame);
-            frame.clear();
-            frame.shrink_to(2 * FRAME);
-        }
-    }
-
-    /// Sends a message to a place: a client's, or the server's own. Returns the number of the request.
-    fn submit(&mut self, cx: &Cx<'_>, message: (Option<Conn>, &[u8]), place: Place) -> u64 {
-        self.ticks_at.get_or_insert(cx.now() + TICK);
-        self.gateway.submit(cx.now(), message, place)
     }
 
     /// Handles what is for this server's clients.
@@ -233,9 +269,21 @@ impl Agents {
             }
             Content::Answer(from, at, after, mail) => {
                 if self.gateway.receive(from, (at, after), &mut parcels)
-                    && let Some((incarnation, request, text)) = mail.into_answer()
+                    && let Some((incarnation, request, reply)) = mail.into_answer()
                 {
-                    let answer = (incarnation, request, text.map(Into::into));
+                    // The replica here may be about to apply the first answer to the same request.
+                    if let Some(group) = self.group_of(Party::Agent(from))
+                        && self.dirty.remove(&group)
+                    {
+                        self.run(cx, group);
+                        self.grant(cx);
+                    }
+                    if matches!(reply, Reply::Text(Some(_)))
+                        && self.gateway.was_answered(incarnation, request)
+                    {
+                        self.warn_of_answer(cx, from.agent, timeouts::EXTRA_ANSWER);
+                    }
+                    let answer = (incarnation, request, reply);
                     let replies = self.gateway.handle_answers([answer].into());
                     self.reply(cx, replies);
                 }
@@ -245,7 +293,8 @@ impl Agents {
         self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
     }
 
-    fn reply(&self, cx: &mut Cx<'_>, replies: Replies) {
+    fn reply(&mut self, cx: &mut Cx<'_>, replies: Replies) {
+        self.throttle(cx);
         // Answers in a row to one client are queued together.
         let mut lines = (None, Vec::new());
         let send = |cx: &mut Cx<'_>, (client, text): &mut (Option<Conn>, Vec<u8>)| {
@@ -255,12 +304,13 @@ impl Agents {
             }
         };
         for (client, request, reply) in replies {
-            if trace::observes(cx) && reply != Reply::Text(None) {
+            if trace::observes(cx) {
                 let answered = AgentsEvent::Answered {
                     client,
                     sender: self.gateway.sender(request),
                     is_error: matches!(reply, Reply::Error(..)),
                     text: match &reply {
+                        Reply::OneWay => Vec::new(),
                         Reply::Text(text) => text.as_deref().unwrap_or_default().into(),
                         Reply::Error(_, why) => why.clone().into(),
                     },
@@ -273,10 +323,16 @@ impl Agents {
                         send(cx, &mut lines);
                     }
                     lines.0 = Some(client);
+                    let needs_count =
+                        text.contains(&b'\n') || text.starts_with(LINE_COUNT.as_bytes());
+                    if needs_count && self.gateway.counts_lines(client, request) {
+                        let count = text.split(|byte| *byte == b'\n').count();
+                        lines.1.extend(format!("{LINE_COUNT}{count}\n").bytes());
+                    }
                     lines.1.extend_from_slice(&text);
                     lines.1.push(b'\n');
                 }
-                Reply::Text(None) => {}
+                Reply::Text(None) | Reply::OneWay => {}
                 Reply::Error(code, why) => {
                     send(cx, &mut lines);
                     cx.refuse_with(client, code, &why);
@@ -335,6 +391,13 @@ impl Agents {
                 self.gateway.doubt();
             }
         }
+        for (group, server, message) in wishes.retries {
+            if let Some(request) = self.request_in(group, &ToReplica::Fetch(0, 0)) {
+                self.peers[server as usize]
+                    .backlog
+                    .postpone(request, message);
+            }
+        }
         for group in wishes.lost {
             let generation = self.replicas[group].as_ref().map_or(0, |it| it.generation);
             self.begin_again(cx, group, generation + 1);
@@ -369,6 +432,13 @@ impl Agents {
             return;
         };
         replica.run(here, &mut self.wishes);
+        if let Some(reason) = replica.refusal(here) {
+            self.refusal.refuse(reason);
+            return cx.crash();
+        }
+        if replica.has_diverged(here.scope.group) {
+            self.gateway.relay(here.now, here.scope.agent.id);
+        }
         if replica.needs_ticks() {
             self.ticking.insert(group);
             self.ticks_at.get_or_insert(cx.now() + TICK);
@@ -378,6 +448,7 @@ impl Agents {
         // What is due and can't be proposed yet waits for an event, such as a decision.
         let (size, due, elects) = (replica.size, replica.due(), replica.elects());
         self.announce_election(cx, group, elects);
+        self.announce_stranded(cx, group);
         self.note_work(cx, group);
         let due = due.filter(|at| *at > here.now);
         let before = match due {
@@ -409,13 +480,8 @@ impl Agents {
     }
 
     /// Handles a message to a replica. Returns `None` if it is invalid.
-    fn deliver(
-        &mut self,
-        cx: &mut Cx<'_>,
-        peer: u32,
-        id: GroupId,
-        mut message: &[u8],
-    ) -> Option<()> {
+    fn deliver(&mut self, cx: &mut Cx<'_>, peer: u32, id: GroupId, encoded: &[u8]) -> Option<()> {
+        let mut message = encoded;
         let directory = Arc::clone(&self.directory);
         let generation = message.number()?;
         let message = ToReplica::read(&mut message, self.peers.len() as u32)?;
@@ -431,12 +497,24 @@ impl Agents {
         if !replica.is_stored && replica.generation < generation {
             self.begin_again(cx, group, generation);
         }
+        let request = self.request_in(id, &message);
+        let backlog = &mut self.peers[peer as usize].backlog;
+        if let Some(request) = request.filter(|request| !backlog.admits(*request, self.lag)) {
+            backlog.postpone(request, encoded.into());
+            return Some(());
+        }
         let here = self.here(cx, &directory, group);
         if let Some(replica) = &mut self.replicas[group]
             && replica.generation == generation
         {
             replica.handle(here, seat, message, &mut self.wishes);
             self.dirty.insert(group);
+        }
+        if let Some(request) = request {
+            // The size of this answer decides whether the next request must wait.
+            self.run(cx, group);
+            self.grant(cx);
+            self.peers[peer as usize].backlog.note_answer(request);
         }
         Some(())
     }
@@ -454,7 +532,11 @@ impl Agents {
             match Item::read(from)? {
                 Item::Replica(id, message) => self.deliver(cx, peer, id, message)?,
                 Item::Parcel(hops, parcel) => self.parcels.push_back((hops, parcel)),
-                Item::Hello(hello) => self.meet(cx, peer, hello),
+                Item::Format(format) => self.adopt_format(cx, format),
+                Item::Hello(hello) => {
+                    self.gateway.greeted_at = cx.now();
+                    self.meet(cx, peer, hello);
+                }
                 Item::Leads(id, size) => {
                     if self.directory.find_group(id).is_some() {
                         self.sizes.insert(id, size);
@@ -479,6 +561,11 @@ impl Agents {
                         it.electing.remove(&id);
                     }
                 }
+                Item::Stranded {
+                    version,
+                    group,
+                    is_stranded,
+                } => self.note_stranded(peer, version, group, is_stranded),
                 Item::Table(is_last, piece) => {
                     it.table.extend_from_slice(piece);
                     if is_last {
@@ -506,6 +593,7 @@ impl Agents {
 
     /// Does everything that follows from what was handled, as far as there is time.
     fn settle(&mut self, cx: &mut Cx<'_>) {
+        self.negotiate_format(cx);
         for _ in 0..STEPS {
             self.grant(cx);
             if !self.gateway.unsent.is_empty() {
@@ -518,15 +606,19 @@ impl Agents {
             } else if let Some(group) = self.dirty.pop_first() {
                 self.run(cx, group);
             } else {
+                self.answer_postponed(cx);
                 self.tend_table(cx);
                 self.send_again_to_reachable(cx.now());
+                self.grant(cx);
+                self.unthrottle(cx);
+                self.request_checkpoints(cx.now());
                 if !self.is_busy() {
                     break;
                 }
             }
         }
         self.grant(cx);
-        if self.tends_table() {
+        if self.tends_table() || self.gateway.needs_ticks() {
             self.ticks_at.get_or_insert(cx.now() + TICK);
         }
         for id in self.journal.oldest() {
@@ -535,7 +627,7 @@ impl Agents {
         for peer in 0..self.peers.len() as u32 {
             self.send(cx, peer);
         }
-        self.end_hand_over(cx);
+        self.continue_shutdown(cx);
     }
 
     /// Returns whether anything is left for [`settle`](Self::settle).
@@ -544,18 +636,6 @@ impl Agents {
             && self.dirty.is_empty()
             && self.reachable.is_empty()
             && self.gateway.unsent.is_empty())
-    }
-
-    /// Ends the server if it was asked to, once others lead all that it has led.
-    fn end_hand_over(&mut self, cx: &mut Cx<'_>) {
-        let Some(waiting) = &mut self.handing_over else {
-            return;
-        };
-        let replica = |owner: &Owner| self.replicas[*self.owners.get(owner)?].as_ref();
-        waiting.retain(|owner| replica(owner).is_some_and(|it| it.leader().is_none()));
-        if waiting.is_empty() && !self.gateway.is_waiting() {
-            cx.shut_down();
-        }
     }
 
     /// Lets replicas go on with their snapshots, each once the disk has its last piece.
@@ -585,6 +665,8 @@ impl Agents {
             self.store_own(cx, owner);
         } else if let Some(&group) = self.owners.get(&owner) {
             self.checkpoint(cx, group);
+        } else {
+            self.copy_parked(cx, owner);
         }
     }
 
@@ -639,37 +721,27 @@ impl Agents {
             self.versions.has_news = true;
             self.look_for_done(cx);
         }
-        let (mut parcels, mut led) = (Vec::new(), BTreeMap::new());
-        for place in self.gateway.places() {
-            let is_led = |group| self.may_decide(group);
-            // A bucket that moves may be with any group of its agent, and needs the one that takes it.
-            let all_are_led = || directory.resharding(place.agent).all(is_led);
-            let has_leader = self.group_of(Party::Agent(place)).is_some_and(is_led)
-                && *led.entry(place.agent).or_insert_with(all_are_led);
-            let limits = (has_leader, self.times.patience(TIMEOUT));
-            let replies = self.gateway.tick(cx.now(), place, limits, &mut parcels);
-            self.reply(cx, replies);
-        }
-        self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
-        if self.gateway.is_waiting() {
-            self.ticks_at = Some(cx.now() + TICK);
-        }
+        self.tick_requests(cx);
     }
 
     /// Returns the agents on this server that could not do without another replica, with the reason.
     fn lacking(&self) -> impl Iterator<Item = (&str, &'static str)> {
         let replicas = self.replicas.iter().enumerate();
-        replicas.filter_map(|(group, replica)| {
+        let running = replicas.filter_map(|(group, replica)| {
             let reason = replica
                 .as_ref()?
                 .lacks(Scope::new(&self.directory, group), self.id)?;
             Some((&*self.directory.agent_of(group).name, reason))
-        })
+        });
+        self.parked_by_fault()
+            .map(|name| (name, STOPPED))
+            .chain(running)
     }
 }
 
 impl Protocol for Agents {
     const WORD: &'static str = "agents";
+    const VERSION: u32 = Format::LATEST as u32;
     const BYTES: bool = true;
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = &[Volume {
@@ -695,9 +767,12 @@ impl Protocol for Agents {
         Self {
             id: config.id,
             incarnation: config.incarnation,
+            started: Instant::ZERO,
+            format: Format::V0,
             is_ephemeral: config.ephemeral,
             times: config.times.clone(),
-            kept: config.limits.high_water / 4,
+            lag: config.limits.lag,
+            high_water: config.limits.high_water,
             file: config.protocol.clone(),
             directory: Arc::new(directory),
             versions: Versions::default(),
@@ -707,7 +782,8 @@ impl Protocol for Agents {
             replicas: (0..groups).map(|_| None).collect(),
             peers: (0..config.servers).map(|_| Peer::default()).collect(),
             routes: (0..groups).map(|_| None).collect(),
-            gateway: Gateway::new(config.id, config.incarnation),
+            gateway: Gateway::new(config.id, config.incarnation, &config.limits),
+            answer_warnings: BTreeMap::new(),
             journal: Journal::new(config.limits.high_water),
             recovery: Recovery::default(),
             disk: 0,
@@ -724,7 +800,8 @@ impl Protocol for Agents {
             alarm_of: BTreeMap::new(),
             working: BTreeMap::new(),
             works_at: None,
-            handing_over: None,
+            shutdown: None,
+            parked: BTreeMap::new(),
         }
     }
 
@@ -737,7 +814,7 @@ impl Protocol for Agents {
         if line == "codes" {
             return Err("codes is no message for an agent".into());
         }
-        if let Some(order) = line.strip_prefix("@grid ") {
+        if let Some(order) = line.strip_prefix("@grid ").filter(|_| line != COUNT_LINES) {
             return Order::parse(order).map(Command::Order);
         }
         Ok(match line.strip_prefix("agent ") {
@@ -751,6 +828,7 @@ impl Protocol for Agents {
             Command::Choose(_) | Command::Order(Order::Show | Order::Clock) => Role::Read,
             Command::Order(Order::Trace) => Role::Admin,
             Command::Order(Order::Want(_) | Order::Plan | Order::Apply(_)) => Role::Admin,
+            Command::Message(COUNT_LINES) => Role::Read,
             Command::Message(_) => Role::Speak,
         }
     }
@@ -767,6 +845,7 @@ impl Protocol for Agents {
     }
 
     fn start(&mut self, cx: &mut Cx<'_>) {
+        self.started = cx.now();
         if self.refusal.reason().is_none() {
             self.recover(cx);
         }
@@ -795,7 +874,7 @@ impl Protocol for Agents {
                 }
             }
             for peer in 0..self.peers.len() as u32 {
-                self.greet(cx, peer);
+                self.greet_again(cx, peer);
             }
             self.versions.has_news = true;
         }
@@ -829,6 +908,9 @@ impl Protocol for Agents {
         _: Conn,
         mut body: &[u8],
     ) -> Result<Receipt, CloseReason> {
+        if self.exclude_if_outdated(cx, peer) {
+            return Ok(Receipt::Kept);
+        }
         match self.read(cx, peer, &mut body) {
             Some(()) => Ok(Receipt::Kept),
             // A later release puts what it adds at the end of a frame.
@@ -842,6 +924,11 @@ impl Protocol for Agents {
             self.gateway.keep(|conn| cx.is_open(conn));
         }
         let message = match command {
+            Command::Message(COUNT_LINES) => {
+                self.gateway.count_lines(client);
+                let replies = self.gateway.reply(client, Reply::text("lines"));
+                return self.reply(cx, replies);
+            }
             Command::Message(message) => message,
             Command::Order(order) => return self.obey(cx, client, order),
             Command::Choose(name) => {
@@ -867,33 +954,43 @@ impl Protocol for Agents {
             let replies = self.gateway.refuse(client, ErrorCode::Invalid, why);
             return self.reply(cx, replies);
         };
-        let replies = if let Some(place) = self.directory.place(agent, message.as_bytes()) {
-            if self.directory.agents[agent].local_reads
-                && !self.gateway.owes(client)
-                && self
-                    .read_here(cx, client, (agent, place), message.as_bytes())
-                    .is_some()
-            {
-                return;
+        let place = match self.admit(agent, message.as_bytes()) {
+            Ok(place) => place,
+            Err((code, why)) => {
+                let replies = self.gateway.refuse(client, code, why);
+                return self.reply(cx, replies);
             }
-            let request = self.submit(cx, (Some(client), message.as_bytes()), place);
-            if trace::observes(cx) {
-                let asked = AgentsEvent::Asked {
-                    client,
-                    sender: self.gateway.sender(request),
-                    agent: Arc::clone(&self.directory.agents[agent].name),
-                    message: message.into(),
-                };
-                trace::emit(cx, asked);
-            }
-            return;
-        } else {
-            let name = &self.directory.agents[agent].name;
-            let echo = crate::agent::echo(message.as_bytes());
-            let why = format!("{echo}: {name} is sharded, and this concerns all of its keys");
-            self.gateway.refuse(client, ErrorCode::Invalid, why)
         };
-        self.reply(cx, replies);
+        let Some(place) = self.address(cx, client, (agent, place), message) else {
+            return;
+        };
+        if let Some(loss) = self.loss_at(place) {
+            let replies = self.gateway.refuse(client, ErrorCode::Unavailable, loss);
+            return self.reply(cx, replies);
+        }
+        if self.directory.agents[agent].local_reads
+            && !self.gateway.owes(client)
+            && !self.gateway.relays.contains(place.agent)
+            && self
+                .read_here(cx, client, (agent, place), message.as_bytes())
+                .is_some()
+        {
+            return;
+        }
+        if let Some(why) = self.gateway.overload(place.agent) {
+            let replies = self.gateway.refuse(client, ErrorCode::Unavailable, why);
+            return self.reply(cx, replies);
+        }
+        let request = self.submit(cx, (Some(client), message.as_bytes()), place);
+        if trace::observes(cx) {
+            let asked = AgentsEvent::Asked {
+                client,
+                sender: self.gateway.sender(request),
+                agent: Arc::clone(&self.directory.agents[agent].name),
+                message: message.into(),
+            };
+            trace::emit(cx, asked);
+        }
     }
 
     fn refused(&mut self, cx: &mut Cx<'_>, client: Conn, reason: &str) {
@@ -913,10 +1010,13 @@ impl Protocol for Agents {
     }
 
     fn unready(&self, _: u32, _: u32) -> Option<String> {
+        if let Some(loss) = self.own_loss() {
+            return Some(loss);
+        }
         if !self.runs_agents() {
             return Some("it waits for the table of agents".into());
         }
-        let (name, reason) = self.lacking().next()?;
+        let (name, reason) = self.lacking().find(|(_, reason)| *reason != DIVERGED)?;
         Some(format!("agent {name}: {reason}"))
     }
 
@@ -953,19 +1053,13 @@ impl Protocol for Agents {
     }
 
     fn hand_over(&mut self) -> bool {
-        let mut led = Vec::new();
-        for (&owner, &group) in &self.owners {
-            if self.replicas[group].as_mut().is_some_and(Replica::retire) {
-                led.push(owner);
-                self.dirty.insert(group);
-            }
-        }
-        self.handing_over = Some(led).filter(|it| !it.is_empty());
-        self.handing_over.is_some()
+        self.begin_shutdown()
     }
 
-    fn is_full(&self) -> bool {
-        self.gateway.is_full()
+    fn prolongs_hand_over(&self) -> bool {
+        self.shutdown
+            .as_ref()
+            .is_some_and(|shutdown| shutdown.is_prolonged)
     }
 
     fn owes(&self, client: Conn) -> bool {

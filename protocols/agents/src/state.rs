@@ -1,32 +1,53 @@
 //! The state of a group: that of its agent, and everything that makes its messages take effect once.
 //! It depends on the log alone, so all replicas have the same.
 
+mod audit;
+mod backlog;
+mod epoch;
+mod expiry;
 mod moves;
 mod reader;
+mod rehash;
+mod stop;
+mod turn;
 mod writer;
 
+pub(crate) use audit::Audit;
+pub(crate) use backlog::Backpressure;
+pub(crate) use epoch::{first_id, new_epoch};
 pub(crate) use moves::{ALL, Moves, Packed};
 pub(crate) use reader::Reader;
+pub(crate) use rehash::Rehash;
+pub(crate) use stop::Stop;
+pub(crate) use turn::{read, unroutable};
 pub(crate) use writer::Writer;
 
 use crate::agent::{Address, AgentType, AnyAgent, Origin, Output, Place, Turn};
 use crate::codec::{Read, Write};
 use crate::directory::{Agent, Directory};
+use crate::format::Format;
 use crate::keys::{BUCKETS, GroupId};
 use crate::letter::{Entry, Letter, Mail, Party, Position};
+use crate::reply::Reply;
 use crate::settings::{Orders, Settings};
 use crate::table::{Group, Listed};
-use crate::trace;
-use alloc::borrow::Cow;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use audit::Batch;
+use backlog::{Backlog, mail_size, timer_size};
 use chatroom_machine::Duration;
+use core::any::Any;
+use turn::Envelope;
 
 /// Of how many epochs of one agent a bucket knows what took effect. What the agent sent in an earlier one
 /// could take effect again, if it were still on its way.
 const EPOCHS: usize = 8;
+
+pub(crate) const SNAPSHOT_PANICKED: &str = "its `snapshot` panicked. It goes on, but the server's log can't be shortened \
+     until you deploy a correction or restart with --suspend-agent";
 
 /// What a state depends on besides its log.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +70,20 @@ impl<'a> Scope<'a> {
         }
     }
 
+    /// Runs `code`, which calls `function` of the agent. Returns `None` if it panicked.
+    pub(crate) fn call<T>(self, function: &'static str, code: impl FnOnce() -> T) -> Option<T> {
+        self.agent.kind.call(&self.agent.name, function, code)
+    }
+
+    /// Like [`call`](Self::call), for code without whose result the replica can't go on.
+    pub(crate) fn require<T>(
+        self,
+        function: &'static str,
+        code: impl FnOnce() -> T,
+    ) -> Result<T, Stop> {
+        self.call(function, code).ok_or(Stop::Panicked { function })
+    }
+
     /// Returns the type with a name, or else the one that the table gives the agent.
     fn kind(self, name: &str) -> &'a AgentType {
         self.directory.kind(name).unwrap_or(&self.agent.kind)
@@ -57,6 +92,8 @@ impl<'a> Scope<'a> {
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
+    /// The rules by which the next entry is applied.
+    pub(crate) format: Format,
     /// The time of its log in microseconds.
     pub(crate) now: u64,
     /// Distinguishes this state from one that was lost.
@@ -67,12 +104,17 @@ pub(crate) struct State {
     pub(crate) ordered_at: u64,
     pub(crate) buckets: BTreeMap<u16, Bucket>,
     pub(crate) moves: Moves,
+    pub(crate) rehash: Rehash,
+    /// No lock expires before this time of the log. Not stored.
+    next_expiry: Option<u64>,
     /// Messages to itself, by time and order.
     pub(crate) timers: BTreeMap<(u64, u64), (u16, Vec<u8>)>,
     /// The number of timers that were ever set.
     timers_set: u64,
     /// How many messages wait for others.
     pub(crate) waiting: usize,
+    pub(crate) backlog: Backlog,
+    pub(crate) audit: Audit,
 }
 
 /// One state of the agent, with what moves if it moves.
@@ -105,13 +147,17 @@ pub(crate) struct Effects {
     pub(crate) server: u32,
     /// Answers to the messages of its clients, after its incarnation and the request. Each server with a
     /// replica applies the log itself, so these need not be sent.
-    pub(crate) answers: Vec<(u64, u64, Option<Text>)>,
+    pub(crate) answers: Vec<(u64, u64, Reply)>,
     /// The agents whose messages took effect, each with their epoch.
     pub(crate) took: BTreeSet<(u16, Party, u64)>,
     /// To whom there is something new to send.
     pub(crate) touched: BTreeSet<(u16, Party)>,
     /// The buckets that were taken from other groups.
     pub(crate) taken: Vec<u16>,
+    /// Whether the migration of keys has ended, during which requests had no effect.
+    pub(crate) resumed: bool,
+    /// A log line for each value that the migration has put under another key.
+    pub(crate) conflicts: Vec<String>,
     /// What to tell such groups: how much has arrived of a bucket, in the move with a number.
     pub(crate) arrived: Vec<(GroupId, (u16, u64), u64)>,
     /// Whether the agent could not restore a bucket.
@@ -122,6 +168,22 @@ pub(crate) struct Effects {
     pub(crate) outputs: Vec<Output>,
     /// Every message that took effect, and what it caused, for checkers.
     pub(crate) observed: Option<Vec<Observed>>,
+    /// Whether the value may be applied again, by another replica or after a restart.
+    pub(crate) is_replayable: bool,
+    /// See [`Supervisor::accepts_replay`](crate::Supervisor::accepts_replay).
+    pub(crate) accepts_replay: bool,
+    /// The outputs that are held back, if they must be confirmed.
+    pub(crate) batch: Option<Batch>,
+    /// Whether a replay of the value would depend on the user's code.
+    pub(crate) ran_user_code: bool,
+    /// The first mistake of the agent that is worth a line in the server's log.
+    pub(crate) warning: Option<String>,
+}
+
+impl Effects {
+    fn warn(&mut self, text: impl Into<String>) {
+        self.warning.get_or_insert_with(|| text.into());
+    }
 }
 
 /// A message that took effect.
@@ -162,11 +224,29 @@ impl Bucket {
         }
     }
 
-    fn agent_mut(&mut self) -> &mut dyn AnyAgent {
+    /// Copies the agent's state if a snapshot still reads it.
+    fn unshare(&mut self, scope: Scope<'_>) -> Result<(), Stop> {
         if Arc::strong_count(&self.agent) > 1 {
-            self.agent = self.agent.duplicate();
+            self.agent = scope.require("clone", || self.agent.duplicate())?;
         }
+        Ok(())
+    }
+
+    /// The state must be new or [unshared](Self::unshare).
+    fn agent_mut(&mut self) -> &mut dyn AnyAgent {
         Arc::get_mut(&mut self.agent).expect("nobody else has it")
+    }
+
+    fn agent_as<A: Any>(&self) -> Option<&A> {
+        (&*self.agent as &dyn Any).downcast_ref()
+    }
+
+    /// Only for built-in types, whose `clone` needs no supervision.
+    fn agent_as_mut<A: AnyAgent>(&mut self) -> Option<&mut A> {
+        if Arc::strong_count(&self.agent) > 1 {
+            self.agent = self.agent_as::<A>()?.duplicate();
+        }
+        (self.agent_mut() as &mut dyn Any).downcast_mut()
     }
 
     /// Restores about `size` bytes of its agent's snapshot from an offset, and returns the next one.
@@ -205,9 +285,14 @@ impl State {
         last.unwrap_or(Position { epoch, number: 0 })
     }
 
-    /// Returns when the next timer is due, in the time of the log.
+    /// Returns when the next timer is due or lock expires, in the time of the log.
     pub(crate) fn next_timer(&self) -> Option<u64> {
-        self.timers.keys().next().map(|(at, _)| *at)
+        let timer = self.timers.keys().next().map(|(at, _)| *at);
+        // A snapshot of an earlier release may have locks that expired long ago.
+        let expiry = self
+            .next_expiry
+            .map(|at| at.max(self.now.saturating_add(1)));
+        timer.into_iter().chain(expiry).min()
     }
 
     /// Returns what waits for a party after a number, each with its own and that of the one before it.
@@ -254,26 +339,43 @@ impl State {
         })
     }
 
-    /// Applies the value of a slot: the time, then entries.
+    /// Applies the value of a slot: the time, then entries. Returns `false` if the value is skipped.
+    /// After an error the state must not be used.
     pub(crate) fn apply(
         &mut self,
         scope: Scope<'_>,
         slot: u64,
-        mut value: &[u8],
+        whole: &[u8],
         effects: &mut Effects,
-    ) {
-        let Some(now) = value.number() else {
-            return;
+    ) -> Result<bool, Stop> {
+        let mut rest = whole;
+        let Some((now, mut value)) = rest
+            .number()
+            .zip(self.audit.admit(whole, rest, self.format))
+        else {
+            return if self.audit.has_another_log() {
+                Err(Stop::LogDiffers)
+            } else {
+                Ok(false)
+            };
         };
         self.now = self.now.max(now);
-        self.fire_timers(scope, effects);
+        if self.has_begun() {
+            self.open_batch(scope, effects);
+        }
+        self.fire_timers(scope, effects)?;
+        let had_begun = self.has_begun();
         let mut may_give = false;
         while let Some(entry) = Entry::read(&mut value) {
-            may_give |= !matches!(entry, Entry::Letter(_) | Entry::Took(..));
+            may_give |= !matches!(
+                entry,
+                Entry::Letter(_) | Entry::Took(..) | Entry::Confirmation(_)
+            );
             match entry {
                 // Replicas that store nothing may have lost the first slots and kept a later one.
                 Entry::Letter(_) | Entry::Part(_) if !self.has_begun() => {}
-                Entry::Letter(letter) => self.receive(scope, letter, effects),
+                Entry::Letter(letter) => self.receive(scope, letter, effects)?,
+                Entry::Confirmation(leaders) => self.confirm(leaders, effects)?,
                 Entry::Took(bucket, party, at) => self.forget(bucket, party, at),
                 Entry::Settings(epoch, settings, orders) => {
                     if !self.has_begun() {
@@ -281,25 +383,40 @@ impl State {
                     }
                     // A leader may have an older table than the one before it.
                     if orders.version >= self.orders.version {
-                        self.set(scope, settings);
+                        self.set(scope, settings)?;
+                        self.open_batch(scope, effects);
                         (self.orders, self.ordered_at) = (orders, slot);
+                        self.begin_rehash(scope, had_begun);
+                        self.find_next_expiry();
                     }
                 }
                 Entry::Part(part) => {
-                    let arrived = self.take(scope, &part, effects);
+                    let arrived = scope.require("restore", || self.take(scope, &part, effects))?;
                     let news = arrived.map(|it| (part.from, (part.bucket, part.count), it));
                     effects.arrived.extend(news);
                 }
+                Entry::Format(format) => {
+                    self.format = self.format.max(format);
+                    self.begin_rehash(scope, had_begun);
+                    if self.has_begun() {
+                        self.open_batch(scope, effects);
+                    }
+                }
+                Entry::Probe(_) => self.finish_rehash(effects),
                 Entry::Gave(bucket, count) => self.gave(bucket, count),
             }
         }
-        if may_give {
-            self.give(scope);
+        self.free_expired_locks();
+        self.continue_rehash(scope, effects);
+        if may_give && !self.rehash.is_migrating() {
+            scope.require("snapshot", || self.give(scope, effects))?;
         }
+        self.close_batch(scope, slot, effects);
+        Ok(true)
     }
 
     /// Goes on with these settings, and converts all states if they have another type.
-    pub(crate) fn set(&mut self, scope: Scope<'_>, settings: Settings) {
+    pub(crate) fn set(&mut self, scope: Scope<'_>, settings: Settings) -> Result<(), Stop> {
         let upgrades = settings.kind != self.settings.kind;
         // Equal ones are then compared at once.
         let known = &scope.agent.settings;
@@ -307,229 +424,91 @@ impl State {
             true => Arc::clone(known),
             false => Arc::new(settings),
         };
-        let kind = self.kind(scope);
+        let name = &self.settings.kind;
+        let missing = || Stop::MissingType {
+            name: Arc::clone(name),
+        };
+        let kind = scope.directory.kind(name).ok_or_else(missing)?;
         for bucket in self.buckets.values_mut().filter(|_| upgrades) {
-            // A change is refused unless the new type can follow the old one. But a link may have damaged
-            // the name, and a panic would come again with each start.
-            if let Some(upgraded) = kind.upgrade(&*bucket.agent) {
-                bucket.agent = upgraded.into();
-            }
+            let upgraded = scope.require("upgrade", || kind.upgrade(&*bucket.agent))?;
+            bucket.agent = upgraded.ok_or_else(missing)?.into();
         }
+        Ok(())
     }
 
     /// Hands over the timers that are due. Those that are set meanwhile wait for the next value.
-    fn fire_timers(&mut self, scope: Scope<'_>, effects: &mut Effects) {
+    fn fire_timers(&mut self, scope: Scope<'_>, effects: &mut Effects) -> Result<(), Stop> {
         if self.next_timer().is_none_or(|at| at > self.now) {
-            return;
+            return Ok(());
         }
         let later = self.timers.split_off(&(self.now + 1, 0));
         for (bucket, message) in core::mem::replace(&mut self.timers, later).into_values() {
-            let sender = (&Address(Origin::Timer), 0);
-            self.handle(scope, bucket, Turn::TIMER, sender, &message, effects);
+            let timer = Address::new(Origin::Timer);
+            self.backlog.timers -= timer_size(&message);
+            self.handle(
+                scope,
+                bucket,
+                Turn::TIMER,
+                Envelope::new(&timer, 0),
+                &message,
+                effects,
+            )?;
         }
+        Ok(())
     }
 
-    fn receive(&mut self, scope: Scope<'_>, mut letter: Letter<'_>, effects: &mut Effects) {
+    fn receive(
+        &mut self,
+        scope: Scope<'_>,
+        mut letter: Letter<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
         let (id, from) = (letter.bucket, letter.from);
         let before = self.taken(id, from, letter.at.epoch);
         let mut known = before;
-        if !self.holds(scope, id) || !known.admit(letter.last(), letter.after) {
-            return;
+        if !self.holds(scope, id)
+            || self.defers(scope, &letter)
+            || !known.admit(letter.last(), letter.after)
+        {
+            return Ok(());
         }
         let (kind, epoch) = (&self.settings.kind, self.epoch);
         let new = || Bucket::new(scope.kind(kind), epoch);
-        let bucket = self.buckets.entry(id).or_insert_with(new);
+        let bucket = match self.buckets.entry(id) {
+            btree_map::Entry::Occupied(known) => known.into_mut(),
+            btree_map::Entry::Vacant(unused) => unused.insert(scope.require("default", new)?),
+        };
         advance(bucket.inbox.entry(from).or_default(), before, known);
         if from.is_agent() {
             effects.took.insert((id, from, known.epoch));
         }
         loop {
             // A run that is sent again may begin earlier.
-            if letter.at > before {
-                let sender = (&letter.sender, known.epoch);
-                self.handle(scope, id, letter.port, sender, letter.body, effects);
+            if letter.at > before && !self.intercept(scope, &letter, effects)? {
+                let envelope = Envelope {
+                    wants_mail: letter.wants_mail,
+                    ..Envelope::new(&letter.sender, known.epoch)
+                };
+                self.handle(scope, id, letter.port, envelope, letter.body, effects)?;
             }
             if letter.advance().is_none() {
-                break;
+                self.note_expiry(id);
+                return Ok(());
             }
         }
     }
 
-    fn handle(
-        &mut self,
-        scope: Scope<'_>,
-        id: u16,
-        port: &str,
-        (sender, sent_in): (&Address, u64),
-        message: &[u8],
-        effects: &mut Effects,
-    ) {
-        let Some(bucket) = self.buckets.get_mut(&id) else {
-            return;
-        };
-        let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
-        // A server with a steady replica answers its clients by itself.
-        let steady = match sender.0 {
-            Origin::Client {
-                server,
-                incarnation,
-                request,
-            } if self.orders.steady.contains(&server) => Some((server, incarnation, request)),
-            Origin::Client { .. } | Origin::Timer | Origin::Agent(..) => None,
-        };
-        let mut turn = Turn {
-            index: bucket.handled,
-            now,
-            port,
-            sender,
-            attributes: &self.settings.attributes,
-            outputs: &mut effects.outputs,
-            is_heard: steady.is_none_or(|(server, ..)| server == effects.server),
-        };
-        effects.panicked |= !{ &scope.agent.kind }.handle(bucket.agent_mut(), &mut turn, message);
-        if let Some(observed) = &mut effects.observed {
-            observed.push(Observed {
-                epoch: bucket.epoch,
-                version: self.orders.version,
-                bucket: id,
-                index: bucket.handled,
-                now,
-                port: port.into(),
-                sender: sender.clone(),
-                sent_in,
-                message: message.into(),
-                marks: trace::marks(
-                    (scope, &self.settings, id),
-                    (sender, message),
-                    &effects.outputs,
-                ),
-            });
-        }
-        bucket.handled += 1;
-        let answer = match effects.outputs.is_empty() {
-            true => None,
-            false => self.carry_out(scope, id, sender, effects),
-        };
-        match steady {
-            Some((server, incarnation, request)) if server == effects.server => {
-                effects
-                    .answers
-                    .push((incarnation, request, answer.map(to_keep)));
-            }
-            None if is_client(sender) => self.answer(id, sender, answer, effects),
-            Some(_) | None => {}
-        }
-    }
-
-    /// Does what a bucket asked for in its turn. Returns the answer to a client that sent the message.
-    #[inline(never)]
-    fn carry_out(
-        &mut self,
-        scope: Scope<'_>,
-        id: u16,
-        sender: &Address,
-        effects: &mut Effects,
-    ) -> Option<Vec<u8>> {
-        let mut outputs = core::mem::take(&mut effects.outputs);
-        // Several answers to one client are one, so that each of its requests gets one.
-        let mut answer: Option<Vec<u8>> = None;
-        for output in outputs.drain(..) {
-            match output {
-                Output::Answer(to, text) if to == *sender && is_client(sender) => match &mut answer
-                {
-                    Some(lines) => {
-                        lines.push(b'\n');
-                        lines.extend(text);
-                    }
-                    None => answer = Some(text),
-                },
-                Output::Answer(to, text) => self.answer(id, &to, Some(text), effects),
-                Output::Send(route, body) => self.send(scope, id, &route, &body, effects),
-                Output::Wake(after, message) => {
-                    self.timers_set += 1;
-                    // Later than now, so that no value is followed by others without end.
-                    let at = self.now.saturating_add(after.as_micros().max(1));
-                    self.timers.insert((at, self.timers_set), (id, message));
-                }
-            }
-        }
-        effects.outputs = outputs;
-        answer
-    }
-
-    /// Returns the answer to a client's message that changes nothing, and which state it shows. `None` if
-    /// the state is unknown.
-    pub(crate) fn peek(
-        &mut self,
-        scope: Scope<'_>,
-        id: u16,
-        message: &[u8],
-    ) -> Option<(Vec<u8>, Observed)> {
-        if !self.has_begun() || !self.holds(scope, id) {
-            return None;
-        }
-        let kind = self.kind(scope);
-        // A new state is not kept: replicas create theirs at the same message.
-        let mut new = None;
-        let bucket = match self.buckets.get_mut(&id) {
-            Some(bucket) => bucket,
-            None => new.insert(Bucket::new(kind, self.epoch)),
-        };
-        let at = Observed {
-            epoch: bucket.epoch,
-            version: self.orders.version,
-            bucket: id,
-            index: bucket.handled,
-            now: Duration::from_micros(self.now.wrapping_add(bucket.offset)),
-            port: Box::default(),
-            sender: Address(Origin::Timer),
-            sent_in: 0,
-            message: Vec::new(),
-            marks: Vec::new(),
-        };
-        let answer = read((kind, &self.settings), bucket.agent_mut(), &at, message)?;
-        Some((answer, at))
-    }
-
-    /// Sends an answer, and keeps it until it arrived.
-    fn answer(&mut self, from: u16, to: &Address, text: Option<Vec<u8>>, effects: &mut Effects) {
-        match &to.0 {
-            Origin::Timer => {}
-            Origin::Client {
-                server,
-                incarnation,
-                request,
-            } => {
-                let mail = Mail::Answer(*incarnation, *request, text);
-                self.post(from, Party::Server(*server), mail, effects);
-            }
-            Origin::Agent(place, port) => {
-                let mail = Mail::Message(port.clone(), "".into(), text.unwrap_or_default());
-                self.post(from, Party::Agent(*place), mail, effects);
-            }
-        }
-    }
-
-    fn send(&mut self, scope: Scope<'_>, id: u16, route: &str, body: &[u8], effects: &mut Effects) {
-        let settings = Arc::clone(&self.settings);
-        for target in settings.routes.get(route).into_iter().flatten() {
-            if let Some(place) = scope.directory.target(target, body) {
-                let mail = Mail::Message((*target.port).into(), route.into(), body.into());
-                self.post(id, Party::Agent(place), mail, effects);
-            }
-        }
-    }
-
-    fn post(&mut self, from: u16, to: Party, mail: Mail, effects: &mut Effects) {
+    /// Adds a message to a bucket's outbox.
+    fn enqueue(&mut self, from: u16, to: Party, mail: Mail) {
         let Some(bucket) = self.buckets.get_mut(&from) else {
             return;
         };
         let stream = bucket.outbox.entry(to).or_default();
         stream.last.epoch = bucket.epoch;
         stream.last.number += 1;
+        self.backlog.outboxes += mail_size(&mail);
         stream.waiting.push_back(mail);
         self.waiting += 1;
-        effects.touched.insert((from, to));
     }
 
     /// Forgets what took effect.
@@ -542,7 +521,9 @@ impl State {
             let first = stream.last.number - stream.waiting.len() as u64 + 1;
             let count = (at.number + 1).saturating_sub(first) as usize;
             let count = count.min(stream.waiting.len());
-            stream.waiting.drain(..count);
+            for mail in stream.waiting.drain(..count) {
+                self.backlog.outboxes -= mail_size(&mail);
+            }
             self.waiting -= count;
         }
     }
@@ -569,6 +550,11 @@ impl State {
             writer.frame.number((*id).into());
             bucket.write(&mut writer);
         }
+        if self.format > Format::V0 {
+            self.format.write(&mut writer.frame);
+            self.audit.write(&mut writer.frame);
+            self.rehash.write(&mut writer.frame);
+        }
         writer
     }
 
@@ -594,10 +580,16 @@ impl State {
             let id = from.small().filter(|id| *id < BUCKETS)?;
             let length = from.bytes()?.len();
             agents.push_back((id, length, from.len()));
-            let bucket = Bucket::read(state.kind(scope), from)?;
+            let bucket = Bucket::read(scope.directory.kind(&state.settings.kind)?, from)?;
             state.waiting += bucket.waiting();
             state.buckets.insert(id, bucket);
         }
+        if !from.is_empty() {
+            state.format = Format::read(from)?;
+            state.audit = Audit::read(from)?;
+            state.rehash = Rehash::read(from)?;
+        }
+        state.recount_backlog();
         from.is_empty().then(|| Reader::new(state, agents))
     }
 }
@@ -610,10 +602,6 @@ fn advance(epochs: &mut Vec<Position>, before: Position, now: Position) {
     }
     epochs.reserve_exact(1);
     epochs.push(now);
-}
-
-const fn is_client(sender: &Address) -> bool {
-    matches!(sender.0, Origin::Client { .. })
 }
 
 impl Bucket {
@@ -671,43 +659,6 @@ pub(crate) const fn place(scope: Scope<'_>, bucket: u16) -> Place {
     Place {
         agent: scope.agent.id,
         bucket,
-    }
-}
-
-/// Returns an agent's answer to a message that changes nothing. If it panics, there is none, and the log will
-/// show that to all replicas alike.
-pub(crate) fn read(
-    (kind, settings): (&AgentType, &Settings),
-    agent: &mut dyn AnyAgent,
-    at: &Observed,
-    message: &[u8],
-) -> Option<Vec<u8>> {
-    let mut outputs = Vec::new();
-    let mut turn = Turn {
-        index: at.index,
-        now: at.now,
-        port: "",
-        sender: &Address(Origin::Timer),
-        attributes: &settings.attributes,
-        outputs: &mut outputs,
-        is_heard: true,
-    };
-    kind.handle(agent, &mut turn, message).then_some(())?;
-    let answers = outputs.into_iter().filter_map(|output| match output {
-        Output::Answer(_, text) => Some(text),
-        Output::Send(..) | Output::Wake(..) => None,
-    });
-    answers.reduce(|lines, line| [lines, line].join(&b'\n'))
-}
-
-/// An answer on its way to a client.
-pub(crate) type Text = Cow<'static, [u8]>;
-
-/// Frees the usual answer at once: allocators are slow when hundreds of tiny blocks wait together.
-fn to_keep(answer: Vec<u8>) -> Text {
-    match answer == b"ok" {
-        true => Cow::Borrowed(b"ok"),
-        false => Cow::Owned(answer),
     }
 }
 

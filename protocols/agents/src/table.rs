@@ -18,7 +18,7 @@ mod steps;
 
 pub(crate) use chain::{Chain, Servers};
 pub use outline::Placement;
-pub(crate) use register::{Register, put};
+pub(crate) use register::{REPLACEMENT, Register, put, register_disk};
 pub(crate) use steps::servers;
 
 use crate::codec::Write;
@@ -48,7 +48,7 @@ pub struct Table {
     goal: Vec<AgentSpec>,
     pub(crate) zones: Vec<String>,
     pub(crate) agents: Vec<Listed>,
-    /// The agents that were removed, for whom nothing need be kept.
+    /// The agents that were removed, for whom nothing need be kept, and the groups that were reset.
     pub(crate) removed: BTreeSet<u64>,
 }
 
@@ -66,10 +66,10 @@ pub(crate) struct Listed {
     /// Differs from that of an earlier agent with its name.
     pub(crate) id: u64,
     pub(crate) spec: AgentSpec,
-    /// The types that it had before, which its logs may still need.
+    /// The types that it had before, the latest last.
     pub(crate) former: Vec<String>,
     /// Whether the unfinished change gives it another type.
-    is_upgrading: bool,
+    pub(crate) is_upgrading: bool,
     /// Whether the unfinished change removes it.
     is_leaving: bool,
     /// The shard that had each bucket in the last settled version.

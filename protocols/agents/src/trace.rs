@@ -91,7 +91,9 @@ pub(crate) fn marks(
     }];
     for output in outputs {
         match output {
-            Output::Answer(Address(Origin::Agent(to, _)), text) => marks.push(mark(own, *to, text)),
+            Output::Answer(Address(Origin::Agent(to, _), _), text) => {
+                marks.push(mark(own, *to, text))
+            }
             Output::Answer(..) => {}
             Output::Send(route, body) => {
                 let targets = settings.routes.get(&**route).into_iter().flatten();
@@ -173,6 +175,9 @@ impl AgentsEvent {
             Self::Leading { .. }
             | Self::Lost { .. }
             | Self::Outdated
+            | Self::EarlierRelease { .. }
+            | Self::Warning { .. }
+            | Self::Stopped { .. }
             | Self::Panicked { .. }
             | Self::Differs { .. }
             | Self::Read { .. }
@@ -262,7 +267,7 @@ mod tests {
 
     #[test]
     fn what_was_traced_is_read() {
-        let (client, sender) = (Conn::new(3, 9), Address(Origin::Timer));
+        let (client, sender) = (Conn::new(3, 9), Address::new(Origin::Timer));
         let observed = Observed {
             epoch: 1,
             version: 2,

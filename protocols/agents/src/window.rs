@@ -51,14 +51,9 @@ impl<T> Window<T> {
             self.gaps -= 1;
         }
         if 2 * self.gaps > self.items.len() + GAPS {
-            self.retain(|_, _| true);
+            self.gaps = 0;
+            self.items.retain(|(_, value)| value.is_some());
         }
-    }
-
-    pub(crate) fn retain(&mut self, keeps: impl Fn(u64, &T) -> bool) {
-        self.gaps = 0;
-        self.items
-            .retain(|(number, value)| value.as_ref().is_some_and(|it| keeps(*number, it)));
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &T)> {

@@ -8,6 +8,7 @@ mod scrape;
 pub use chatroom_core::ProtocolGauge;
 
 use crate::failure::Failure;
+use crate::liveness::Liveness;
 use chatroom_core::{
     CloseReason, Counters, Gauges, NamedGauge, Node, NodeEvent, Protocol, Session,
 };
@@ -83,13 +84,23 @@ pub struct Metrics {
 struct Numbers {
     latest: Measurement,
     ready: Ready,
+    liveness: Option<Arc<Liveness>>,
     /// The number of silences in each bucket. The last is for those above every bound.
     silences: [u64; BOUNDS.len() + 1],
     silence: Duration,
 }
 
 impl Numbers {
+    fn hang(&self) -> Option<String> {
+        let hang = self.liveness.as_ref()?.hang()?;
+        Some(format!("{hang}: {}", hang.remedy()))
+    }
+
     fn readiness(&self) -> (bool, String) {
+        // A hung server takes no measurements, so the latest one is stale.
+        if let Some(hang) = self.hang() {
+            return (false, hang);
+        }
         let (up, all) = (self.latest.sessions.len() + 1, self.latest.servers as usize);
         match &self.latest.unready {
             Some(reason) => (false, reason.clone()),
@@ -133,6 +144,7 @@ impl Metrics {
         let numbers = Mutex::new(Numbers {
             latest,
             ready: Ready::Majority,
+            liveness: None,
             silences: [0; BOUNDS.len() + 1],
             silence: Duration::ZERO,
         });
@@ -150,6 +162,17 @@ impl Metrics {
     /// Replaces the previous measurement.
     pub fn update(&self, latest: Measurement) {
         self.numbers().latest = latest;
+    }
+
+    /// Makes both health checks fail while the server hangs.
+    pub(crate) fn monitor(&self, liveness: Arc<Liveness>) {
+        self.numbers().liveness = Some(liveness);
+    }
+
+    /// Returns whether the server's event loop runs, and otherwise where it hangs.
+    fn liveness(&self) -> (bool, String) {
+        let hang = self.numbers().hang();
+        (hang.is_none(), hang.unwrap_or_else(|| "ok".to_owned()))
     }
 
     /// Returns whether the server is ready, and why not or how many servers are up.
@@ -227,6 +250,7 @@ impl Collector for Metrics {
         let Numbers {
             latest,
             ready: _,
+            liveness: _,
             silences,
             silence,
         } = numbers;

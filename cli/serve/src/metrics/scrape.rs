@@ -199,10 +199,13 @@ fn respond<'a>(
 ) -> Response {
     match path {
         "/metrics" => {}
-        "/healthz" => return ("200 OK", "text/plain", "ok\n".to_owned()),
-        "/readyz" => {
-            let (is_ready, state) = endpoints.metrics.readiness();
-            let status = if is_ready {
+        "/healthz" | "/readyz" => {
+            let (passes, state) = if path == "/healthz" {
+                endpoints.metrics.liveness()
+            } else {
+                endpoints.metrics.readiness()
+            };
+            let status = if passes {
                 "200 OK"
             } else {
                 "503 Service Unavailable"

@@ -35,7 +35,9 @@ impl Life {
         }
         let agent = Arc::get_mut(&mut agent)?;
         Some(state::read(
-            (&spec.kind, &spec.settings),
+            spec,
+            &spec.settings,
+            crate::format::Format::LATEST,
             agent,
             at,
             &at.message,

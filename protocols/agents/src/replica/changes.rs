@@ -3,6 +3,7 @@
 
 use super::{Here, Log, RESEND, Replica, ToReplica, Wishes, send};
 use crate::codec::PIECE;
+use crate::keys::hash;
 use crate::letter::{Entry, Part, Party};
 use crate::parcel::{Content, Parcel};
 use crate::state::ALL;
@@ -24,6 +25,8 @@ pub(super) struct Duties {
     /// By bucket and the number of its move.
     sending: BTreeMap<(u16, u64), Sending>,
     sent: Attempt,
+    /// Whether this leader has proposed to take the [orphans](Replica::orphans).
+    has_claimed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -70,14 +73,63 @@ impl Replica {
                     |it| it.is_within(&scope.group.voters),
                 )
                 && state.has_its_buckets(scope)
+                && self.has_absorbed_orders()
         };
-        state.has_begun() && (scope.directory.table.stage == Stage::Preparing || has_obeyed())
+        state.has_begun()
+            && self.orphans(here).next().is_none()
+            && (scope.directory.table.stage == Stage::Preparing || has_obeyed())
+    }
+
+    /// Returns the buckets of a lost shard that this group [replaces](crate::Table::reset), and has yet to take.
+    fn orphans(&self, here: Here<'_>) -> impl Iterator<Item = u16> {
+        let scope = here.scope;
+        // Any other group without buckets is spare, or has got them by a move.
+        let is_reset = scope.group.buckets.is_empty() && scope.group.founders > 0;
+        let homes = (0..).zip(&scope.listed.homes).take_while(move |_| is_reset);
+        let own = homes.filter(move |(_, home)| u32::from(**home) == scope.shard);
+        own.map(|(bucket, _)| bucket)
+            .filter(|bucket| self.state.moves.count(*bucket) == 0)
+    }
+
+    /// Proposes to take each orphan as an empty bucket.
+    fn claim_orphans(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        if !self.state.has_begun() || core::mem::replace(&mut self.duties.has_claimed, true) {
+            return;
+        }
+        let group = here.scope.group;
+        for bucket in self.orphans(here) {
+            let mut entry = Vec::new();
+            Entry::Part(Part {
+                from: group.id,
+                bucket,
+                // Higher than the number of any earlier move, since each took a version of the table.
+                count: group.since(here.server).unwrap_or_default(),
+                version: 0,
+                sum: hash(&[]),
+                length: 0,
+                at: 0,
+                bytes: &[],
+            })
+            .write(&mut entry);
+            let (to, content) = (Party::Group(group.id), Content::Letter(entry));
+            wishes.parcels.push(Parcel { to, content });
+        }
     }
 
     /// Returns whether it can take the next step into its chain.
     pub(crate) fn has_caught_up(&self, here: Here<'_>) -> bool {
         // The head proposes orders of this version after everything that earlier members may have decided.
-        self.state.has_begun() && self.state.orders.version >= here.scope.group.version
+        self.state.has_begun()
+            && self.state.orders.version >= here.scope.group.version
+            && self.has_absorbed_orders()
+    }
+
+    /// Returns whether nothing depends any more on what preceded its orders: those clients are answered, and
+    /// no replay needs an earlier type.
+    fn has_absorbed_orders(&self) -> bool {
+        self.stopped().is_none()
+            && self.state.has_confirmed_orders()
+            && self.checkpointed >= self.checkpoint_due
     }
 
     /// Proposes the voters of the orders, once the new ones have caught up: so the group is no slower with
@@ -130,6 +182,16 @@ impl Replica {
 
     /// Sends the next piece of each bucket that leaves, unless it is on its way.
     pub(super) fn send_buckets(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        self.claim_orphans(here, wishes);
+        if self
+            .state
+            .audit
+            .unconfirmed
+            .iter()
+            .any(|batch| batch.gives_bucket)
+        {
+            return;
+        }
         let (moves, duties) = (&self.state.moves, &mut self.duties);
         if duties.sending.is_empty() {
             duties.sent = Attempt::first(here.now);

@@ -11,6 +11,8 @@ pub(super) struct Rule {
     pub(super) follows: bool,
     /// Whether the server is about to end.
     pub(super) is_retiring: bool,
+    /// Whether the replica has stopped applying the log.
+    pub(super) is_stopped: bool,
 }
 
 impl Rule {
@@ -19,6 +21,7 @@ impl Rule {
             is_chain: here.chain.is_some(),
             follows: here.chain.is_some_and(|it| it.head() != Some(here.server)),
             is_retiring: false,
+            is_stopped: false,
         }
     }
 }
@@ -36,6 +39,6 @@ impl Quorums for Rule {
     }
 
     fn may_lead(&self) -> bool {
-        !self.follows && !self.is_retiring
+        !self.follows && !self.is_retiring && !self.is_stopped
     }
 }

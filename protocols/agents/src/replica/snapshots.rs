@@ -5,11 +5,14 @@ use super::{Here, Log, Replica, ToReplica, ToStore, Wishes, encode, send};
 use crate::codec::{PIECE, Read, Write};
 use crate::consensus_codec::members;
 use crate::event::AgentsEvent;
-use crate::state::{Reader, State, Writer};
+use crate::state::{Reader, SNAPSHOT_PANICKED, State, Writer};
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::{MAX_ANSWER, Memberships, Message};
+
+const UNREADABLE: &str = "its `restore` can't read a peer's snapshot, so this replica can't catch up: run the same \
+     program on all servers, with a `restore` that reads whatever its `snapshot` writes";
 
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
@@ -19,6 +22,8 @@ pub(super) struct Snapshots {
     awaited_by: BTreeSet<u32>,
     receives: Option<Receiving>,
     stores: Option<Storing>,
+    /// The slot of the last checkpoint that was attempted.
+    pub(super) last_begun: u64,
     /// The peer whose answer the log waits for, although another one answers or nobody was asked.
     unanswered: Option<u32>,
 }
@@ -34,6 +39,7 @@ struct Receiving {
 
 #[derive(Debug)]
 struct Storing {
+    slot: u64,
     snapshot: Writer,
     /// How many of its bytes the journal has.
     stored: usize,
@@ -73,6 +79,22 @@ impl Snapshots {
         self.awaited_by.contains(&peer)
     }
 
+    /// Returns whether a peer's snapshot is being received or stored.
+    pub(super) fn is_arriving(&self) -> bool {
+        self.receives.is_some() || self.is_installing()
+    }
+
+    /// Drops the snapshot for peers if it is older than `slot`.
+    pub(super) fn discard_below(&mut self, slot: u64) {
+        self.sends.take_if(|(own, _)| *own < slot);
+    }
+
+    /// Leaves the peers that wait for a snapshot to ask another replica.
+    pub(super) fn stop_sending(&mut self) {
+        self.sends = None;
+        self.awaited_by.clear();
+    }
+
     fn is_installing(&self) -> bool {
         self.stores.as_ref().is_some_and(|it| it.received.is_some())
     }
@@ -84,12 +106,25 @@ impl Replica {
         self.snapshots.stores.is_some() || !self.snapshots.awaited_by.is_empty()
     }
 
+    /// Returns whether the checkpoint that is due is still being written.
+    pub(crate) const fn owes_checkpoint(&self) -> bool {
+        self.checkpoint_due > self.checkpointed && self.snapshots.stores.is_some()
+    }
+
     /// Goes on with snapshots by a piece.
     pub(crate) fn work(&mut self, here: Here<'_>, wishes: &mut Wishes) {
         self.store_piece(here, wishes);
-        if !self.snapshots.awaited_by.is_empty() && self.write_for_peers(here) {
+        if !self.snapshots.awaited_by.is_empty() && self.write_for_peers(here, wishes) == Some(true)
+        {
             for to in core::mem::take(&mut self.snapshots.awaited_by) {
-                self.send_pieces(here, to, (0, 0), wishes);
+                // Many groups may finish their snapshots at once.
+                let mut fetch = Vec::new();
+                fetch.number(here.generation);
+                ToReplica::Fetch(0, 0).write(&mut fetch);
+                let (id, seat) = (here.scope.group.id, here.scope.group.seats.get(to as usize));
+                wishes
+                    .retries
+                    .extend(seat.map(|seat| (id, seat.server, fetch)));
             }
         }
     }
@@ -135,6 +170,8 @@ impl Replica {
     fn finish(&mut self, here: Here<'_>, restoring: Restoring, snapshot: &[u8]) -> Option<()> {
         self.state = restoring.state.finish(snapshot)?;
         (self.next, self.size) = (restoring.next, snapshot.len() as u64);
+        self.checkpointed = self.next;
+        self.proposals.clock.set(here.now, self.state.now);
         // The members of a chain may have changed since it began to be read.
         let memberships = match here.chain {
             Some(_) => Memberships::new(here.founders()),
@@ -148,6 +185,16 @@ impl Replica {
 
     /// Begins to store everything that is needed so that all earlier records may be discarded.
     pub(crate) fn checkpoint(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        if self.snapshots.is_installing() {
+            return;
+        }
+        // Until a replay is confirmed, the stored log may be all that the previous program could go back to.
+        let is_unverified =
+            self.next < self.recovered_end && !self.state.audit.unconfirmed.is_empty();
+        if is_unverified || self.stopped().is_some() {
+            return wishes.records.push((here.group, ToStore::Postpone));
+        }
+        self.snapshots.last_begun = self.next;
         // Until its last piece is durable, only this says how far the log is decided.
         self.record(here, wishes);
         let snapshot = self.snapshot();
@@ -174,6 +221,7 @@ impl Replica {
         wishes: &mut Wishes,
     ) {
         self.snapshots.stores = Some(Storing {
+            slot: self.next,
             snapshot,
             stored: 0,
             received,
@@ -185,12 +233,28 @@ impl Replica {
         let Some(storing) = &mut self.snapshots.stores else {
             return;
         };
-        let Some(bytes) = storing.snapshot.write(here.piece) else {
+        if here
+            .scope
+            .call("snapshot", || storing.snapshot.write(here.piece).is_some())
+            .is_none()
+        {
+            self.snapshots.stores = None;
+            wishes
+                .records
+                .extend([ToStore::Abandon, ToStore::Postpone].map(|what| (here.group, what)));
+            return here.warn(SNAPSHOT_PANICKED, wishes);
+        }
+        let Some(bytes) = storing.snapshot.whole() else {
             return;
         };
         if let Some(received) = &mut storing.received
-            && received.state.read(bytes, here.piece).is_none()
+            && here
+                .scope
+                .call("restore", || received.state.read(bytes, here.piece))
+                .flatten()
+                .is_none()
         {
+            here.warn(UNREADABLE, wishes);
             self.snapshots.stores = None;
             wishes.records.push((here.group, ToStore::Abandon));
             return self.end_answer(here);
@@ -208,7 +272,7 @@ impl Replica {
         let bytes = whole.snapshot.whole().unwrap_or_default();
         let end = match whole.received {
             None => {
-                self.size = length as u64;
+                (self.size, self.checkpointed) = (length as u64, whole.slot);
                 ToStore::End(length)
             }
             Some(received) => match self.install(here, received, bytes, wishes) {
@@ -232,8 +296,18 @@ impl Replica {
     ) -> bool {
         // Decisions that were handed out belong to the state that is replaced.
         self.drain(here, wishes);
-        let is_restored = received.next > self.next && self.finish(here, received, bytes).is_some();
+        let is_useful = received.next >= self.first_useful_snapshot();
+        let is_restored = is_useful
+            && here
+                .scope
+                .call("restore", || self.finish(here, received, bytes))
+                .flatten()
+                .is_some();
+        if is_useful && !is_restored {
+            here.warn(UNREADABLE, wishes);
+        }
         if is_restored {
+            self.resume(here, wishes);
             wishes.events.push(AgentsEvent::Restored {
                 agent: Arc::clone(&here.scope.agent.name),
                 shard: here.scope.shard,
@@ -255,25 +329,36 @@ impl Replica {
     }
 
     /// Called before the end of a peer's answer is handled.
-    pub(super) fn handle_tip(&mut self, here: Here<'_>, from: u32) {
+    pub(super) fn handle_tip(&mut self, here: Here<'_>, from: u32, wishes: &mut Wishes) {
         if { &self.snapshots.receives }
             .as_ref()
             .is_some_and(|it| it.from == from)
         {
             self.end_answer(here);
+            // The log lacks nothing, so it would not ask for the rest.
+            if self.stopped().is_some() && self.consensus().is_some_and(|log| !log.is_behind()) {
+                self.fetch_more(here, wishes);
+            }
+        }
+    }
+
+    /// Requests the next chunks of the snapshot that is being received.
+    pub(super) fn fetch_more(&self, here: Here<'_>, wishes: &mut Wishes) {
+        if let Some(receiving) = &self.snapshots.receives {
+            let fetch = ToReplica::Fetch(receiving.slot, receiving.bytes.len() as u64);
+            send(here, receiving.from, &fetch, wishes);
         }
     }
 
     /// Asks a peer for the slots from `first` on, unless a snapshot is on its way.
     pub(super) fn learn(&mut self, here: Here<'_>, to: u32, first: u64, wishes: &mut Wishes) {
-        let (snapshots, next) = (&mut self.snapshots, self.next);
-        snapshots.receives.take_if(|it| it.slot <= next);
+        let (useful, snapshots) = (self.first_useful_snapshot(), &mut self.snapshots);
+        snapshots.receives.take_if(|it| it.slot < useful);
         if snapshots.is_installing() {
             snapshots.unanswered = Some(to);
         } else if let Some(it) = &snapshots.receives {
             snapshots.unanswered = Some(to).filter(|to| *to != it.from);
-            let fetch = ToReplica::Fetch(it.slot, it.bytes.len() as u64);
-            send(here, it.from, &fetch, wishes);
+            self.fetch_more(here, wishes);
         } else {
             snapshots.unanswered = None;
             send(
@@ -286,14 +371,25 @@ impl Replica {
     }
 
     /// Writes a piece of the snapshot for peers, and returns whether it is whole. All get the same one, or
-    /// each would make the others begin again.
-    fn write_for_peers(&mut self, here: Here<'_>) -> bool {
+    /// each would make the others begin again. Returns `None` if this replica can write none.
+    fn write_for_peers(&mut self, here: Here<'_>, wishes: &mut Wishes) -> Option<bool> {
+        if self.stopped().is_some() {
+            self.snapshots.stop_sending();
+            return None;
+        }
         let first = self.consensus().map_or(0, |it| it.log().first());
         let known = self.snapshots.sends.take();
         let known = known.filter(|(slot, _)| *slot >= first);
         let sends = known.unwrap_or_else(|| (self.next, self.snapshot()));
         let (_, snapshot) = self.snapshots.sends.insert(sends);
-        snapshot.write(here.piece).is_some()
+        let is_whole = here
+            .scope
+            .call("snapshot", || snapshot.write(here.piece).is_some());
+        if is_whole.is_none() {
+            self.snapshots.stop_sending();
+            here.warn(SNAPSHOT_PANICKED, wishes);
+        }
+        is_whole
     }
 
     /// Answers a peer that lacks slots which only a snapshot has, or wants one of a slot from an offset.
@@ -304,9 +400,10 @@ impl Replica {
         wanted: (u64, u64),
         wishes: &mut Wishes,
     ) {
-        match self.write_for_peers(here) {
-            true => self.send_pieces(here, to, wanted, wishes),
-            false => self.await_snapshot(to),
+        match self.write_for_peers(here, wishes) {
+            Some(true) => self.send_pieces(here, to, wanted, wishes),
+            Some(false) => self.await_snapshot(to),
+            None => {}
         }
     }
 
@@ -353,11 +450,12 @@ impl Replica {
         bytes: &[u8],
         wishes: &mut Wishes,
     ) {
+        let useful = self.first_useful_snapshot();
         let (snapshots, Log::Decided(consensus)) = (&mut self.snapshots, &mut self.log) else {
             return;
         };
         consensus.handle_snapshot_part(here.now, snapshots.unanswered.unwrap_or(from));
-        if slot <= self.next || snapshots.is_installing() {
+        if slot < useful || snapshots.is_installing() {
             return;
         }
         if consensus.is_candidate() {
@@ -386,7 +484,12 @@ impl Replica {
         let Some(whole) = receives.take_if(|it| it.bytes.len() as u64 >= it.length) else {
             return;
         };
-        let Some(received) = Restoring::begin(here, &whole.bytes) else {
+        let Some(received) = here
+            .scope
+            .call("restore", || Restoring::begin(here, &whole.bytes))
+            .flatten()
+        else {
+            here.warn(UNREADABLE, wishes);
             return self.end_answer(here);
         };
         if self.is_stored {

@@ -195,8 +195,10 @@ impl Flawed {
                 | Item::Leads(..)
                 | Item::Follows(_)
                 | Item::Elects(..)
+                | Item::Stranded { .. }
                 | Item::Table(..)
                 | Item::Holds(..)
+                | Item::Format(_)
                 | Item::Done(..)) => item.write(&mut out),
             }
         }
@@ -213,7 +215,14 @@ impl Flawed {
                         *entry = self.alter_part(part);
                         return Some(parcel);
                     }
-                    Entry::Took(..) | Entry::Settings(..) | Entry::Gave(..) => return None,
+                    Entry::Took(..)
+                    | Entry::Settings(..)
+                    | Entry::Gave(..)
+                    | Entry::Format(_)
+                    | Entry::Probe(_)
+                    | Entry::Confirmation(_) => {
+                        return None;
+                    }
                 };
                 if self.has(Flaw::GapAdmitted) {
                     letter.after = 0;
@@ -307,9 +316,10 @@ impl Flawed {
                         at,
                         after,
                         port,
-                        sender: Address(Origin::Agent(from, answers.clone())),
+                        sender: Address::new(Origin::Agent(from, answers.clone())),
                         body,
                         more: (0, &[]),
+                        wants_mail: false,
                     })
                     .write(&mut entry);
                     let content = Content::Letter(entry);
@@ -331,6 +341,7 @@ fn drop_mail(state: &mut State) {
 
 impl Protocol for Flawed {
     const WORD: &'static str = Agents::WORD;
+    const VERSION: u32 = Agents::VERSION;
     const BYTES: bool = true;
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = Agents::VOLUMES;
@@ -469,15 +480,20 @@ impl Protocol for Flawed {
                 }
             }
             Some(Flaw::AllSend) => self.send_all(),
-            Some(Flaw::AnyOrder) => {
-                let clients = self.agents.gateway.clients.values_mut();
-                clients.for_each(|client| client.replies.clear());
-            }
             _ => {}
         }
         self.spoil_change(cx);
         self.agents.flush(cx);
         self.lead();
+        if self.has(Flaw::AnyOrder) {
+            let mut replies = Vec::new();
+            for (conn, client) in &mut self.agents.gateway.clients {
+                while let Some((request, reply)) = client.pipeline.inject_reordering_bug() {
+                    replies.push((*conn, request, reply));
+                }
+            }
+            self.agents.reply(cx, replies);
+        }
         if self.has(Flaw::StoredEarly) {
             let journal = &mut self.agents.journal;
             for (owner, count) in journal.stored(journal.end()).0 {
@@ -490,10 +506,6 @@ impl Protocol for Flawed {
             }
             self.agents.flush(cx);
         }
-    }
-
-    fn is_full(&self) -> bool {
-        self.agents.is_full()
     }
 
     fn owes(&self, client: Conn) -> bool {

@@ -3,7 +3,8 @@
 use super::{Agents, Cx};
 use crate::composition::{AgentSpec, Composition};
 use crate::event::AgentsEvent;
-use crate::gateway::Reply;
+use crate::format::Format;
+use crate::reply::Reply;
 use crate::spec_text::{escape, unescape};
 use crate::table::{Table, put, servers};
 use crate::trace;
@@ -17,12 +18,14 @@ use chatroom_machine::Conn;
 const MAX_TABLE: usize = 4 << 20;
 /// How many mistakes or groups an answer names at most.
 const MAX_NAMED: usize = 20;
+/// Begins the line that lets the lost groups of an agent begin again.
+const RESET: &str = "reset ";
 
 /// A command of an operator. Answers are one line, with a tab between its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order<'a> {
-    /// `@grid want WHAT`: adds `agent SETTINGS` or `zone SERVER NAME` to what this client wants, until its
-    /// next `plan` or `apply`. No answer.
+    /// `@grid want WHAT`: adds `agent SETTINGS`, `zone SERVER NAME` or `reset AGENT` to what this client
+    /// wants, until its next `plan` or `apply`. No answer.
     Want(&'a str),
     /// `@grid plan`: answers `plan VERSION` and the steps from that version of the table to what the
     /// client wants.
@@ -133,6 +136,10 @@ impl Agents {
             let Some(group) = self.directory.find_group(id) else {
                 continue;
             };
+            if let Some(loss) = self.loss_of(group) {
+                answer += &format!("\t{loss}");
+                continue;
+            }
             let name = self.directory.name_of(group);
             let down: Vec<_> = self
                 .directory
@@ -162,7 +169,7 @@ impl Agents {
                 "the description of the agents has more than {MAX_TABLE} bytes"
             ));
         }
-        for line in lines.lines() {
+        for line in lines.lines().filter(|line| !line.starts_with(RESET)) {
             if let Some(spec) = line.strip_prefix("agent ") {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
                 continue;
@@ -177,7 +184,7 @@ impl Agents {
             let Some((zone, name)) = zone else {
                 let (line, last) = (crate::agent::echo(line.as_bytes()), self.peers.len() - 1);
                 return Err(format!(
-                    "{line}: expected agent SETTINGS, or zone SERVER NAME for a server up to {last}"
+                    "{line}: expected agent SETTINGS, reset AGENT, or zone SERVER NAME for a server up to {last}"
                 ));
             };
             *zone = name;
@@ -189,6 +196,44 @@ impl Agents {
         }
         self.add_zones(&mut goal.zones);
         Ok(goal)
+    }
+
+    /// Replaces the lost groups of the named agents by empty ones, in the version that begins a change.
+    fn reset_lost(&self, next: &mut Table, names: &[&str]) -> Result<(), String> {
+        let directory = &self.directory;
+        let lost = || {
+            self.lost_groups()
+                .filter(|group| !directory.group(*group).is_spare)
+        };
+        for name in names {
+            if !lost().any(|group| directory.listed(group).spec.name == *name) {
+                let name = crate::agent::echo(name.as_bytes());
+                return Err(format!(
+                    "{name} can't be reset: expected an agent that has lost its state, with all its servers up"
+                ));
+            }
+            if self.format == Format::V0 {
+                return Err(format!(
+                    "{name} can't be reset until all servers run this release"
+                ));
+            }
+        }
+        for group in lost() {
+            let listed = directory.listed(group);
+            let (spec, is_moving) = (&listed.spec, !listed.owners.is_empty());
+            let is_named = names.contains(&&*spec.name);
+            // That would never end, and nobody could tell afterwards which buckets were lost.
+            let begins_to_move = !is_moving
+                && next
+                    .wanted()
+                    .any(|wanted| wanted.name == spec.name && wanted.shards != spec.shards);
+            if is_named && !is_moving {
+                next.reset(directory.group(group).id);
+            } else if is_named || begins_to_move {
+                return Err(self.describe_loss(group));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the version of the table with which the change begins that a client wants.
@@ -205,6 +250,12 @@ impl Agents {
             return rejected(format!(
                 "server {id} stores nothing, so the agents can't change: give it --state"
             ));
+        } else if let Some(loss) = self
+            .directory
+            .register_group()
+            .and_then(|group| self.loss_of(group))
+        {
+            return rejected(loss);
         } else if !self.runs_agents() {
             return Err((
                 ErrorCode::Unavailable,
@@ -213,7 +264,7 @@ impl Agents {
         }
         let goal = self.goal(&lines).map_err(|why| (ErrorCode::Invalid, why))?;
         let count = self.peers.len() as u32;
-        let next = self
+        let mut next = self
             .directory
             .table
             .prepare(&goal, count)
@@ -221,6 +272,13 @@ impl Agents {
                 let mistakes = mistakes.iter().take(MAX_NAMED).map(ToString::to_string);
                 (ErrorCode::Invalid, mistakes.collect::<Vec<_>>().join("\t"))
             })?;
+        let resets: Vec<_> = lines
+            .lines()
+            .filter_map(|line| line.strip_prefix(RESET))
+            .collect();
+        if let Err(why) = self.reset_lost(&mut next, &resets) {
+            return rejected(why);
+        }
         for (id, hello) in self.hellos() {
             if let Some(it) = goal
                 .agents

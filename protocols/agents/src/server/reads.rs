@@ -21,7 +21,7 @@ impl Agents {
     ) -> Option<()> {
         let directory = Arc::clone(&self.directory);
         let agent = &directory.agents[agent];
-        if (agent.kind.changes)(message) {
+        if !agent.kind.is_read(&agent.name, message) {
             return None;
         }
         let group = self.group_of(Party::Agent(place))?;

@@ -30,8 +30,15 @@ impl Agents {
         };
         let lacking: BTreeSet<_> = self.lacking().map(|(name, _)| name).collect();
         let lacking: Vec<_> = lacking.into_iter().take(MAX_NAMES).collect();
+        let lost = self.lost_groups().take(MAX_NAMES);
+        let lost: Vec<_> = lost.map(|group| self.directory.name_of(group)).collect();
+        let lost = if lost.is_empty() {
+            String::new()
+        } else {
+            format!(" lost=[{}]", lost.join(","))
+        };
         format!(
-            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]",
+            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}",
             self.directory.names().count(),
             self.directory.table.version,
             names(true),

@@ -114,7 +114,7 @@ impl Agents {
         let mut parcels = Vec::new();
         for place in self.gateway.places() {
             if concerns(self, Party::Agent(place)) {
-                self.gateway.send_all(place, &mut parcels);
+                self.gateway.send_all(now, place, &mut parcels);
             }
         }
         self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
@@ -128,7 +128,7 @@ impl Agents {
                 .filter(|it| concerns(self, *it))
                 .collect();
             if let Some(replica) = &mut self.replicas[group] {
-                replica.send_again(now, |party| parties.contains(&party));
+                replica.send_again(|party| parties.contains(&party));
                 self.dirty.insert(group);
             }
         }

@@ -3,17 +3,19 @@
 //! Servers pass each decided version on to all peers that lack it, and store it. So everything but changes
 //! goes on while the table's own replicas are away.
 
+use super::losses::{DiskHistory, Losses};
 use super::{Agents, Cx, DISK, LOG, TABLE_RECORD};
 use crate::agent::{Agent, Place};
 use crate::codec::{PIECE, Read, Write};
 use crate::directory::Directory;
 use crate::event::AgentsEvent;
 use crate::frame::{Hello, Item};
-use crate::gateway::Reply;
 use crate::journal::{Owner, Recovered, ToStore};
 use crate::keys::{GroupId, hash, mix};
 use crate::replica::{Here, Replica, Wishes};
-use crate::table::{Register, Table, put};
+use crate::reply::Reply;
+use crate::state::Stop;
+use crate::table::{REPLACEMENT, Register, Table, put, register_disk};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -34,9 +36,13 @@ pub(super) struct Versions {
     /// Whether this server has had the latest version since its disk was empty. An older one could have it
     /// begin a group again that has moved on.
     is_confirmed: bool,
-    /// The server's own request to the table's agent that is unanswered, and the version that an answer
-    /// named.
+    pub(super) disk: DiskHistory,
+    pub(super) losses: Losses,
+    /// The server's proposal to the table's agent, until it is answered.
     request: Option<u64>,
+    /// The request that registers its disk, until it is answered.
+    registration: Option<u64>,
+    /// The version that the answer to the registration named.
     latest: Option<u64>,
     /// How many messages the table's agent had handled when it was last looked at.
     handled: u64,
@@ -61,14 +67,21 @@ impl Agents {
         self.versions.is_confirmed || self.is_ephemeral || !self.file.has_table
     }
 
+    /// Returns whether the table's agent has begun again without the table that this server was taught.
+    pub(super) fn has_empty_register(&self) -> bool {
+        self.versions.latest == Some(0) && !self.runs_agents()
+    }
+
     /// Begins with what was recovered.
     pub(super) fn recover(&mut self, cx: &mut Cx<'_>) {
+        (self.format, self.journal.format) = (self.recovery.format, self.recovery.format);
         let mut recovered = core::mem::take(&mut self.recovery).groups;
         recovered.retain(|_, it| it.is_whole);
         if let Some(disk) = recovered.remove(&DISK) {
             let mut from = &*disk.snapshot;
             self.disk = from.number().unwrap_or_default();
             self.versions.is_confirmed = from.flag().unwrap_or_default();
+            self.versions.disk = DiskHistory::read(&mut from).unwrap_or_default();
             self.journal.keep(DISK, &disk);
         }
         if let Some(stored) = recovered.remove(&TABLE_RECORD) {
@@ -90,6 +103,7 @@ impl Agents {
             self.disk = self.incarnation;
             self.disk_storing = Some(self.store_own(cx, DISK));
         }
+        self.negotiate_format(cx);
         self.create_replicas(cx, &mut recovered);
         // With a table, these are what is left of replicas that it has deleted.
         if !recovered.is_empty() && self.directory.table.version == 0 {
@@ -107,6 +121,7 @@ impl Agents {
         if what == DISK {
             bytes.number(self.disk);
             bytes.push(self.versions.is_confirmed.into());
+            self.versions.disk.write(&mut bytes);
         } else {
             bytes.clone_from(&self.versions.bytes);
         }
@@ -123,7 +138,9 @@ impl Agents {
         let directory = Arc::clone(&self.directory);
         for group in 0..directory.groups.len() {
             let owner = owner(&directory, group, self.id);
-            let Some(owner) = owner.filter(|_| self.replicas[group].is_none()) else {
+            let Some(owner) = owner
+                .filter(|owner| self.replicas[group].is_none() && !self.parked.contains_key(owner))
+            else {
                 continue;
             };
             let (here, is_stored) = (self.here(cx, &directory, group), self.is_stored(group));
@@ -137,25 +154,43 @@ impl Agents {
                 continue;
             }
             let mut replica = Replica::new(here, is_stored, self.times.patience(PAUSE));
-            self.owners.insert(owner, group);
             if let Some(found) = &found {
                 self.journal.keep(owner, found);
-                let records: Vec<_> = found.records.iter().map(|(_, it)| &**it).collect();
-                if !replica.recover(here, &found.snapshot, &records) {
-                    let agent = here.scope.agent;
+            }
+            let is_valid = match &found {
+                _ if here.scope.agent.is_suspended => Err(Stop::Suspended),
+                Some(found) => {
+                    let records: Vec<_> =
+                        found.records.iter().map(|(_, record)| &**record).collect();
+                    replica.recover(here, &found.snapshot, &records)
+                }
+                None => Ok(true),
+            };
+            match is_valid {
+                Ok(true) => {}
+                Ok(false) => {
+                    let (name, kind) = (&here.scope.agent.name, here.scope.agent.kind.name);
                     return self.refusal.refuse(format!(
-                        "the stored state of the agent {} can't be read by its type {}: start the \
-                         program that wrote it",
-                        agent.name, agent.kind.name
+                        "the stored state of the agent {name} can't be read by its type {kind}: start the \
+                         program that wrote it, or go on without the agent with --suspend-agent {name}"
                     ));
                 }
-            } else if is_stored {
+                Err(reason) => {
+                    self.park(cx, here.scope, owner, reason, found);
+                    continue;
+                }
+            }
+            self.owners.insert(owner, group);
+            if is_stored && found.is_none() {
                 // Without its first checkpoint no record counts, so that can't wait.
                 let (piece, mut wishes) = (usize::MAX, Wishes::default());
                 replica.checkpoint(Here { piece, ..here }, &mut wishes);
                 for (_, what) in wishes.records {
                     self.store(cx, group, what);
                 }
+            }
+            if is_stored && self.versions.disk.may_have_lost(here.scope.group, self.id) {
+                replica.forbid_beginning(here.now);
             }
             self.replicas[group] = Some(replica);
             if !is_stored || self.disk_storing.is_none() {
@@ -187,7 +222,7 @@ impl Agents {
         let count = directory.groups.len();
         let replicas = core::mem::replace(&mut self.replicas, (0..count).map(|_| None).collect());
         let routes = core::mem::replace(&mut self.routes, alloc::vec![None; count]);
-        let mut deleted = Vec::new();
+        let mut deleted = self.delete_parked();
         self.owners.clear();
         for (was, (replica, route)) in replicas.into_iter().zip(routes).enumerate() {
             let group = directory.find_group(before.group(was).id);
@@ -222,6 +257,7 @@ impl Agents {
         self.versions.bytes = table.to_bytes();
         self.versions.sum = hash(&self.versions.bytes);
         self.versions.done.clear();
+        self.versions.losses.stranded.clear();
         (self.versions.storing, self.versions.has_news) = (None, true);
         self.peers.iter_mut().for_each(|peer| peer.done.clear());
         // Those that go on are announced again.
@@ -264,9 +300,8 @@ impl Agents {
         self.create_replicas(cx, &mut BTreeMap::new());
         for peer in 0..self.peers.len() as u32 {
             self.teach(cx, peer);
-            self.greet(cx, peer);
+            self.greet_again(cx, peer);
             self.pair_all(peer);
-            self.announce_all(cx, peer);
         }
         self.send_again(cx.now(), |_, _| true);
     }
@@ -306,13 +341,23 @@ impl Agents {
         }
     }
 
+    /// Sends another hello within a session, and repeats the announcements that it makes the peer forget.
+    pub(super) fn greet_again(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        self.greet(cx, peer);
+        self.announce_all(cx, peer);
+    }
+
     /// Handles what a peer says of itself.
     pub(super) fn meet(&mut self, cx: &mut Cx<'_>, peer: u32, hello: Hello) {
         let version = self.directory.table.version;
         if hello.version == version && hello.sum != self.versions.sum {
             cx.emit(AgentsEvent::Differs { peer });
         }
+        if self.peers[peer as usize].hello.is_none() {
+            self.recall_earlier_disk(cx, peer, &hello);
+        }
         self.peers[peer as usize].hello = Some(hello);
+        self.announce_format(cx, peer);
         // The peer announces them again after each hello.
         self.peers[peer as usize].leading.clear();
         self.peers[peer as usize].electing.clear();
@@ -320,6 +365,7 @@ impl Agents {
         self.teach(cx, peer);
         self.pair_all(peer);
         self.announce_all(cx, peer);
+        self.announce_all_stranded(cx, peer);
         let done: Vec<_> = self.versions.done.iter().copied().collect();
         self.report(cx, peer, &done);
         self.send_again(cx.now(), |agents, party| {
@@ -434,13 +480,18 @@ impl Agents {
     /// Returns the groups for which the next version waits, each with its voters that are not done.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = (GroupId, Vec<u32>)> {
         self.directory.table.awaited().filter_map(|group| {
-            let missing = group
-                .voters
-                .iter()
-                .copied()
-                .filter(|id| !self.done_at(*id).contains(&group.id));
+            let missing = group.voters.iter().copied().filter(|id| {
+                !self.done_at(*id).contains(&group.id) || group.is_missing_from_chain(*id, self)
+            });
             let missing: Vec<_> = missing.collect();
-            (2 * missing.len() >= group.voters.len()).then_some((group.id, missing))
+            // Nothing moves to a new chain before it has all its disks.
+            let needs_all = group.is_spare && group.chain.is_some();
+            let tolerated = if needs_all {
+                0
+            } else {
+                (group.voters.len() - 1) / 2
+            };
+            (missing.len() > tolerated).then_some((group.id, missing))
         })
     }
 
@@ -468,35 +519,57 @@ impl Agents {
             Register::restore(&snapshot).and_then(|it| self.install(cx, &it.table));
         }
         for (request, reply) in core::mem::take(&mut self.gateway.own) {
-            if self.versions.request.take_if(|it| *it == request).is_none() {
-                continue;
-            }
-            self.versions.has_news |= matches!(reply, Reply::Error(..));
-            if let Reply::Text(Some(text)) = reply {
-                let version = text.rsplit(|byte| *byte == b' ').next().unwrap_or_default();
-                let version = String::from_utf8_lossy(version).parse().ok();
-                self.versions.latest = self.versions.latest.or(version);
-                self.versions.has_news |= version.is_some();
+            let versions = &mut self.versions;
+            if versions.request.take_if(|own| *own == request).is_some() {
+                // After `outdated`, the news is the version that came between.
+                versions.has_news |=
+                    !matches!(&reply, Reply::Text(Some(text)) if **text == *b"outdated");
+            } else if versions
+                .registration
+                .take_if(|own| *own == request)
+                .is_some()
+            {
+                versions.has_news = true;
+                if let Reply::Text(Some(text)) = reply {
+                    let text = String::from_utf8_lossy(&text);
+                    versions.latest = text.rsplit(' ').next().and_then(|word| word.parse().ok());
+                    versions.disk.is_replacement |=
+                        !versions.is_confirmed && text.starts_with(REPLACEMENT);
+                }
             }
         }
         if core::mem::take(&mut self.versions.has_news) {
             self.confirm(cx);
             self.advance(cx);
+            // Its index may have changed with the table.
+            if let Some(group) = self.directory.register_group() {
+                self.announce_stranded(cx, group);
+            }
+            self.log_losses(cx);
         }
     }
 
-    /// Finds out whether this server has the latest version, if it never had.
+    /// Registers this server's disk, and begins to run agents once it has the version that the answer names.
     fn confirm(&mut self, cx: &mut Cx<'_>) {
-        let version = self.directory.table.version;
-        if self.runs_agents() || version == 0 {
+        let (version, disk) = (self.directory.table.version, self.durable_disk());
+        if self.versions.disk.is_registered || version == 0 || disk == 0 {
             return;
         }
-        if self.versions.latest.is_some_and(|latest| latest <= version) {
-            self.versions.is_confirmed = true;
-            self.store_own(cx, DISK);
-            self.arrange(cx);
-        } else if self.versions.latest.is_none() && self.versions.request.is_none() {
-            self.versions.request = self.ask_table(cx, None, [Vec::new()].into());
+        match self.versions.latest {
+            Some(latest) if (1..=version).contains(&latest) => {
+                let was_confirmed = core::mem::replace(&mut self.versions.is_confirmed, true);
+                self.versions.disk.is_registered = true;
+                self.versions.disk.first_version = version;
+                self.store_own(cx, DISK);
+                if !was_confirmed {
+                    self.arrange(cx);
+                }
+            }
+            None if self.versions.registration.is_none() => {
+                let message = register_disk(self.id, disk);
+                self.versions.registration = self.ask_table(cx, None, [message].into());
+            }
+            Some(_) | None => {}
         }
     }
 
@@ -510,8 +583,13 @@ impl Agents {
         let next = if table.version == 0 {
             let mut goal = self.file.clone();
             self.add_zones(&mut goal.zones);
+            // A peer that has yet to dial may have a table that all its voters have lost.
+            let dialling = self.times.dial + self.times.backoff_max;
+            let is_early = !self.is_ephemeral && cx.now().since(self.started) < dialling;
             // Zones that the surroundings report are only known of servers that are up.
-            if !self.file.own_zone.is_empty() && self.hellos().count() + 1 < self.peers.len() {
+            if (is_early || !self.file.own_zone.is_empty())
+                && self.hellos().count() + 1 < self.peers.len()
+            {
                 return;
             }
             if let Some(mistake) = goal.mistakes(self.peers.len() as u32).first() {

@@ -144,7 +144,7 @@ impl State {
     }
 
     /// Gives away the next buckets that belong elsewhere, once the last ones have arrived.
-    pub(super) fn give(&mut self, scope: Scope<'_>) {
+    pub(super) fn give(&mut self, scope: Scope<'_>, effects: &mut Effects) {
         if !self.moves.leaving.is_empty() {
             return;
         }
@@ -154,7 +154,9 @@ impl State {
         let (used, unused): (Vec<_>, Vec<_>) =
             misplaced.partition(|(id, _)| self.buckets.contains_key(id));
         for (id, to) in used.into_iter().take(AT_ONCE).chain(unused) {
-            let bytes = self.pack(id).map_or_else(Vec::new, |it| it.to_bytes());
+            let bytes = self
+                .pack(id, effects)
+                .map_or_else(Vec::new, |it| it.to_bytes());
             let (version, sum) = (self.orders.version, hash(&bytes));
             let count = self.moves.count(id) + 1;
             self.moves.last.insert(id, (count, false));
@@ -170,7 +172,10 @@ impl State {
         }
     }
 
-    fn pack(&mut self, id: u16) -> Option<Packed> {
+    fn pack(&mut self, id: u16, effects: &mut Effects) -> Option<Packed> {
+        if self.buckets.contains_key(&id) {
+            self.hold_bucket(id, effects);
+        }
         let bucket = self.buckets.remove(&id)?;
         self.waiting -= bucket.waiting();
         let mut timers = Vec::new();
@@ -180,6 +185,7 @@ impl State {
             }
             *of != id
         });
+        self.recount_backlog();
         Some(Packed {
             kind: (*self.settings.kind).into(),
             now: self.now.wrapping_add(bucket.offset),
@@ -246,11 +252,16 @@ impl State {
         bucket.offset = now.wrapping_sub(self.now);
         for (left, message) in timers {
             self.timers_set += 1;
-            self.timers
-                .insert((self.now + left, self.timers_set), (id, message));
+            self.timers.insert(
+                (self.now.saturating_add(left), self.timers_set),
+                (id, message),
+            );
         }
         self.waiting += bucket.waiting();
         self.buckets.insert(id, bucket);
+        self.note_expiry(id);
+        self.rehash_arrival(id);
+        self.recount_backlog();
         Some(())
     }
 }

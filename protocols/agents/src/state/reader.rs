@@ -40,6 +40,7 @@ impl Reader {
     /// Reads all that is left.
     pub(crate) fn finish(mut self, snapshot: &[u8]) -> Option<State> {
         while !self.read(snapshot, usize::MAX)? {}
+        self.state.find_next_expiry();
         Some(self.state)
     }
 }

@@ -8,8 +8,8 @@
 //! of them was a member before, which stops the earlier chain, and reports all that this may have decided
 //! (Lamport, Malkhi and Zhou, "Vertical Paxos and Primary-Backup Replication", 2009).
 //!
-//! A replica joins in three steps: it catches up, it is needed for each decision, and once it has stored one
-//! of these with all before, it is complete.
+//! A chain begins with all its voters. Later a replica joins in three steps: it catches up, it is needed for
+//! each decision, and once it has stored one of these with all before, it is complete.
 
 use super::{Group, Table};
 use crate::codec::{Read, Write};
@@ -71,8 +71,14 @@ impl Chain {
             })
         };
         if self.members.is_empty() {
-            // Nothing was decided yet.
-            return Vec::from_iter(group.voters.iter().find_map(|it| member(it, true)));
+            // Nothing was decided yet, so all are complete. With fewer, the first values would be on fewer
+            // disks than the operator asked for.
+            let all: Option<_> = group
+                .voters
+                .iter()
+                .map(|server| member(server, true))
+                .collect();
+            return all.unwrap_or_default();
         }
         let mut members = self.members.clone();
         members.retain(|it| servers.disk(it.server) == Some(it.disk));
@@ -133,6 +139,15 @@ impl Group {
     /// which says that it is done with a change.
     pub(crate) const fn chain_report(&self) -> u64 {
         !self.id
+    }
+
+    /// Returns whether it is a chain in which a server, with its current disk, is no complete member.
+    pub(crate) fn is_missing_from_chain(&self, server: u32, servers: &impl Servers) -> bool {
+        let has_all =
+            |member: &Member| member.is_complete && servers.disk(server) == Some(member.disk);
+        self.chain
+            .as_ref()
+            .is_some_and(|chain| !chain.member(server).is_some_and(has_all))
     }
 
     /// Returns whether it is a chain whose complete members are not its voters.

@@ -1,6 +1,6 @@
 //! From one version of the table to the next.
 
-use super::{Group, Listed, Seat, Stage, Table, own_spec, place};
+use super::{Group, GroupId, Listed, Seat, Stage, Table, own_spec, place};
 use crate::composition::{AgentSpec, Composition, Mistake};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -217,6 +217,31 @@ impl Table {
         match mistakes.is_empty() {
             true => Ok(next),
             false => Err(mistakes),
+        }
+    }
+
+    /// Replaces a group by an empty one, in a version that was just [prepared](Self::prepare). The buckets of
+    /// its agent must not be moving.
+    pub(crate) fn reset(&mut self, id: GroupId) {
+        // Tells the new group that clients may hold ids of an earlier history.
+        self.removed.insert(id);
+        for agent in &mut self.agents {
+            let Some(shard) = agent.groups.iter().position(|group| group.id == id) else {
+                continue;
+            };
+            // A shard's buckets need not be a range, so its leader claims them in its log.
+            let buckets = 0..u16::from(agent.spec.shards.is_none());
+            let voters = agent.groups[shard].voters.clone();
+            agent.groups[shard] = Group {
+                is_spare: false,
+                ..Group::new(
+                    (agent.id, &agent.spec),
+                    shard,
+                    voters,
+                    buckets,
+                    self.version,
+                )
+            };
         }
     }
 

@@ -134,6 +134,16 @@ impl Table {
                 "finish what remains of the last change, as far as it is still wanted".into(),
             );
         }
+        let groups = self.agents.iter().flat_map(|agent| &agent.groups);
+        let kept: BTreeSet<_> = groups.map(|group| group.id).collect();
+        for agent in &before.agents {
+            for (shard, group) in agent.groups.iter().enumerate() {
+                if !group.is_spare && !kept.contains(&group.id) {
+                    let (name, voters) = (agent.name_of(shard), servers(group.voters.clone()));
+                    steps.push(format!("reset {name}, which has lost its state: it begins empty; waits for {voters}"));
+                }
+            }
+        }
         for (name, agent) in listed.into_iter().filter(|(name, _)| *name != TABLE) {
             let bytes = amount(agent.groups.iter().map(|it| size(it.id)).sum());
             steps.push(format!("delete {name} with its state, {bytes}"));

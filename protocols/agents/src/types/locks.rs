@@ -1,37 +1,80 @@
-//! Locks that end by themselves.
+//! Locks that expire.
 
 use crate::agent::{Agent, Key, Turn};
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
 /// Locks with leases: `lock NAME MILLISECONDS` is answered with `token N`, or `held` while somebody else
-/// has the lock; `unlock NAME N` with `ok` or `stale`.
+/// has the lock; `unlock NAME N` with `ok` or `stale`. An expired lock takes no room.
 ///
-/// Tokens increase. Whoever uses what the lock protects passes the token on, so that this can refuse those
-/// whose lease ended long ago.
+/// The tokens of a lock increase. Whoever uses what the lock protects passes the token on, so that this can
+/// refuse those whose lease ended long ago. An agent that may have lost an earlier state counts its tokens
+/// from the time of day, so they need 64 bits.
 #[derive(Clone, Debug, Default, Hash)]
-pub struct Locks(BTreeMap<String, (u64, Duration)>);
+pub struct Locks {
+    held: BTreeMap<Arc<str>, Lease>,
+    by_expiry: BTreeSet<(Duration, Arc<str>)>,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct Lease {
+    token: u64,
+    expiry: Duration,
+}
+
+impl Locks {
+    pub(crate) fn next_expiry(&self) -> Option<Duration> {
+        self.by_expiry.first().map(|(expiry, _)| *expiry)
+    }
+
+    pub(crate) fn expire(&mut self, now: Duration) {
+        while self.next_expiry().is_some_and(|expiry| expiry <= now)
+            && let Some((_, name)) = self.by_expiry.pop_first()
+        {
+            self.held.remove(&name);
+        }
+    }
+
+    fn insert(&mut self, name: Arc<str>, lease: Lease) {
+        self.by_expiry.insert((lease.expiry, Arc::clone(&name)));
+        self.held.insert(name, lease);
+    }
+
+    fn remove(&mut self, name: &str) {
+        if let Some((name, lease)) = self.held.remove_entry(name) {
+            self.by_expiry.remove(&(lease.expiry, name));
+        }
+    }
+}
 
 impl Agent for Locks {
     const MESSAGES: &'static [&'static str] = &["lock NAME 1..2000", "unlock NAME REPLY"];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+        self.expire(turn.now());
         let text = String::from_utf8_lossy(message);
-        let words: Vec<_> = text.split(' ').collect();
-        let held = words.get(1).and_then(|name| self.0.get(*name));
-        let held = held.filter(|(_, end)| *end > turn.now());
-        match (&*words, held, words.get(2).and_then(|it| it.parse().ok())) {
+        let words: Vec<_> = text.splitn(4, ' ').collect();
+        let held = words.get(1).and_then(|name| self.held.get(*name));
+        match (
+            &*words,
+            held,
+            words.get(2).and_then(|word| word.parse().ok()),
+        ) {
             (["lock", _, _], Some(_), Some(_)) => turn.reply("held"),
-            (["lock", name, _], None, Some(time)) => {
-                let lease = (turn.index(), turn.now() + Duration::from_millis(time));
-                self.0.insert(name.to_string(), lease);
-                turn.reply(format!("token {}", lease.0));
+            (["lock", name, _], None, Some(millis)) => {
+                let token = turn.first_id() + turn.index();
+                if millis > 0 {
+                    let expiry = turn.now() + Duration::from_millis(millis);
+                    self.insert((*name).into(), Lease { token, expiry });
+                }
+                turn.reply(format!("token {token}"));
             }
-            (["unlock", name, token], Some((held, _)), _) if *token == held.to_string() => {
-                self.0.remove(*name);
+            (["unlock", name, token], Some(lease), _) if *token == lease.token.to_string() => {
+                self.remove(name);
                 turn.reply("ok");
             }
             (["unlock", _, _], ..) => turn.reply("stale"),
@@ -40,22 +83,72 @@ impl Agent for Locks {
     }
 
     fn snapshot(&self, out: &mut Vec<u8>) {
-        for (name, (token, end)) in &self.0 {
-            out.extend(format!("{name} {token} {}\n", end.as_micros()).bytes());
+        for (name, Lease { token, expiry }) in &self.held {
+            out.extend(format!("{name} {token} {}\n", expiry.as_micros()).bytes());
         }
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
-        let line = |line: &str| {
-            let [name, token, end] = Vec::from_iter(line.split(' ')).try_into().ok()?;
-            let end = Duration::from_micros(end.parse().ok()?);
-            Some((name.to_string(), (token.parse().ok()?, end)))
-        };
-        let lines = core::str::from_utf8(snapshot).ok()?.lines();
-        Some(Self(lines.map(line).collect::<Option<_>>()?))
+        let (mut locks, mut unread) = (Self::default(), str::from_utf8(snapshot).ok()?);
+        while !unread.is_empty() {
+            // Not line by line: a name has no spaces, but may have newlines.
+            let (name, rest) = unread.split_once(' ')?;
+            let (token, rest) = rest.split_once(' ')?;
+            let (expiry, rest) = rest.split_once('\n')?;
+            let (token, expiry) = (
+                token.parse().ok()?,
+                Duration::from_micros(expiry.parse().ok()?),
+            );
+            locks.insert(name.into(), Lease { token, expiry });
+            unread = rest;
+        }
+        Some(locks)
     }
 
     fn key(message: &[u8]) -> Key<'_> {
-        Key::One(message.split(|it| *it == b' ').nth(1).unwrap_or_default())
+        Key::One(
+            message
+                .split(|byte| *byte == b' ')
+                .nth(1)
+                .unwrap_or_default(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::Alone;
+
+    #[test]
+    fn any_name_and_duration_survive_a_snapshot() {
+        let names = ["", "\n", "a\nb", "a\r\n", "\n7", "\0", "é"];
+        let mut locks = Alone::<Locks>::default();
+        locks.wait(Duration::from_millis(5));
+        for name in names {
+            locks.tell("", &format!("lock {name} {}", u64::MAX));
+        }
+        let mut snapshot = Vec::new();
+        locks.agent.snapshot(&mut snapshot);
+        locks.agent = Locks::restore(&snapshot).expect("its own snapshot");
+        locks.wait(Duration::from_millis(1 << 50));
+        for (token, name) in names.iter().enumerate() {
+            assert_eq!(locks.tell("", &format!("unlock {name} {token}")), ["ok"]);
+        }
+        assert_eq!(locks.agent.next_expiry(), None);
+    }
+
+    #[test]
+    fn a_released_lease_does_not_expire_its_successor() {
+        let mut locks = Alone::<Locks>::default();
+        for message in ["lock a 10", "unlock a 0", "lock a 30", "lock b 20"] {
+            locks.ask(message);
+        }
+        locks.wait(Duration::from_millis(20));
+        assert_eq!(locks.ask("lock a 1"), ["held"]);
+        assert_eq!(
+            (locks.agent.held.len(), locks.agent.by_expiry.len()),
+            (1, 1)
+        );
     }
 }

@@ -1,12 +1,14 @@
 //! Agents that every program has.
 
 mod locks;
+mod spelling;
 mod store;
 
 use crate::agent::AgentType;
 use alloc::vec::Vec;
 use chatroom_paxos::OrderedChat;
 pub use locks::Locks;
+pub(crate) use spelling::Respelled;
 pub use store::{Machine, Store};
 
 /// Returns the types that every program knows: `kv`, a [`Store`]; [`locks`](Locks); and `chat`, an
@@ -21,5 +23,6 @@ pub fn types() -> Vec<AgentType> {
             ..AgentType::of::<Machine<OrderedChat>>("chat")
         },
     ]
+    .map(AgentType::built_in)
     .into()
 }

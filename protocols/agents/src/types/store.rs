@@ -1,6 +1,8 @@
 //! Services of the replicated log as agents.
 
 use crate::agent::{Agent, Key, Turn};
+use crate::keys::bucket_of;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_paxos::{KeyValue, Origin, Reply, Request, StateMachine};
@@ -18,6 +20,13 @@ impl<S: StateMachine> Machine<S> {
     pub fn execute(&mut self, index: u64, command: &[u8]) -> String {
         let answer = execute(&mut self.0, index, command);
         answer.unwrap_or_else(|why| ["error ", &*why].concat())
+    }
+
+    /// Snapshots don't have the first id, so every turn sets it.
+    fn set_first_id(&mut self, turn: &Turn<'_>) {
+        if S::ISSUES_IDS {
+            self.0.set_first_id(turn.first_id());
+        }
     }
 }
 
@@ -49,6 +58,7 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
     const MESSAGES: &'static [&'static str] = &[];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+        self.set_first_id(turn);
         let (index, last) = (turn.index(), self.0.timers().next_back());
         if turn.port() == Turn::TIMER {
             self.0.apply_bytes(Origin { index, server: 0 }, message);
@@ -90,8 +100,77 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
 
 /// The key-value store, with the commands of [`KeyValue`]. It can be sharded by its keys, without the
 /// commands that may concern several: `scan`, `txn`, `watch`, and those of leases.
+///
+/// All spellings of a key reach one shard. That holds for this type only: [`key`](Agent::key) returns the key as
+/// it is written, so the clients of a sharded type that wraps a store must spell keys as `scan` prints them.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Store(Machine<KeyValue>);
+
+/// What the migration of keys needs. Keys and values are spelled as `scan` prints them.
+impl Store {
+    /// Returns the pairs that belong to other buckets.
+    pub(crate) fn misplaced(&self, bucket: u16) -> Vec<(String, String)> {
+        let (mut misplaced, mut after) = (Vec::new(), String::new());
+        loop {
+            let page = self.0.0.read(&format!("scan  {after}")).head;
+            // `pairs COUNT of ALL KEY VALUE …`
+            let words = Vec::from_iter(
+                page.strip_prefix("pairs ")
+                    .unwrap_or_default()
+                    .split(' ')
+                    .skip(3),
+            );
+            let (pairs, _) = words.as_chunks();
+            let Some([last, _]) = pairs.last() else {
+                return misplaced;
+            };
+            after = (*last).into();
+            let others = pairs
+                .iter()
+                .filter(|[key, _]| bucket_of(key.as_bytes()) != bucket);
+            misplaced.extend(others.map(|&[key, value]| (key.into(), value.into())));
+        }
+    }
+
+    pub(crate) fn take_misplaced(&mut self, bucket: u16) -> Vec<(String, String)> {
+        let pairs = self.misplaced(bucket);
+        for (key, _) in &pairs {
+            self.apply(&format!("delete {key}"));
+        }
+        pairs
+    }
+
+    /// Stores a pair. Returns `false` if the key has another value, or the store is full.
+    pub(crate) fn adopt(&mut self, key: &str, value: &str) -> bool {
+        let same = if value == "-" { "%2d" } else { value };
+        ["-", same]
+            .iter()
+            .any(|old| self.apply(&format!("cas {key} {old} {value}")))
+    }
+
+    /// Adds 1 to the number at a key, and returns the sum; `None` if the key holds something else.
+    pub(crate) fn increment(&mut self, key: &str) -> Option<u64> {
+        let before = self.0.0.get(key.as_bytes()).unwrap_or(b"0");
+        let sum = str::from_utf8(before)
+            .ok()?
+            .parse::<u64>()
+            .ok()?
+            .checked_add(1)?;
+        self.apply(&format!("put {key} {sum}")).then_some(sum)
+    }
+
+    /// Applies a command of any length, and returns whether it succeeded.
+    fn apply(&mut self, command: &str) -> bool {
+        let reply = self.0.0.apply(
+            Origin {
+                index: 0,
+                server: 0,
+            },
+            command,
+        );
+        matches!(reply, Reply::Client(text) if text == "ok")
+    }
+}
 
 /// The last piece overlaps. `core` would check up to 31 bytes at the end one by one.
 fn is_ascii(bytes: &[u8]) -> bool {
@@ -115,6 +194,7 @@ impl Agent for Store {
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
         // Every replica would parse this twice: it is the same in the store's own log, and sets no timer.
         if message.starts_with(b"put ") && message.len() <= MAX_COMMAND && is_ascii(message) {
+            self.0.set_first_id(turn);
             let (index, Machine(store)) = (turn.index(), &mut self.0);
             if let Reply::Client(answer) = store.apply_bytes(Origin { index, server: 0 }, message) {
                 if turn.is_heard {

@@ -42,11 +42,24 @@ pub(super) struct Dialogue {
     /// `None` for a line that the server answers itself.
     pub(super) waiting: VecDeque<Option<usize>>,
     last: Option<usize>,
+    /// How many lines are left of a reply that began with `@lines COUNT`.
+    lines_left: usize,
 }
 
 impl Dialogue {
     /// Returns the request to which a line belongs: the last one again if no other waits.
     pub(super) fn pair(&mut self, line: &str) -> Option<usize> {
+        if self.lines_left > 0 {
+            self.lines_left -= 1;
+            return self.last;
+        }
+        if let Some(count) = line
+            .strip_prefix("@lines ")
+            .and_then(|count| count.parse().ok())
+        {
+            (self.lines_left, self.last) = (count, self.waiting.pop_front().flatten());
+            return None;
+        }
         // The only reply to a line that usually has none.
         if line.starts_with("error ") && line.contains(" there is no agent \"") {
             return None;

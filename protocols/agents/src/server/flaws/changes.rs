@@ -81,7 +81,7 @@ impl Flawed {
                 Some(Flaw::UpgradedLocally)
                     if state.has_begun() && state.settings != scope.agent.settings =>
                 {
-                    state.set(scope, (*scope.agent.settings).clone());
+                    let _ = state.set(scope, (*scope.agent.settings).clone());
                 }
                 Some(Flaw::UpgradedEmpty)
                     if state.has_begun() && state.settings.kind != scope.agent.settings.kind =>

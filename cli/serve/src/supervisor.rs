@@ -1,0 +1,161 @@
+//! Runs the code of agents: catches its panics, records which function is running, and holds the
+//! operator's decisions about faulty agents.
+
+use crate::agent_types;
+use crate::failure::Failure;
+use crate::process;
+use chatroom_agents::{AgentType, Composition, Supervisor};
+use clap::Args;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The options that bring a grid back despite a faulty agent.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Recovery {
+    /// Run none of this agent's code, because it hangs (--protocol agents only).
+    ///
+    /// The server keeps the agent's data, answers its clients with an error, and runs all other agents.
+    /// The agent can then be fixed or deleted. May be repeated.
+    #[arg(
+        id = "suspend-agent",
+        long = "suspend-agent",
+        env = "CHATROOM_SUSPEND_AGENT",
+        value_name = "NAME",
+        value_delimiter = ',',
+        help_heading = "Recovery"
+    )]
+    suspended: Vec<String>,
+    /// Start although this program computes other results from this agent's stored log than were
+    /// answered (--protocol agents only).
+    ///
+    /// The agent's state may then contradict replies and messages that it has already sent. May be
+    /// repeated.
+    #[arg(
+        id = "accept-replay",
+        long = "accept-replay",
+        env = "CHATROOM_ACCEPT_REPLAY",
+        value_name = "NAME",
+        value_delimiter = ',',
+        help_heading = "Recovery"
+    )]
+    accepted: Vec<String>,
+}
+
+impl Recovery {
+    /// Returns each given option with its agent.
+    pub(crate) fn given(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let suspended = self.suspended.iter().map(|name| ("--suspend-agent", name));
+        suspended.chain(self.accepted.iter().map(|name| ("--accept-replay", name)))
+    }
+
+    /// Rejects names that would have no effect, so that a typo does not look like a failed recovery.
+    pub(crate) fn check(&self, composition: &Composition) -> Result<(), Failure> {
+        for (option, name) in self.given() {
+            let agents = composition.clone().without_groups().agents;
+            let known: Vec<_> = agents.iter().map(|agent| &*agent.name).collect();
+            if known.contains(&name.as_str()) {
+                continue;
+            }
+            if composition.agents.iter().any(|agent| agent.name == *name) {
+                return Err(Failure::usage(
+                    format!("{option} {name}: the option does not apply to a group agent"),
+                    "to run without a group agent, remove it from the grid's file",
+                ));
+            }
+            return Err(Failure::usage(
+                format!(
+                    "{option} {name}: the grid's file has no such agent: expected {}",
+                    known.join(", ")
+                ),
+                "remove the option if the agent was deleted; otherwise use the file that was last applied",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the types as a server runs them. Calls into the program's own types are recorded in `calls`.
+    pub(crate) fn supervise(
+        &self,
+        types: &[AgentType],
+        calls: Option<&'static Calls>,
+    ) -> Vec<AgentType> {
+        // Types are `Copy`, so their supervisor lives as long as the process.
+        let leak = |calls| -> &'static dyn Supervisor {
+            let recovery = self.clone();
+            Box::leak(Box::new(ProcessSupervisor { recovery, calls }))
+        };
+        let (recording, plain) = (leak(calls), leak(None));
+        let (own, built_in) = types.split_at(agent_types::count_own(types));
+        let own = own.iter().map(|kind| kind.supervised(recording));
+        own.chain(built_in.iter().map(|kind| kind.supervised(plain)))
+            .collect()
+    }
+}
+
+struct ProcessSupervisor {
+    recovery: Recovery,
+    calls: Option<&'static Calls>,
+}
+
+impl Supervisor for ProcessSupervisor {
+    fn call(&self, agent: &str, function: &'static str, code: &mut dyn FnMut()) -> bool {
+        match self.calls {
+            Some(calls) => calls.record(agent, function, || process::guard(code)),
+            None => process::guard(code),
+        }
+    }
+
+    fn is_suspended(&self, agent: &str) -> bool {
+        self.recovery.suspended.iter().any(|name| name == agent)
+    }
+
+    fn accepts_replay(&self, agent: &str) -> bool {
+        self.recovery.accepted.iter().any(|name| name == agent)
+    }
+}
+
+/// One call into an agent's code.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Call {
+    /// Tells one long call from many short ones.
+    number: u64,
+    pub(crate) agent: String,
+    pub(crate) function: &'static str,
+}
+
+/// The latest call of a server into an agent's code, for the watchdog to sample. Recording one takes an
+/// uncontended lock, but no clock reading or system call.
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    latest: Mutex<Call>,
+    is_running: AtomicBool,
+}
+
+impl Calls {
+    fn latest(&self) -> MutexGuard<'_, Call> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `code`, which must not unwind.
+    pub(crate) fn record<T>(
+        &self,
+        agent: &str,
+        function: &'static str,
+        code: impl FnOnce() -> T,
+    ) -> T {
+        let mut latest = self.latest();
+        latest.number += 1;
+        latest.function = function;
+        agent.clone_into(&mut latest.agent);
+        drop(latest);
+        self.is_running.store(true, Relaxed);
+        let result = code();
+        self.is_running.store(false, Relaxed);
+        result
+    }
+
+    /// Returns the call that has not returned yet, if there is one.
+    pub(crate) fn running(&self) -> Option<Call> {
+        self.is_running.load(Relaxed).then(|| self.latest().clone())
+    }
+}

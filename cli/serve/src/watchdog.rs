@@ -1,0 +1,163 @@
+//! A thread that names a hung agent in the log, and ends a hung server that was asked to stop.
+//!
+//! It samples only in programs with own agents. In all others it sleeps until the request to stop.
+
+use crate::failure::Failure;
+use crate::liveness::{Hang, Liveness};
+use crate::process::{LIMITS, UNFINISHED};
+use crate::supervisor::{Call, Calls};
+use chatroom_driver::Stop;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
+use std::thread;
+use std::time::Duration;
+
+/// The number of threads that [`start`] starts.
+pub(crate) const THREADS: usize = 1;
+/// The stack size of the thread: enough to format a log line.
+const STACK: usize = 256 << 10;
+/// The number of samples within the hang timeout. A call hangs if all of them find it running. Counting
+/// samples instead of time blames no agent for a pause of the whole process.
+const SAMPLES: u32 = 5;
+
+/// Disarms the watchdog when dropped: the process may go on after its server has returned.
+pub(crate) struct WatchdogGuard {
+    _armed: Sender<()>,
+}
+
+/// Starts the watchdog of server `server`. `calls` is `None` if it runs no own agents.
+pub(crate) fn start(
+    server: u32,
+    liveness: Arc<Liveness>,
+    calls: Option<&'static Calls>,
+    stop: &Stop,
+) -> Result<WatchdogGuard, Failure> {
+    let (sender, armed) = mpsc::channel();
+    let stop = Arc::clone(stop.source());
+    let watchdog = Watchdog::new(server, liveness, calls);
+    let thread = thread::Builder::new().name("watchdog".to_owned());
+    match thread
+        .stack_size(STACK)
+        .spawn(move || watchdog.run(&stop, &armed))
+    {
+        Ok(_) => Ok(WatchdogGuard { _armed: sender }),
+        Err(error) => Err(Failure::denied(
+            format!("cannot start the watchdog's thread: {error}"),
+            LIMITS,
+        )),
+    }
+}
+
+struct Watchdog<'a> {
+    server: u32,
+    liveness: Arc<Liveness>,
+    calls: Option<&'a Calls>,
+    /// The call that the latest sample found running.
+    running: Option<Call>,
+    /// How many samples in a row found it.
+    sightings: u32,
+    /// The hang that was logged and has not ended.
+    reported: Option<Hang>,
+}
+
+impl<'a> Watchdog<'a> {
+    const fn new(server: u32, liveness: Arc<Liveness>, calls: Option<&'a Calls>) -> Self {
+        Self {
+            server,
+            liveness,
+            calls,
+            running: None,
+            sightings: 0,
+            reported: None,
+        }
+    }
+
+    fn run(mut self, stop: &UnixStream, armed: &Receiver<()>) {
+        let interval = Duration::from_micros(self.liveness.timeout.as_micros()) / SAMPLES;
+        let wait = self.calls.and_then(|_| Timespec::try_from(interval).ok());
+        loop {
+            let ready = poll(&mut [PollFd::new(stop, PollFlags::IN)], wait.as_ref());
+            if armed.try_recv() == Err(TryRecvError::Disconnected) {
+                return;
+            }
+            match ready {
+                Ok(0) => self.sample(),
+                Ok(_) => break,
+                // A signal interrupted the wait.
+                Err(_) => {}
+            }
+        }
+        // The first wait lets a process that was merely paused resume its loop.
+        let mut waits = 0;
+        while armed.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            waits += 1;
+            self.sample();
+            if let Some(hang) = &self.reported {
+                exit(&hang.to_string(), &hang.remedy());
+            }
+            if waits >= SAMPLES && !self.liveness.has_started() {
+                exit(
+                    "the server was still reading its files",
+                    "the next start reads them again",
+                );
+            }
+        }
+    }
+
+    /// Looks for a hang, and logs its beginning or end.
+    fn sample(&mut self) {
+        let running = self.calls.and_then(Calls::running);
+        if running != self.running {
+            (self.running, self.sightings) = (running, 0);
+        }
+        self.sightings = self.sightings.saturating_add(1);
+        *self.liveness.hung_call() = self.running.clone().filter(|_| self.sightings >= SAMPLES);
+        let (server, hang) = (self.server, self.liveness.hang());
+        if hang == self.reported {
+            return;
+        }
+        match &hang {
+            Some(hang) => tracing::error!(server, "{hang}: {}", hang.remedy()),
+            None => tracing::warn!(server, "the server no longer hangs"),
+        }
+        self.reported = hang;
+    }
+}
+
+/// Ends the process. This is as safe as a crash: nothing is acknowledged before it is durable.
+fn exit(reason: &str, hint: &str) -> ! {
+    let _ = Failure::denied(
+        format!("stopped without a graceful shutdown: {reason}"),
+        hint,
+    )
+    .report();
+    std::process::exit(UNFINISHED.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::liveness::HANG_TIMEOUT;
+
+    #[test]
+    fn one_long_call_hangs_but_many_short_ones_do_not() {
+        let (calls, liveness) = (Calls::default(), Liveness::new(HANG_TIMEOUT));
+        let mut watchdog = Watchdog::new(0, Arc::clone(&liveness), Some(&calls));
+        for _ in 0..2 * SAMPLES {
+            calls.record("till", "restore", || watchdog.sample());
+            assert_eq!(liveness.hang(), None);
+        }
+        calls.record("till", "restore", || {
+            for _ in 0..SAMPLES {
+                assert_eq!(liveness.hang(), None);
+                watchdog.sample();
+            }
+        });
+        let hang = liveness.hang().unwrap().to_string();
+        assert!(hang.starts_with("agent till hangs in `restore`"), "{hang}");
+        watchdog.sample();
+        assert_eq!(liveness.hang(), None);
+    }
+}

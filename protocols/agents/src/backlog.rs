@@ -1,0 +1,238 @@
+//! What waits for room on the link to one peer.
+//!
+//! The node closes a link whose queue exceeds [`Limits::lag`](chatroom_core::Limits::lag), so a server keeps
+//! that queue short and the rest here. This needs nothing from the peer but that it reads.
+//!
+//! | traffic | waits | at its bound |
+//! | --- | --- | --- |
+//! | parcels and proposals | in a lane of their agent; lanes take turns | dropped; the sender repeats them |
+//! | missed slots, snapshots, promises | as the request for them, one for each group | a later request replaces it |
+//! | other messages of replicas, which are small | in their agent's lane | the link is closed |
+//! | tables and announcements | ahead of all lanes | the link is closed |
+
+use crate::keys::{GroupId, hash, mix};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use chatroom_core::PEER_TEXT;
+
+/// How many bytes a lane sends before the next one's turn.
+const TURN: usize = 16 << 10;
+/// How many agents may each have one answer to a catch-up request waiting.
+const MAX_CATCH_UPS: usize = 4;
+/// How many bytes at the start of a parcel or proposal contain all of its numbers, and so identify it.
+const HEADER: usize = 128;
+
+/// A queue whose items keep their order. An agent's parcels have their own, so that they delay no decision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lane {
+    Replicas { agent: u64 },
+    Parcels { agent: u64 },
+}
+
+/// A replica's request whose answer may be large.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Request {
+    pub(crate) agent: u64,
+    pub(crate) group: GroupId,
+    /// Whether it asks for a promise, rather than for slots or a snapshot. Elections wait for no transfer.
+    pub(crate) is_prepare: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    /// Encoded items that precede all lanes.
+    first: VecDeque<Vec<u8>>,
+    /// None of them is empty.
+    lanes: BTreeMap<Lane, Queue>,
+    /// The lanes in turn, and how many bytes the first one has sent in its turn.
+    turns: VecDeque<Lane>,
+    turn_bytes: usize,
+    /// The size of all items.
+    bytes: usize,
+    /// The peer's requests that wait, as they were encoded, and their order of arrival.
+    requests: BTreeMap<Request, Vec<u8>>,
+    request_order: VecDeque<Request>,
+    /// For each lane with an answer to a catch-up request, how many items are left up to its end.
+    catch_ups: BTreeMap<Lane, usize>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    items: VecDeque<Vec<u8>>,
+    bytes: usize,
+    /// The fingerprints of the repeatable items, so that a narrow link carries no copies of them.
+    repeatable: BTreeSet<u64>,
+}
+
+fn fingerprint(item: &[u8]) -> u64 {
+    mix(hash(&item[..item.len().min(HEADER)]), item.len() as u64)
+}
+
+impl Backlog {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Returns whether the peer does not even read what is neither dropped nor postponed. Single answers and
+    /// tables may be far larger than a small `lag`.
+    pub(crate) const fn has_overflowed(&self, lag: usize) -> bool {
+        self.bytes / 2 > lag + PEER_TEXT
+    }
+
+    /// Adds items that overtake all lanes.
+    pub(crate) fn push_first(&mut self, items: Vec<u8>) {
+        self.bytes += items.len();
+        self.first.push_back(items);
+    }
+
+    /// Adds items that begin or end sessions between replicas, and so must overtake none of their messages.
+    pub(crate) fn push_barrier(&mut self, items: Vec<u8>) {
+        self.lanes.retain(|lane, queue| {
+            if let Lane::Replicas { .. } = lane {
+                self.first.append(&mut queue.items);
+            }
+            !queue.items.is_empty()
+        });
+        self.turns.retain(|lane| self.lanes.contains_key(lane));
+        self.catch_ups.clear();
+        self.push_first(items);
+    }
+
+    /// Adds an item that must arrive unless the session ends.
+    pub(crate) fn push(&mut self, lane: Lane, item: Vec<u8>) {
+        let queue = self.lanes.entry(lane).or_default();
+        if queue.items.is_empty() {
+            self.turns.push_back(lane);
+        }
+        queue.bytes += item.len();
+        self.bytes += item.len();
+        queue.items.push_back(item);
+    }
+
+    /// Adds an item that its sender repeats, unless it waits already or its lane is full.
+    pub(crate) fn offer(&mut self, lane: Lane, item: Vec<u8>, lag: usize) {
+        // When others have taken all the room, an agent with little traffic still loses nothing.
+        let share = if self.bytes < lag / 2 {
+            lag / 4
+        } else {
+            lag / 4 / self.lanes.len().max(4)
+        };
+        let queue = self.lanes.entry(lane).or_default();
+        if queue.bytes <= share && queue.repeatable.insert(fingerprint(&item)) {
+            self.push(lane, item);
+        }
+    }
+
+    /// Removes the next item, unless it has more than `room` bytes.
+    pub(crate) fn pop(&mut self, room: usize) -> Option<Vec<u8>> {
+        let item = match self.first.front() {
+            Some(item) if item.len() > room => return None,
+            Some(_) => self.first.pop_front()?,
+            None => self.pop_lane(room)?,
+        };
+        self.bytes -= item.len();
+        Some(item)
+    }
+
+    fn pop_lane(&mut self, room: usize) -> Option<Vec<u8>> {
+        let lane = *self.turns.front()?;
+        let queue = self.lanes.get_mut(&lane)?;
+        if queue.items.front()?.len() > room {
+            return None;
+        }
+        let item = queue.items.pop_front()?;
+        queue.bytes -= item.len();
+        queue.repeatable.remove(&fingerprint(&item));
+        self.turn_bytes += item.len();
+        if queue.items.is_empty() {
+            self.lanes.remove(&lane);
+            self.turns.pop_front();
+            self.turn_bytes = 0;
+        } else if self.turn_bytes >= TURN {
+            self.turns.rotate_left(1);
+            self.turn_bytes = 0;
+        }
+        if let Some(left @ 2..) = self.catch_ups.remove(&lane) {
+            self.catch_ups.insert(lane, left - 1);
+        }
+        Some(item)
+    }
+
+    fn has_room_for(&self, request: Request, lag: usize) -> bool {
+        let lane = Lane::Replicas {
+            agent: request.agent,
+        };
+        if request.is_prepare {
+            self.bytes < lag.max(PEER_TEXT)
+        } else {
+            self.catch_ups.len() < MAX_CATCH_UPS && !self.catch_ups.contains_key(&lane)
+        }
+    }
+
+    /// Returns whether a request that has just arrived may be answered at once.
+    pub(crate) fn admits(&self, request: Request, lag: usize) -> bool {
+        self.has_room_for(request, lag) && !self.requests.contains_key(&request)
+    }
+
+    /// Keeps a request until there is room for its answer.
+    pub(crate) fn postpone(&mut self, request: Request, message: Vec<u8>) {
+        if self.requests.insert(request, message).is_none() {
+            self.request_order.push_back(request);
+        }
+    }
+
+    /// Removes the oldest request for whose answer there is room, and returns its group and message.
+    pub(crate) fn next_request(&mut self, lag: usize) -> Option<(GroupId, Vec<u8>)> {
+        let at = self
+            .request_order
+            .iter()
+            .position(|request| self.has_room_for(*request, lag))?;
+        let request = self.request_order.remove(at)?;
+        Some((request.group, self.requests.remove(&request)?))
+    }
+
+    /// Notes that the answer to a request was just sent or added.
+    pub(crate) fn note_answer(&mut self, request: Request) {
+        let lane = Lane::Replicas {
+            agent: request.agent,
+        };
+        if let Some(queue) = self.lanes.get(&lane).filter(|_| !request.is_prepare) {
+            self.catch_ups.insert(lane, queue.items.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec;
+
+    const LAG: usize = 16 * TURN;
+
+    /// Returns the first byte of each item.
+    fn drain(backlog: &mut Backlog) -> Vec<u8> {
+        core::iter::from_fn(|| backlog.pop(usize::MAX))
+            .map(|item| item[0])
+            .collect()
+    }
+
+    #[test]
+    fn a_flood_is_bounded_has_no_copies_and_delays_others_by_one_turn() {
+        let mut backlog = Backlog::default();
+        for number in 0..100 {
+            backlog.offer(Lane::Parcels { agent: 1 }, vec![number / 2; TURN], LAG);
+        }
+        backlog.offer(Lane::Parcels { agent: 2 }, vec![99], LAG);
+        assert_eq!(drain(&mut backlog), [0, 99, 1, 2, 3, 4]);
+        assert!(backlog.is_empty());
+    }
+
+    #[test]
+    fn messages_of_replicas_stay_on_their_side_of_a_barrier() {
+        let mut backlog = Backlog::default();
+        backlog.push(Lane::Replicas { agent: 1 }, vec![1]);
+        backlog.push_barrier(vec![2]);
+        backlog.push(Lane::Replicas { agent: 1 }, vec![3]);
+        assert_eq!(drain(&mut backlog), [1, 2, 3]);
+    }
+}

@@ -1,0 +1,30 @@
+//! The version of the agents' records and messages, and of the rules by which a log is applied.
+//!
+//! Stored logs are replayed, so a change to what an entry does must leave older entries their meaning. A
+//! format therefore takes effect in two steps. First the servers agree that all of them support it
+//! (`server/upgrade.rs`), and may then send and store what it adds. Then each group's leader proposes an
+//! [`Entry::Format`](crate::letter::Entry::Format), and the new rules apply to the entries after that one.
+
+use crate::codec::Read;
+use alloc::vec::Vec;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Format {
+    /// Records that carry no version.
+    #[default]
+    V0,
+    V1,
+}
+
+impl Format {
+    pub(crate) const LATEST: Self = Self::V1;
+
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
+        out.push(self as u8);
+    }
+
+    /// Returns `None` for the format of a later release.
+    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
+        [Self::V0, Self::V1].get(usize::from(from.byte()?)).copied()
+    }
+}

@@ -1,0 +1,52 @@
+//! Agents whose replies come from their leaders, because a replica on this server has diverged and can't
+//! compute them.
+
+use super::Gateway;
+use alloc::collections::BTreeMap;
+use chatroom_machine::{Duration, Instant};
+
+/// How long replies are still relayed after a repair. The replica may diverge again, which would cost the
+/// replies that were left to it.
+const PROBATION: Duration = Duration::from_millis(60_000);
+
+/// By agent.
+#[derive(Debug, Default)]
+pub(crate) struct Relays(BTreeMap<u64, Relay>);
+
+#[derive(Debug)]
+struct Relay {
+    after_request: u64,
+    until: Instant,
+}
+
+impl Relays {
+    pub(crate) fn contains(&self, agent: u64) -> bool {
+        self.0.contains_key(&agent)
+    }
+
+    /// Returns whether every copy of a request has asked for its reply to be relayed.
+    pub(super) fn covers(&self, agent: u64, request: u64) -> bool {
+        self.0
+            .get(&agent)
+            .is_some_and(|relay| request > relay.after_request)
+    }
+
+    pub(crate) fn expire(&mut self, now: Instant) {
+        self.0.retain(|_, relay| now < relay.until);
+    }
+}
+
+impl Gateway {
+    /// Called for as long as a replica of the agent has diverged.
+    pub(crate) fn relay(&mut self, now: Instant, agent: u64) {
+        let (after_request, until) = (self.last, now + PROBATION);
+        self.relays
+            .0
+            .entry(agent)
+            .or_insert(Relay {
+                after_request,
+                until,
+            })
+            .until = until;
+    }
+}

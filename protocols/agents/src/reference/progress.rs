@@ -1,0 +1,265 @@
+//! What is still to happen in a grid, and which groups of replicas it needs.
+
+use super::{Gateway, Group, Life, Reference, Unfinished, echo};
+use crate::agent::Place;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+use chatroom_machine::Duration;
+
+/// A group of replicas that must be available for something to happen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Dependency {
+    /// The identity of its agent. An agent that is removed and added again has another one.
+    pub agent: u64,
+    /// The servers with a replica.
+    pub servers: Vec<u32>,
+    /// How many of those servers may be down.
+    pub tolerates: usize,
+    /// Whether it waits for the first table, or an unfinished change concerns it.
+    pub is_changing: bool,
+    /// The number of the event that showed the last table in which it changed.
+    pub changed: Option<u64>,
+    /// Whether it has lost so many disks that it may never decide again.
+    pub is_lost: bool,
+    /// Whether it may have begun again with an empty state: most replicas have forgotten theirs, and either
+    /// it is not durable or no table remembers it.
+    pub may_forget: bool,
+}
+
+/// Something that is still to happen, with what it needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pending {
+    /// The number of the event from which it follows.
+    pub since: u64,
+    /// How long after that event it is due, on the log's clock. Zero except for timers.
+    pub delay: Duration,
+    /// The groups that it needs.
+    pub groups: Vec<Dependency>,
+    /// The server of the client who waits, if one does.
+    pub server: Option<u32>,
+    /// What it is.
+    pub text: String,
+}
+
+impl Reference {
+    /// Returns everything that should still happen: messages that must arrive, clients that must be
+    /// answered, and timers that must fire.
+    #[must_use]
+    pub fn unfinished(&self) -> Vec<Unfinished> {
+        let is_possible = |pending: &Pending| pending.groups.iter().all(|group| !group.is_lost);
+        let summary = |pending: Pending| {
+            let servers = pending.groups.into_iter().flat_map(|group| group.servers);
+            Unfinished {
+                since: pending.since,
+                servers: servers.chain(pending.server).collect(),
+                text: pending.text,
+            }
+        };
+        self.pending()
+            .into_iter()
+            .filter(is_possible)
+            .map(summary)
+            .collect()
+    }
+
+    /// Like [`unfinished`](Self::unfinished), but by group, and including what lost disks may prevent.
+    #[must_use]
+    pub fn pending(&self) -> Vec<Pending> {
+        let mut found = Vec::new();
+        let version = self.directory.table.version;
+        if !self.directory.table.is_settled() {
+            found.push(Pending {
+                since: self.versions.get(&version).map_or(0, |(step, _)| *step),
+                delay: Duration::ZERO,
+                groups: self.describe((0..self.directory.groups.len()).collect(), None),
+                server: None,
+                text: format!("the change in version {version} of the table is unfinished"),
+            });
+        }
+        for (place, lives) in &self.buckets {
+            if let Some(life) = lives.last() {
+                self.add_outputs(*place, life, &mut found);
+            }
+        }
+        for ((server, _), gateway) in &self.gateways {
+            if !gateway.is_over {
+                self.add_requests(*server, gateway, &mut found);
+            }
+        }
+        found
+    }
+
+    /// Returns the groups that a client of `server` may need for a reply to `message`: first the one that
+    /// handles it, then those to which routes lead. Empty if the agent does not exist or can't take it.
+    #[must_use]
+    pub fn dependencies(&self, server: u32, agent: &str, message: &[u8]) -> Vec<Dependency> {
+        let (known, directory) = (self.directory_of(server), &self.directory);
+        let place = known
+            .find(agent)
+            .and_then(|agent| known.place(agent, message));
+        let Some(mut groups) = place.and_then(|place| self.groups_of(place)) else {
+            return Vec::new();
+        };
+        let (mut next, mut reached) = (0, BTreeSet::new());
+        while let Some(&group) = groups.get(next) {
+            for target in directory.agent_of(group).settings.routes.values().flatten() {
+                if reached.insert(target.agent) {
+                    let all = 0..directory.groups.len();
+                    groups
+                        .extend(all.filter(|other| directory.agent_of(*other).id == target.agent));
+                }
+            }
+            next += 1;
+        }
+        self.describe(groups, Some(server))
+    }
+
+    /// Adds the timers of a bucket, and the first undelivered message to each receiver.
+    fn add_outputs(&self, from: Place, life: &Life, found: &mut Vec<Pending>) {
+        let group = self.fixed_group(from).map(|id| &self.groups[&id]);
+        if group.is_some_and(|group| group.epochs.last() != Some(&life.epoch) || group.is_lost()) {
+            return;
+        }
+        // The log's time is known as of the bucket's last message.
+        let last = life.handled.last().map_or(0, |(_, step)| *step);
+        for ((due, _), (_, body)) in &life.timers {
+            let text = format!("{} waits for its timer {}", self.name(from), echo(body));
+            let delay = Duration::from_micros(due.as_micros().saturating_sub(life.now.as_micros()));
+            let timer = self.waiting(last, &[from], None, text);
+            found.extend(timer.map(|timer| Pending { delay, ..timer }));
+        }
+        for (to, sent) in &life.sent {
+            let receivers = self.buckets.get(to).into_iter().flatten();
+            let next = receivers.filter_map(|receiver| receiver.next.get(&(from, life.epoch)));
+            let next = next.max().copied().unwrap_or_default();
+            if let Some(message) = sent.get(next.max(sent.forgotten)) {
+                let (sender, receiver) = (self.name(from), self.name(*to));
+                let text = format!(
+                    "{receiver} has not received {} of {sender}",
+                    echo(&message.body)
+                );
+                found.extend(self.waiting(message.step, &[from, *to], None, text));
+            }
+        }
+    }
+
+    /// Adds the requests of a server's clients. A reply also waits for the earlier ones to its client.
+    fn add_requests(&self, server: u32, gateway: &Gateway, found: &mut Vec<Pending>) {
+        let mut awaited = BTreeMap::<_, (u64, Vec<_>)>::new();
+        // Clients behind a reply that no agent has given, or that was lost with its agent's state.
+        let mut blocked = BTreeSet::new();
+        for request in gateway.requests.iter().flatten() {
+            let is_open = !request.is_over && gateway.clients.contains_key(&request.client);
+            let Some((name, place)) = request.agent.as_ref().filter(|_| is_open) else {
+                continue;
+            };
+            let is_kept = |by: Place, epochs: usize| {
+                let group = self.fixed_group(by).map(|id| &self.groups[&id]);
+                self.epochs(by) == epochs && !group.is_some_and(Group::is_lost)
+            };
+            let (by, problem) = match request.answers.iter().find(|(_, text)| text.is_some()) {
+                _ if request.is_one_way || blocked.contains(&request.client) => continue,
+                Some(((by, epochs), _)) if is_kept(*by, *epochs) => {
+                    (*by, "has not read the answer")
+                }
+                None if request.answers.is_empty() => (*place, "waits for the answer"),
+                Some(_) | None => {
+                    blocked.insert(request.client);
+                    continue;
+                }
+            };
+            let message = echo(&request.message);
+            let text = format!("a client of server {server} {problem} of {name} to {message}");
+            let (since, awaited) = awaited.entry(request.client).or_default();
+            *since = request.advanced.max(*since);
+            if !awaited.contains(&by) {
+                awaited.push(by);
+            }
+            found.extend(self.waiting(*since, awaited, Some(server), text));
+        }
+    }
+
+    /// Describes something that waits for these buckets. `None` if the agent of one was removed.
+    fn waiting(
+        &self,
+        since: u64,
+        places: &[Place],
+        server: Option<u32>,
+        text: String,
+    ) -> Option<Pending> {
+        let groups: Option<Vec<_>> = places.iter().map(|place| self.groups_of(*place)).collect();
+        Some(Pending {
+            since,
+            delay: Duration::ZERO,
+            groups: self.describe(groups?.concat(), server),
+            server,
+            text,
+        })
+    }
+
+    /// Returns the groups that may have a bucket. `None` if its agent was removed.
+    fn groups_of(&self, place: Place) -> Option<Vec<usize>> {
+        let mut groups = vec![self.directory.home_of(place)?];
+        groups.extend(self.directory.resharding(place.agent));
+        Some(groups)
+    }
+
+    /// Describes groups, and adds the table's own if they or the client's server need it.
+    fn describe(&self, mut groups: Vec<usize>, server: Option<u32>) -> Vec<Dependency> {
+        let directory = &self.directory;
+        let is_behind = |server: u32| {
+            self.directory_of(server).table.version < directory.table.version
+                || self.lost_disks.contains(&server)
+        };
+        let needs_table = |index: &usize| {
+            let group = directory.group(*index);
+            group.chain.is_some()
+                || self.is_changing(*index)
+                || !self.groups[&group.id].has_begun
+                || group.hosts().chain(server).any(is_behind)
+        };
+        if groups.iter().any(needs_table) {
+            groups.extend(directory.register_group());
+        }
+        groups
+            .into_iter()
+            .map(|index| self.dependency(index))
+            .collect()
+    }
+
+    fn is_changing(&self, index: usize) -> bool {
+        let (directory, group) = (&self.directory, self.directory.group(index));
+        directory.register.is_some() && directory.table.version == 0
+            || directory.register_group() == Some(index) && !directory.table.is_settled()
+            || group.is_changing
+            || group.is_spare
+            || group.has_open_chain() && !self.is_ephemeral
+    }
+
+    fn dependency(&self, index: usize) -> Dependency {
+        let (group, agent) = (self.directory.group(index), self.directory.agent_of(index));
+        let (known, is_changing) = (&self.groups[&group.id], self.is_changing(index));
+        let has_begun = known.has_begun || self.directory.register_group() == Some(index);
+        // A replica that has forgotten its promises may not have its vote back.
+        let is_whole = has_begun && !is_changing && known.forgot.is_empty();
+        let is_durable = self.is_kept(agent);
+        Dependency {
+            agent: agent.id,
+            servers: group.hosts().collect(),
+            tolerates: if is_whole {
+                group.voters.len().saturating_sub(1) / 2
+            } else {
+                0
+            },
+            is_changing,
+            changed: known.changed,
+            is_lost: is_durable && known.most_forgot(),
+            may_forget: known.most_forgot() && !(is_durable && self.remembers_groups()),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The send window of one stream: what a leader has sent from a bucket's outbox to one receiver.
+//!
+//! Each stream has its own window and timer, so a receiver that is slow or down costs one window per
+//! retransmission, however long the outbox is, and neither delays nor hides the losses of other streams.
+
+use crate::letter::{Mail, Position, RESEND};
+use alloc::collections::VecDeque;
+use alloc::format;
+use chatroom_consensus::Attempt;
+use chatroom_core::PEER_TEXT;
+use chatroom_machine::Instant;
+
+/// What is counted for a message in addition to its payload.
+const OVERHEAD: usize = 64;
+/// The size in bytes of the largest reply that fits into a frame. Several replies of one turn add up.
+const MAX_REPLY: usize = PEER_TEXT - (1 << 20);
+
+#[derive(Debug, Default)]
+pub(super) struct Flight {
+    /// The last message that was sent.
+    pub(super) last: Position,
+    /// The sizes of the unacknowledged messages, which end with that one, and their sum.
+    sizes: VecDeque<usize>,
+    bytes: usize,
+    /// The highest acknowledgement.
+    acknowledged: Position,
+    attempt: Attempt,
+    is_repeating: bool,
+}
+
+impl Flight {
+    /// Notes that a message is sent, unless more than `window` bytes are unacknowledged.
+    pub(super) fn admit(&mut self, now: Instant, at: Position, mail: &Mail, window: usize) -> bool {
+        // The log may have had an acknowledgement that only an earlier leader received.
+        if (at.epoch, at.number) != (self.last.epoch, self.last.number + 1) {
+            self.rewind();
+        }
+        if self.bytes > window {
+            return false;
+        }
+        if self.sizes.is_empty() && !self.is_repeating {
+            self.attempt = Attempt::first(now);
+        }
+        let size = OVERHEAD + payload(mail);
+        self.sizes.push_back(size);
+        self.bytes += size;
+        self.last = at;
+        true
+    }
+
+    /// Notes that all messages up to `at` took effect.
+    pub(super) fn acknowledge(&mut self, now: Instant, at: Position) {
+        if at.epoch != self.last.epoch {
+            return;
+        }
+        let open = self.last.number.saturating_sub(at.number);
+        let done = (self.sizes.len() as u64).saturating_sub(open) as usize;
+        self.bytes -= self.sizes.drain(..done).sum::<usize>();
+        self.last = self.last.max(at);
+        if at.epoch != self.acknowledged.epoch || at > self.acknowledged {
+            (self.acknowledged, self.attempt, self.is_repeating) = (at, Attempt::first(now), false);
+        }
+    }
+
+    /// Goes back to the start of the outbox if acknowledgements are overdue. Returns whether they are.
+    pub(super) fn time_out(&mut self, now: Instant) -> bool {
+        let is_late = self.attempt.is_late(now, RESEND);
+        if is_late {
+            self.attempt.repeat(now);
+            self.is_repeating = true;
+            self.rewind();
+        }
+        is_late
+    }
+
+    fn rewind(&mut self) {
+        self.sizes.clear();
+        (self.last, self.bytes) = (Position::default(), 0);
+    }
+}
+
+fn payload(mail: &Mail) -> usize {
+    match mail {
+        Mail::Message(.., body) | Mail::Answer(.., Some(body)) => body.len(),
+        Mail::Answer(.., None) | Mail::OneWay { .. } => 0,
+    }
+}
+
+/// Returns an answer as it is sent: an error if no link would take it.
+pub(super) fn sendable(mail: &Mail) -> Mail {
+    let size = payload(mail);
+    if let Mail::Answer(incarnation, request, _) = *mail
+        && size > MAX_REPLY
+    {
+        let error = format!(
+            "error the message took effect, but its reply has {size} bytes: expected at most {MAX_REPLY}"
+        );
+        return Mail::Answer(incarnation, request, Some(error.into()));
+    }
+    mail.clone()
+}

@@ -1,0 +1,71 @@
+//! What the replicas of a group send to each other.
+
+use crate::codec::{Read, Write};
+use crate::consensus_codec::{read_message, write_message};
+use alloc::vec::Vec;
+use chatroom_consensus::{Bytes, Message};
+
+/// A message to the other replicas of a group.
+pub(crate) enum ToReplica {
+    Consensus(Message<Bytes>),
+    /// Part of the snapshot below a slot, after its length and the offset of the part.
+    Piece(u64, u64, u64, Vec<u8>),
+    /// Requests more of the snapshot of a slot, from an offset.
+    Fetch(u64, u64),
+    /// The sender has stopped, and requests a snapshot of this slot or a later one.
+    Repair {
+        from_slot: u64,
+    },
+    /// The sender has stopped, so it can repair nobody.
+    Stopped,
+    /// The sender was repaired.
+    Resumed,
+}
+
+impl ToReplica {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Consensus(message) => {
+                out.push(0);
+                write_message(out, message);
+            }
+            Self::Piece(slot, length, at, bytes) => {
+                out.push(1);
+                for number in [*slot, *length, *at] {
+                    out.number(number);
+                }
+                out.bytes(bytes);
+            }
+            Self::Repair { from_slot } => {
+                out.push(16);
+                out.number(*from_slot);
+            }
+            Self::Stopped => out.push(17),
+            Self::Resumed => out.push(18),
+            Self::Fetch(slot, at) => {
+                out.push(2);
+                out.number(*slot);
+                out.number(*at);
+            }
+        }
+    }
+
+    pub(crate) fn read(from: &mut &[u8], replicas: u32) -> Option<Self> {
+        Some(match from.byte()? {
+            0 => Self::Consensus(read_message(from, replicas)?),
+            1 => Self::Piece(
+                from.number()?,
+                from.number()?,
+                from.number()?,
+                from.bytes()?.into(),
+            ),
+            2 => Self::Fetch(from.number()?, from.number()?),
+            16 => Self::Repair {
+                from_slot: from.number()?,
+            },
+            17 => Self::Stopped,
+            18 => Self::Resumed,
+            _ => return None,
+        })
+    }
+}

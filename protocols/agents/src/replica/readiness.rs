@@ -1,0 +1,103 @@
+//! Who may begin a group's log, and when a replica is ready to stand in for another one.
+
+use super::{Here, Log, NO_QUORUM, Replica};
+use crate::keys::mix;
+use crate::state::Scope;
+use chatroom_consensus::Members;
+use chatroom_machine::Instant;
+
+/// An identity that no disk has.
+const NO_DISK: u64 = u64::MAX;
+
+/// Returns voters that can decide nothing.
+fn nobody() -> Members {
+    [(0, NO_DISK)].into_iter().collect()
+}
+
+impl Here<'_> {
+    /// Returns the voters unless the log has others: the members of a chain, or else those that begin it.
+    pub(super) fn founders(&self) -> Members {
+        let group = self.scope.group;
+        let members: Members = match self.chain {
+            None => Members::initial(0..group.founders),
+            Some(chain) => { chain.members.iter() }
+                .filter_map(|it| {
+                    Some((
+                        group.seat(it.server)?,
+                        mix(it.disk, group.since(it.server)?),
+                    ))
+                })
+                .collect(),
+        };
+        if members.is_empty() {
+            nobody()
+        } else {
+            members
+        }
+    }
+}
+
+impl Replica {
+    /// Keeps this replica from leading until it has learned the voters from another one. It still promises and
+    /// accepts, so a voter that has its first disk can begin the group.
+    pub(crate) fn forbid_beginning(&mut self, now: Instant) {
+        if self.chain.is_none()
+            && let Some(consensus) = self.consensus()
+            && consensus.group().memberships().since() == 0
+        {
+            consensus.set_members(now, nobody());
+        }
+    }
+
+    /// Returns whether so many of the voters that it knows have lost their disks that the rest is no quorum.
+    pub(crate) fn is_stranded(&self) -> bool {
+        let Log::Decided(consensus) = &self.log else {
+            return false;
+        };
+        if !self.is_stored || self.chain.is_some() || consensus.knows_leader() {
+            return false;
+        }
+        let group = consensus.group();
+        let members = group.memberships().at(consensus.frontier());
+        let may_vote = |seat: &u32| {
+            members.disk(*seat) != Some(NO_DISK)
+                && (group.disk_of(*seat) == 0 || group.votes(members, *seat))
+        };
+        members.ids().filter(may_vote).count() < group.quorum(members)
+    }
+
+    /// Returns why this replica could not replace another one.
+    pub(crate) fn lacks(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
+        let has_diverged = self.stops.was_repaired && self.has_diverged(scope.group);
+        if self.stopped().is_some() && !has_diverged {
+            return Some(super::STOPPED);
+        }
+        let Log::Decided(consensus) = &self.log else {
+            return None;
+        };
+        // Nobody counts on a replica that is about to get its vote, or has given it up.
+        let (group, memberships) = (scope.group, consensus.group().memberships());
+        let seat = group.seat(server).unwrap_or_default();
+        let is_voter = |members: &Members| members.disk(seat).is_some();
+        let is_voter = is_voter(memberships.latest()) && is_voter(memberships.at(self.next));
+        if group.is_spare || group.is_changing && !is_voter && !group.steady.contains(&server) {
+            return None;
+        }
+        let chain = self.chain.and(group.chain.as_ref());
+        let joins = chain.is_some_and(|it| !it.is_complete_at(server));
+        if !consensus.has_quorum() {
+            Some(NO_QUORUM)
+        } else if !consensus.knows_leader() {
+            Some("no leader is known")
+        } else if consensus.is_behind() {
+            Some("this server is behind")
+        } else if !consensus.has_vote() || joins {
+            Some("this server has no vote yet")
+        } else if !self.state.has_begun() {
+            // Until its log has the disks of all voters, a group needs every one of them.
+            Some("its replicas have not begun yet")
+        } else {
+            has_diverged.then_some(super::DIVERGED)
+        }
+    }
+}

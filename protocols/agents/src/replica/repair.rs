@@ -1,0 +1,225 @@
+//! A replica that has [stopped](Stop), and its repair from a peer's snapshot.
+//!
+//! It still votes and stores the log, so its group keeps a majority. But it applies nothing, answers nobody,
+//! never leads, and gives its state neither to peers nor to the disk.
+//!
+//! During a deploy, a changed handler diverges again after each repair for as long as the other program
+//! leads. So repairs back off, and the server relays the leader's replies meanwhile.
+
+use super::{Here, Replica, ToReplica, Wishes, send};
+use crate::event::AgentsEvent;
+use crate::format::Format;
+use crate::letter::RESEND;
+use crate::state::Stop;
+use crate::table::Group;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use chatroom_consensus::Attempt;
+use chatroom_machine::{Duration, Instant};
+
+/// The first pause between two repairs under the same leader. It doubles, up to 26 s.
+const BACKOFF: Duration = Duration::from_millis(100);
+/// How long a server that refuses to run waits until its peers have been sent the news.
+const ANNOUNCEMENT_TIME: Duration = Duration::from_millis(100);
+
+/// What a replica knows of stops, also while it runs.
+#[derive(Debug, Default)]
+pub(super) struct Stops {
+    /// The replicas that have said that they are stopped.
+    peers: BTreeSet<u32>,
+    /// Whether this program has shown that it can go on from a peer's snapshot.
+    pub(super) was_repaired: bool,
+    /// The leader at the latest repair, and the repairs under it.
+    backoff: Option<(u32, Attempt)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Repair {
+    reason: Stop,
+    /// Whether it stopped at a slot that was on its disk when the server started, and no peer has
+    /// offered help since.
+    is_replay: bool,
+    /// The earliest snapshot that would help. The log is kept in memory from that slot on.
+    from_slot: u64,
+    request: Option<Attempt>,
+    last_asked: u32,
+    /// When all peers were told that it has stopped.
+    announced_at: Option<Instant>,
+}
+
+impl Repair {
+    /// Returns whether a request is due, and if so counts it as sent.
+    fn begin_request(&mut self, now: Instant) -> bool {
+        match &mut self.request {
+            Some(request) if !request.is_late(now, RESEND) => return false,
+            Some(request) => request.repeat(now),
+            None => self.request = Some(Attempt::first(now)),
+        }
+        true
+    }
+}
+
+impl Replica {
+    pub(crate) fn stopped(&self) -> Option<&Stop> {
+        self.repair.as_ref().map(|repair| &repair.reason)
+    }
+
+    /// Returns whether it has stopped because its handler disagrees with that of a peer which goes on.
+    pub(crate) fn has_diverged(&self, group: &Group) -> bool {
+        matches!(
+            self.stopped(),
+            Some(Stop::OutputsDiffer { .. } | Stop::StateDiffers { .. })
+        ) && self.running_peers(group).next().is_some()
+    }
+
+    /// Returns whether a peer that is up waits for a repair.
+    pub(crate) fn has_stopped_peer(&self, group: &Group) -> bool {
+        self.peers_up(group)
+            .any(|peer| self.stops.peers.contains(&peer))
+    }
+
+    fn running_peers(&self, group: &Group) -> impl Iterator<Item = u32> {
+        self.peers_up(group)
+            .filter(|peer| !self.stops.peers.contains(peer))
+    }
+
+    fn peers_up(&self, group: &Group) -> impl Iterator<Item = u32> {
+        self.paired.keys().filter_map(|server| group.seat(*server))
+    }
+
+    pub(super) fn stop(&mut self, here: Here<'_>, slot: u64, reason: Stop, wishes: &mut Wishes) {
+        wishes.events.push(AgentsEvent::Stopped {
+            agent: Arc::clone(&here.scope.agent.name),
+            shard: here.scope.shard,
+            reason: reason.to_string(),
+        });
+        self.snapshots.stop_sending();
+        self.repair = Some(Repair {
+            reason,
+            is_replay: slot < self.recovered_end,
+            from_slot: self.next,
+            request: None,
+            announced_at: None,
+            last_asked: here.own(),
+        });
+    }
+
+    /// Called when a peer's snapshot has replaced the state.
+    pub(super) fn resume(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        self.recovered_end = 0;
+        if self.repair.take().is_none() {
+            return;
+        }
+        (self.state.audit.ignores_state, self.stops.was_repaired) = (true, true);
+        let leader = self.leader();
+        match &mut self.stops.backoff {
+            Some((before, repairs)) if leader == Some(*before) => repairs.repeat(here.now),
+            backoff => *backoff = leader.map(|leader| (leader, Attempt::first(here.now))),
+        }
+        for peer in self
+            .peers_up(here.scope.group)
+            .filter(|_| here.format >= Format::V1)
+        {
+            send(here, peer, &ToReplica::Resumed, wishes);
+        }
+        here.warn(
+            "the stopped replica on this server goes on with a peer's state",
+            wishes,
+        );
+    }
+
+    /// Returns the lowest slot of a snapshot that this replica has a use for.
+    pub(super) fn first_useful_snapshot(&self) -> u64 {
+        self.repair
+            .as_ref()
+            .map_or(self.next + 1, |repair| repair.from_slot)
+    }
+
+    /// Asks the leader for a snapshot, or else one running peer after the other. Called on every tick.
+    pub(super) fn request_repair(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+        let Some(mut repair) = self.repair.take_if(|_| here.format >= Format::V1) else {
+            return;
+        };
+        if repair.announced_at.is_none() {
+            repair.announced_at = Some(here.now);
+            for peer in self.peers_up(here.scope.group) {
+                send(here, peer, &ToReplica::Stopped, wishes);
+            }
+        }
+        let is_arriving = self.snapshots.is_arriving();
+        repair.is_replay &= !is_arriving;
+        let backs_off = self.stops.backoff.is_some_and(|(leader, repairs)| {
+            self.leader() == Some(leader) && !repairs.is_late(here.now, BACKOFF)
+        });
+        if is_arriving {
+            if repair.begin_request(here.now) {
+                self.fetch_more(here, wishes);
+            }
+        } else if backs_off || repair.begin_request(here.now) {
+            repair.from_slot = self.next;
+            self.shorten(here.kept);
+            let running = self.running_peers(here.scope.group);
+            let next_peer = running.min_by_key(|seat| (*seat <= repair.last_asked, *seat));
+            if let Some(peer) = self.leader().or(next_peer).filter(|_| !backs_off) {
+                repair.last_asked = peer;
+                send(
+                    here,
+                    peer,
+                    &ToReplica::Repair {
+                        from_slot: self.next,
+                    },
+                    wishes,
+                );
+            }
+        }
+        self.repair = Some(repair);
+    }
+
+    pub(super) fn handle_repair(&mut self, peer: u32, from_slot: u64) {
+        if self.repair.is_none() && from_slot <= self.next && !self.snapshots.are_awaited_by(peer) {
+            self.snapshots.discard_below(from_slot);
+            self.await_snapshot(peer);
+        }
+    }
+
+    pub(super) fn handle_stopped(&mut self, peer: u32) {
+        self.stops.peers.insert(peer);
+    }
+
+    /// Called when a peer was repaired, or a session with it begins: it may run another program now.
+    pub(super) fn retry_repair(&mut self, peer: u32) {
+        self.stops.peers.remove(&peer);
+        self.stops.backoff.take_if(|(leader, _)| *leader == peer);
+        if let Some(repair) = &mut self.repair {
+            (repair.request, repair.announced_at) = (None, None);
+        }
+    }
+
+    /// Returns why the server must not run, if its program can't replay the stored log and no peer can help.
+    pub(crate) fn refusal(&self, here: Here<'_>) -> Option<String> {
+        let repair = self.repair.as_ref().filter(|repair| repair.is_replay)?;
+        let peers = here.scope.group.hosts().count().saturating_sub(1);
+        let is_announced = repair
+            .announced_at
+            .is_some_and(|at| here.now >= at + ANNOUNCEMENT_TIME);
+        let is_hopeless = is_announced && self.stops.peers.len() >= peers;
+        if here.format >= Format::V1 && peers > 0 && !is_hopeless {
+            return None;
+        }
+        let (name, reason) = (&here.scope.agent.name, &repair.reason);
+        let last_resort = match reason {
+            Stop::OutputsDiffer { .. } | Stop::StateDiffers { .. } => {
+                format!("; --accept-replay {name} lets the new results replace what was answered")
+            }
+            Stop::MissingType { .. } => String::new(),
+            Stop::LogDiffers | Stop::Panicked { .. } | Stop::Suspended => return None,
+        };
+        Some(format!(
+            "the agent {name} can't replay its stored log: {reason}. Start the previous program, wait until \
+             it is ready and stop it with SIGTERM, which stores a checkpoint; then start this one. \
+             --suspend-agent {name} starts without the agent{last_resort}"
+        ))
+    }
+}

@@ -1,0 +1,495 @@
+//! The built-in types in groups of one replica, on a network that loses and reorders. Unlike the simulator, these
+//! tests choose when each group changes its format.
+
+use super::{Here, Replica, Wishes};
+use crate::agent::{Address, Origin};
+use crate::directory::Directory;
+use crate::format::Format;
+use crate::keys::mix;
+use crate::letter::{Entry, Letter, Party, Position};
+use crate::parcel::{Content, Parcel};
+use crate::state::{Rehash, Scope, State};
+use crate::table::Table;
+use crate::{Agent, AgentSpec, AgentType, AgentsEvent, Composition, Key, Turn, types};
+use alloc::collections::BTreeSet;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use chatroom_consensus::Disk;
+use chatroom_machine::{Duration, Instant};
+
+const TICK: Duration = Duration::from_millis(100);
+
+/// Sends requests on by its route, and keeps the replies. `id NAME` returns the id of the turn.
+#[derive(Clone, Debug, Default, Hash)]
+struct Relay(Vec<u8>);
+
+impl Agent for Relay {
+    const MESSAGES: &'static [&'static str] = &["id NAME"];
+    const ROUTES: &'static [&'static str] = &["*"];
+
+    fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+        if turn.port() == "store" {
+            self.0.extend([message, b";"].concat());
+        } else if message == b"replies" {
+            turn.reply(self.0.clone());
+        } else if message.starts_with(b"id ") {
+            turn.reply(turn.id().to_string());
+        } else {
+            turn.send("store", message);
+            turn.reply("sent");
+        }
+    }
+
+    fn snapshot(&self, out: &mut Vec<u8>) {
+        out.extend(&self.0);
+    }
+
+    fn restore(snapshot: &[u8]) -> Option<Self> {
+        Some(Self(snapshot.into()))
+    }
+
+    fn key(message: &[u8]) -> Key<'_> {
+        Key::One(message)
+    }
+}
+
+fn spec(kind: &str, shards: Option<u32>) -> AgentSpec {
+    let without = (kind == "kv" && shards.is_some()).then(|| "scan".into());
+    AgentSpec {
+        shards,
+        without: without.into_iter().collect(),
+        ..AgentSpec::new(kind, kind)
+    }
+}
+
+fn composition(agents: &[AgentSpec]) -> Composition {
+    Composition {
+        types: [types(), vec![AgentType::of::<Relay>("relay")]].concat(),
+        agents: agents.into(),
+        ..Composition::default()
+    }
+}
+
+fn relayed_store(shards: u32) -> [AgentSpec; 2] {
+    let routes = [("store".into(), vec!["kv".into()])].into();
+    [
+        AgentSpec {
+            routes,
+            ..spec("relay", None)
+        },
+        spec("kv", Some(shards)),
+    ]
+}
+
+struct Grid {
+    directory: Directory,
+    replicas: Vec<Replica>,
+    /// The format that the server of each group knows.
+    formats: Vec<Format>,
+    wishes: Wishes,
+    now: Instant,
+    requests: u64,
+    random: u64,
+}
+
+fn here(directory: &Directory, group: usize, now: Instant, format: Format) -> Here<'_> {
+    Here {
+        scope: Scope::new(directory, group),
+        group,
+        server: 0,
+        servers: 1,
+        incarnation: 1_800_000_000_000_000_000,
+        now,
+        format,
+        replicas_are_current: format >= Format::V1,
+        observes: false,
+        generation: 0,
+        kept: 1 << 18,
+        window: 1 << 18,
+        high_water: 1 << 20,
+        piece: usize::MAX,
+        chain: None,
+    }
+}
+
+impl Grid {
+    fn new(agents: &[AgentSpec], format: Format) -> Self {
+        let mut grid = Self {
+            directory: Directory::default(),
+            replicas: Vec::new(),
+            formats: Vec::new(),
+            wishes: Wishes::default(),
+            now: Instant::ZERO,
+            requests: 0,
+            random: 0,
+        };
+        grid.install(Table::of(&composition(agents), 1), format);
+        grid
+    }
+
+    /// New groups must come last, and begin in `format`.
+    fn install(&mut self, table: Table, format: Format) {
+        self.directory = Directory::new(table.into(), &composition(&[]).types).unwrap();
+        self.formats.resize(self.directory.groups.len(), format);
+        for group in self.replicas.len()..self.formats.len() {
+            self.replicas.push(Replica::new(
+                here(&self.directory, group, self.now, format),
+                false,
+                TICK,
+            ));
+            self.with(group, |_, _, _| {});
+        }
+    }
+
+    fn reshard(&mut self, shards: u32, format: Format) {
+        let mut table = self
+            .directory
+            .table
+            .prepare(&composition(&relayed_store(shards)), 1)
+            .unwrap()
+            .advance();
+        table.agents.truncate(2);
+        self.install(table, format);
+    }
+
+    fn choose(&mut self, limit: usize) -> usize {
+        self.random = mix(self.random, 1);
+        (self.random >> 8) as usize % limit
+    }
+
+    fn with(&mut self, group: usize, act: impl FnOnce(&mut Replica, Here<'_>, &mut Wishes)) {
+        let here = here(&self.directory, group, self.now, self.formats[group]);
+        act(&mut self.replicas[group], here, &mut self.wishes);
+        self.replicas[group].run(here, &mut self.wishes);
+    }
+
+    /// Replaces a replica by one that has only its snapshot.
+    fn restart(&mut self, group: usize) {
+        self.with(group, |replica, here, _| {
+            let mut writer = replica.state.writer(Vec::new());
+            let snapshot = writer.write(usize::MAX).unwrap();
+            *replica = Replica::new(here, false, TICK);
+            replica.state = State::reader(here.scope, snapshot)
+                .unwrap()
+                .finish(snapshot)
+                .unwrap();
+            replica.proposals.clock.set(here.now, replica.state.now);
+            replica.touched = replica.state.addressees().collect();
+        });
+    }
+
+    fn lose_state(&mut self) {
+        self.now = self.now + TICK;
+        for group in 0..self.replicas.len() {
+            self.with(group, |replica, here, _| {
+                *replica = Replica::new(here, false, TICK)
+            });
+        }
+    }
+
+    fn deliver(&mut self, Parcel { to, content }: Parcel) {
+        let receiver = (0..self.replicas.len()).find(|group| {
+            let scope = Scope::new(&self.directory, *group);
+            match to {
+                Party::Agent(place) => {
+                    place.agent == scope.agent.id
+                        && self.replicas[*group].state.holds(scope, place.bucket)
+                }
+                Party::Group(id) => id == scope.group.id,
+                Party::Server(_) => false,
+            }
+        });
+        let Some(group) = receiver else {
+            return;
+        };
+        // A server announces its format before it sends anything in it.
+        self.formats[group] = *self.formats.iter().max().unwrap();
+        self.with(group, |replica, here, wishes| match (content, to) {
+            (Content::Letter(entry), _) => replica.receive(here, entry, wishes),
+            (Content::Took(by, at), Party::Agent(place)) => {
+                replica.handle_taken(here.now, place.bucket, by, at)
+            }
+            (Content::Arrived(moved, size), _) => replica.handle_arrived(here.now, moved, size),
+            (content, _) => panic!("{content:?} for {to:?}"),
+        });
+    }
+
+    fn step(&mut self, has_faults: bool) {
+        self.tick(has_faults);
+        self.deliver_all(has_faults);
+    }
+
+    fn tick(&mut self, has_faults: bool) {
+        self.now = self.now + TICK;
+        for group in 0..self.replicas.len() {
+            if has_faults && self.choose(12) == 0 {
+                self.restart(group);
+            }
+            self.with(group, |replica, here, wishes| {
+                replica.tick(here, Disk::default(), wishes)
+            });
+        }
+    }
+
+    fn deliver_all(&mut self, has_faults: bool) {
+        for parcel in core::mem::take(&mut self.wishes.parcels) {
+            match self.choose(8) {
+                0 if has_faults => {}
+                1 if has_faults => self.wishes.parcels.push(parcel),
+                _ => self.deliver(parcel),
+            }
+        }
+    }
+
+    /// Sends a client's request, addressed in the latest format, until it has a reply.
+    fn ask(&mut self, agent: &str, message: &str) -> String {
+        let agent = self.directory.find(agent).unwrap();
+        let place = self.directory.place(agent, message.as_bytes()).unwrap();
+        self.requests += 1;
+        let mut entry = Vec::new();
+        Entry::Letter(Letter {
+            bucket: place.bucket,
+            from: Party::Server(0),
+            at: Position {
+                epoch: 1,
+                number: self.requests,
+            },
+            after: 0,
+            port: "",
+            sender: Address::new(Origin::Client {
+                server: 0,
+                incarnation: 1,
+                request: self.requests,
+            }),
+            body: message.as_bytes(),
+            more: (0, &[]),
+            wants_mail: false,
+        })
+        .write(&mut entry);
+        for _ in 0..1_000 {
+            self.deliver(Parcel {
+                to: Party::Agent(place),
+                content: Content::Letter(entry.clone()),
+            });
+            if let Some((_, _, crate::reply::Reply::Text(reply))) = self.wishes.answers.pop() {
+                return String::from_utf8(reply.unwrap().into()).unwrap();
+            }
+            self.step(true);
+        }
+        panic!("no reply to {message}");
+    }
+
+    /// Returns the number with which a reply ends.
+    fn number(&mut self, agent: &str, message: &str) -> u64 {
+        self.ask(agent, message)
+            .rsplit(' ')
+            .next()
+            .unwrap()
+            .parse()
+            .unwrap()
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..2_000 {
+            self.step(false);
+            let is_idle =
+                |replica: &Replica| !replica.is_sending() && !replica.state.rehash.is_migrating();
+            if self.replicas.iter().all(is_idle) {
+                return;
+            }
+        }
+        panic!("the grid does not come to rest");
+    }
+}
+
+#[test]
+fn keys_migrate_through_restarts_and_resharding() {
+    for seed in 0..16 {
+        let mut grid = Grid::new(&relayed_store(3), Format::V0);
+        grid.random = seed;
+        let mut writes = Vec::from_iter((0..12).map(|key| format!("put k%2F{key} {key}")));
+        writes.extend(
+            [
+                "put n%2F 0",
+                "put e%2F %-",
+                "put \n3 a b x y",
+                "put s/ -",
+                "put s%2f -",
+            ]
+            .map(String::from),
+        );
+        for write in &writes {
+            grid.ask("relay", write);
+        }
+        grid.settle();
+        let shards = [2, 4][grid.choose(2)];
+        let (reshard_at, upgrade_at) = (grid.choose(16), 4 + grid.choose(4));
+        for count in 0..24 {
+            if count == upgrade_at {
+                let group = grid.choose(grid.formats.len());
+                grid.formats[group] = Format::V1;
+            }
+            if count == reshard_at {
+                let format = *grid.formats.iter().max().unwrap();
+                grid.formats.fill(format);
+                grid.reshard(shards, format);
+            }
+            // Each succeeds only if it follows the one before, exactly once.
+            grid.ask("relay", &format!("cas n%2F {count} {}", count + 1));
+            grid.step(true);
+        }
+        for key in 0..12 {
+            assert_eq!(
+                grid.ask("kv", &format!("get k/{key}")),
+                format!("value {key}"),
+                "seed {seed}"
+            );
+        }
+        grid.settle();
+        assert_eq!(
+            grid.ask("relay", "replies"),
+            "ok;".repeat(writes.len() + 24),
+            "seed {seed}"
+        );
+        let values = ["%6e/", "e/", "a%20b", "s%2F", "chatroom.conflicts"]
+            .map(|key| grid.ask("kv", &format!("get {key}")));
+        assert_eq!(
+            values,
+            ["value 24", "value ", "value x y", "value -", "none"],
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn no_request_overtakes_one_that_is_forwarded() {
+    let mut grid = Grid::new(&relayed_store(2), Format::V0);
+    grid.ask("relay", "put n%2F first");
+    grid.formats.fill(Format::V1);
+    grid.ask("relay", "put n%2F second");
+    let is_forwarded = |parcel: &mut Parcel| {
+        let Content::Letter(entry) = &parcel.content else {
+            return false;
+        };
+        matches!(Entry::read(&mut &**entry), Some(Entry::Letter(letter)) if letter.port == "forwarded")
+    };
+    let mut lost = 0;
+    for _ in 0..100 {
+        grid.tick(false);
+        lost += grid.wishes.parcels.extract_if(.., is_forwarded).count();
+        grid.deliver_all(false);
+    }
+    assert!(lost > 1);
+    grid.settle();
+    assert_eq!(grid.ask("kv", "get n/"), "value second");
+}
+
+#[test]
+fn colliding_values_are_kept_listed_and_logged() {
+    let mut grid = Grid::new(&relayed_store(4), Format::V0);
+    for write in [
+        "put a/b kept",
+        "put a%2fb one",
+        "put a%2Fb two",
+        "put a/b.conflict-1 own",
+    ] {
+        grid.ask("relay", write);
+    }
+    grid.settle();
+    grid.formats.fill(Format::V1);
+    assert_eq!(grid.ask("kv", "get a%2Fb"), "value kept");
+    grid.settle();
+    assert_eq!(grid.ask("kv", "get a/b.conflict-1"), "value own");
+    assert_eq!(grid.ask("kv", "get chatroom.conflicts"), "value 2");
+    let losers = [1, 2].map(|number| {
+        let name = grid.ask("kv", &format!("get chatroom.conflicts-{number}")).replace("value ", "");
+        let names_it = |event: &AgentsEvent| matches!(event, AgentsEvent::Warning { text, .. } if text.contains(&name));
+        assert!(grid.wishes.events.iter().any(names_it), "{name}");
+        grid.ask("kv", &format!("get {name}"))
+    });
+    assert_eq!(
+        BTreeSet::from(losers),
+        ["value one", "value two"].map(String::from).into()
+    );
+}
+
+#[test]
+fn a_new_store_has_one_bucket_for_all_spellings_without_a_migration() {
+    let mut grid = Grid::new(&relayed_store(4), Format::V1);
+    assert!(
+        grid.replicas[1..]
+            .iter()
+            .all(|replica| replica.state.rehash == Rehash::Unneeded)
+    );
+    assert_eq!(grid.ask("kv", "put %C3%A9 1"), "ok");
+    for request in ["cas é 1 2", "cas \n2 é 2 3", "cad %c3%a9 3"] {
+        grid.ask("relay", request);
+    }
+    grid.settle();
+    assert_eq!(grid.ask("relay", "replies"), "ok;ok;ok;");
+}
+
+#[test]
+fn expired_locks_are_freed_without_another_request() {
+    for shards in [None, Some(1)] {
+        let mut grid = Grid::new(&[spec("locks", shards)], Format::V1);
+        for name in 0..50 {
+            grid.ask("locks", &format!("lock {name} {}", 10 * name));
+        }
+        let token = grid.number("locks", "lock stays 5000");
+        grid.step(false);
+        grid.restart(0);
+        (0..5).for_each(|_| grid.step(false));
+        let mut stored = Vec::new();
+        for bucket in grid.replicas[0].state.buckets.values() {
+            bucket.agent.snapshot(&mut stored);
+        }
+        assert_eq!(
+            String::from_utf8(stored).unwrap(),
+            format!("stays {token} 5000000\n")
+        );
+    }
+}
+
+#[test]
+fn a_new_history_refuses_the_ids_of_the_last() {
+    let mut grid = Grid::new(&[spec("locks", Some(2)), spec("kv", None)], Format::V1);
+    let requests = [
+        ("locks", "lock a 9000"),
+        ("kv", "lease 9000"),
+        ("kv", "revision"),
+    ];
+    let [token, lease, revision] = requests.map(|(agent, request)| grid.number(agent, request));
+    grid.lose_state();
+    let [next_token, ..] = requests.map(|(agent, request)| grid.number(agent, request));
+    assert!(next_token > token + 1_000_000);
+    assert_eq!(grid.ask("locks", &format!("unlock a {token}")), "stale");
+    assert!(
+        grid.ask("kv", &format!("renew {lease}"))
+            .starts_with("error no lease")
+    );
+    assert!(
+        grid.ask("kv", &format!("watch {revision}"))
+            .starts_with("error no revision")
+    );
+}
+
+#[test]
+fn ids_count_from_zero_beside_replicas_of_an_earlier_release() {
+    let mut grid = Grid::new(&[spec("locks", None)], Format::V0);
+    assert_eq!(grid.ask("locks", "lock a 1"), "token 0");
+    grid.formats.fill(Format::V1);
+    assert_eq!(grid.ask("locks", "lock b 1"), "token 1");
+}
+
+#[test]
+fn turn_ids_differ_between_buckets_and_histories() {
+    let mut grid = Grid::new(&[spec("relay", Some(2))], Format::V1);
+    let mut ids = BTreeSet::new();
+    for _ in 0..2 {
+        ids.extend(["id a", "id a", "id b", "id c"].map(|request| grid.ask("relay", request)));
+        grid.lose_state();
+    }
+    assert_eq!(ids.len(), 8);
+}

@@ -1,0 +1,129 @@
+//! How a server goes on without an agent that can't run, and keeps that agent's data.
+
+use super::{Agents, Cx, LOG};
+use crate::agent::Place;
+use crate::event::AgentsEvent;
+use crate::journal::{Owner, Recovered, ToStore};
+use crate::letter::Party;
+use crate::state::{Backpressure, Scope, Stop};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+
+/// A replica that was not started.
+#[derive(Debug)]
+pub(super) struct Parked {
+    agent: Arc<str>,
+    reason: Stop,
+    /// Its records, which are copied forward so that the journal can still be shortened.
+    records: Option<Recovered>,
+}
+
+impl Agents {
+    pub(super) fn park(
+        &mut self,
+        cx: &mut Cx<'_>,
+        scope: Scope<'_>,
+        owner: Owner,
+        reason: Stop,
+        records: Option<Recovered>,
+    ) {
+        let agent = Arc::clone(&scope.agent.name);
+        cx.emit(AgentsEvent::Stopped {
+            agent: Arc::clone(&agent),
+            shard: scope.shard,
+            reason: reason.to_string(),
+        });
+        self.parked.insert(
+            owner,
+            Parked {
+                agent,
+                reason,
+                records,
+            },
+        );
+    }
+
+    /// Stores the records of a parked replica again, as a checkpoint.
+    pub(super) fn copy_parked(&mut self, cx: &mut Cx<'_>, owner: Owner) {
+        let Some(stored) = self
+            .parked
+            .get(&owner)
+            .and_then(|parked| parked.records.as_ref())
+        else {
+            return;
+        };
+        let records = stored.records.iter().map(|(_, record)| record);
+        let head = [ToStore::Begin, ToStore::Piece(stored.snapshot.clone())];
+        for part in head
+            .into_iter()
+            .chain(records.cloned().map(ToStore::Note))
+            .chain([ToStore::End(stored.snapshot.len())])
+        {
+            self.journal
+                .store(owner, part, |record| cx.store(LOG, record));
+        }
+    }
+
+    /// Forgets the parked replicas that the table has deleted, and returns them.
+    pub(super) fn delete_parked(&mut self) -> Vec<Owner> {
+        let mut deleted = core::mem::take(&mut self.parked);
+        let groups = 0..self.directory.groups.len();
+        let owners = groups.filter_map(|group| super::owner(&self.directory, group, self.id));
+        self.parked = owners
+            .filter_map(|owner| deleted.remove_entry(&owner))
+            .collect();
+        deleted.into_keys().collect()
+    }
+
+    /// Returns the agents with a parked replica that the operator has not suspended.
+    pub(super) fn parked_by_fault(&self) -> impl Iterator<Item = &str> {
+        let faulty = self
+            .parked
+            .values()
+            .filter(|parked| parked.reason != Stop::Suspended);
+        faulty.map(|parked| &*parked.agent)
+    }
+
+    /// Returns the address of a client's message to an agent, or the error with which it is refused.
+    pub(super) fn admit(&self, agent: usize, message: &[u8]) -> Result<Place, (ErrorCode, String)> {
+        let spec = &self.directory.agents[agent];
+        let name = &spec.name;
+        let stopped = |reason: &Stop| {
+            Err((
+                ErrorCode::Unavailable,
+                format!("{name} has stopped on this server: {reason}"),
+            ))
+        };
+        if spec.is_suspended {
+            return stopped(&Stop::Suspended);
+        }
+        let Some(place) = self.directory.place(agent, message) else {
+            return Err((ErrorCode::Invalid, spec.why_unroutable(message)));
+        };
+        let Some(group) = self.group_of(Party::Agent(place)) else {
+            return Ok(place);
+        };
+        let Some(replica) = &self.replicas[group] else {
+            let parked = super::owner(&self.directory, group, self.id)
+                .and_then(|owner| self.parked.get(&owner));
+            return parked.map_or(Ok(place), |parked| stopped(&parked.reason));
+        };
+        if replica.has_diverged(self.directory.group(group))
+            && self.gateway.relays.contains(place.agent)
+        {
+            Ok(place)
+        } else if let Some(reason) = replica.stopped() {
+            stopped(reason)
+        } else if replica.pressure >= Backpressure::Clients {
+            Err((
+                ErrorCode::Full,
+                format!("{name} is full: {}", replica.describe_backlog()),
+            ))
+        } else {
+            Ok(place)
+        }
+    }
+}

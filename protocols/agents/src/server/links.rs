@@ -1,0 +1,159 @@
+//! Flow control towards peers: what goes onto a link at once, and what waits in its
+//! [backlog](crate::backlog).
+
+use super::{Agents, Cx, FRAME};
+use crate::backlog::{Lane, Request};
+use crate::codec::Read;
+use crate::frame::Item;
+use crate::keys::GroupId;
+use crate::letter::Party;
+use crate::parcel::{Content, Parcel};
+use crate::replica::ToReplica;
+use alloc::vec::Vec;
+use chatroom_consensus::Message;
+
+impl Agents {
+    /// Returns how many bytes may be in a link's queue, and unacknowledged in one stream of an agent.
+    pub(super) const fn window(&self) -> usize {
+        self.lag / 32
+    }
+
+    /// Returns how large the next item for a peer may be after `staged` bytes. An idle link takes any size.
+    fn room(&self, cx: &Cx<'_>, peer: u32, staged: usize) -> usize {
+        match cx.queued_for(peer) + staged {
+            0 => usize::MAX,
+            used => self.window().saturating_sub(used),
+        }
+    }
+
+    /// Adds an item to the next frame for a peer, or to its backlog.
+    pub(super) fn push(&mut self, cx: &mut Cx<'_>, peer: u32, item: &Item<'_>) {
+        let staged = self.peers[peer as usize].frame.len();
+        let room = self.room(cx, peer, staged);
+        let session = &mut self.peers[peer as usize];
+        if session.hello.is_none() {
+            return;
+        }
+        item.write(&mut session.frame);
+        if !session.backlog.is_empty() || session.frame.len() - staged > room {
+            let encoded = session.frame.split_off(staged);
+            self.transmit(cx, peer);
+            self.hold_back(peer, item, encoded);
+        } else if session.frame.len() >= FRAME {
+            self.transmit(cx, peer);
+        }
+    }
+
+    fn hold_back(&mut self, peer: u32, item: &Item<'_>, encoded: Vec<u8>) {
+        let (peer, lag) = (peer as usize, self.lag);
+        if let Item::Parcel(_, parcel) = item {
+            let agent = self.agent_of_parcel(parcel);
+            self.peers[peer]
+                .backlog
+                .offer(Lane::Parcels { agent }, encoded, lag);
+        } else if let Item::Replica(group, message) = item {
+            let lane = Lane::Replicas {
+                agent: self.agent_of_group(*group),
+            };
+            if self.is_proposal(message) {
+                // The leader repeats it if this vote is needed. Otherwise the peer catches up.
+                self.peers[peer].backlog.offer(lane, encoded, lag);
+            } else {
+                self.peers[peer].backlog.push(lane, encoded);
+            }
+        } else if let Item::Table(..) = item {
+            self.peers[peer].backlog.push_barrier(encoded);
+        } else {
+            self.peers[peer].backlog.push_first(encoded);
+        }
+    }
+
+    fn is_proposal(&self, mut message: &[u8]) -> bool {
+        let generation = message.number();
+        let message =
+            generation.and_then(|_| ToReplica::read(&mut message, self.peers.len() as u32));
+        matches!(message, Some(ToReplica::Consensus(Message::P2a(..))))
+    }
+
+    fn agent_of_group(&self, id: GroupId) -> u64 {
+        let group = self.directory.find_group(id);
+        group.map_or(id, |group| self.directory.agent_of(group).id)
+    }
+
+    /// Returns whose lane a parcel takes.
+    fn agent_of_parcel(&self, parcel: &Parcel) -> u64 {
+        match (parcel.to, &parcel.content) {
+            (Party::Agent(place), _) | (_, &Content::Answer(place, ..)) => place.agent,
+            // Moving buckets have a lane of their own, so that the agent's clients are served meanwhile.
+            (Party::Group(id), _) => !self.agent_of_group(id),
+            (Party::Server(_), _) => 0,
+        }
+    }
+
+    /// Sends the frame for a peer, which may end with a hello, and as much of the backlog as there is room for.
+    pub(super) fn send(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        let room = self.room(cx, peer, 0);
+        let session = &mut self.peers[peer as usize];
+        if session.backlog.is_empty() && session.frame.len() <= room {
+            return self.transmit(cx, peer);
+        }
+        if !session.frame.is_empty() {
+            session
+                .backlog
+                .push_barrier(core::mem::take(&mut session.frame));
+        }
+        // The node then closes the link, and reports that the peer fell too far behind.
+        let has_overflowed = session.backlog.has_overflowed(self.lag);
+        loop {
+            let staged = self.peers[peer as usize].frame.len();
+            let room = if has_overflowed {
+                usize::MAX
+            } else {
+                self.room(cx, peer, staged)
+            };
+            let session = &mut self.peers[peer as usize];
+            let Some(item) = session.backlog.pop(room) else {
+                break;
+            };
+            session.frame.extend_from_slice(&item);
+            if session.frame.len() >= FRAME {
+                self.transmit(cx, peer);
+            }
+        }
+        self.transmit(cx, peer);
+        // Even if no item is left: postponed requests may have room now.
+        cx.flush_when_sent();
+    }
+
+    fn transmit(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        let frame = &mut self.peers[peer as usize].frame;
+        if !frame.is_empty() {
+            cx.send(peer, frame);
+            frame.clear();
+            frame.shrink_to(2 * FRAME);
+        }
+    }
+
+    /// Returns what a message to a replica of a group requests, if the answer may be large.
+    pub(super) fn request_in(&self, group: GroupId, message: &ToReplica) -> Option<Request> {
+        let is_prepare = matches!(message, ToReplica::Consensus(Message::P1a(..)));
+        let catches_up = matches!(
+            message,
+            ToReplica::Fetch(..) | ToReplica::Consensus(Message::Learn(_))
+        );
+        (is_prepare || catches_up).then(|| Request {
+            agent: self.agent_of_group(group),
+            group,
+            is_prepare,
+        })
+    }
+
+    /// Answers the postponed requests for which links have room.
+    pub(super) fn answer_postponed(&mut self, cx: &mut Cx<'_>) {
+        for peer in 0..self.peers.len() {
+            while let Some((group, message)) = self.peers[peer].backlog.next_request(self.lag) {
+                self.deliver(cx, peer as u32, group, &message);
+            }
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Groups that have lost their state with their disks: they never begin again, and every server names them.
+//!
+//! A new log needs the promises of all its initial voters, so a voter that still has its first disk knows
+//! whether the group has begun before. A server on a *replacement* disk can't know, and therefore never leads
+//! the empty log of a group that is older than that disk. Before it runs any agent, a server registers its
+//! disk with the table's agent, which answers whether it is a replacement. Earlier releases registered
+//! nothing; for their disks, the peers' rollback detection is the evidence.
+//!
+//! A replica is *stranded* if too few of the voters that it knows still have their disks. It may just be
+//! behind. If all replicas of a group are stranded, so is the one that knows most, and the group is *lost*.
+
+use super::{Agents, Cx, DISK};
+use crate::agent::Place;
+use crate::codec::{Read, Write};
+use crate::event::AgentsEvent;
+use crate::format::Format;
+use crate::frame::{Hello, Item};
+use crate::keys::GroupId;
+use crate::letter::Party;
+use crate::table::{Group, Servers, TABLE, servers};
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+/// How this server's disk relates to its earlier ones. Stored with the identity of the disk.
+#[derive(Debug, Default)]
+pub(super) struct DiskHistory {
+    /// Whether the table's agent knows this disk.
+    pub(super) is_registered: bool,
+    /// Whether the server may have run agents on another disk.
+    pub(super) is_replacement: bool,
+    /// The version of the table with which the server began to run agents on this disk.
+    pub(super) first_version: u64,
+}
+
+impl DiskHistory {
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.extend([self.is_registered, self.is_replacement].map(u8::from));
+        out.number(self.first_version);
+    }
+
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            is_registered: from.flag()?,
+            is_replacement: from.flag()?,
+            first_version: from.number()?,
+        })
+    }
+
+    /// Returns whether an earlier disk of `server` may have had a state of the group.
+    pub(super) fn may_have_lost(&self, group: &Group, server: u32) -> bool {
+        self.is_replacement && !group.is_spare && group.since(server) <= Some(self.first_version)
+    }
+}
+
+/// What a server knows of lost groups. Bounded by the size of the table.
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    /// The stranded replicas in this version of the table, by server and group.
+    pub(super) stranded: BTreeSet<(u32, GroupId)>,
+    /// The groups whose loss has been logged.
+    logged: BTreeSet<GroupId>,
+    /// Whether a peer has already said that it remembers other files of this server.
+    was_reminded: bool,
+}
+
+impl Agents {
+    /// Handles the first hello of a session.
+    pub(super) fn recall_earlier_disk(&mut self, cx: &mut Cx<'_>, peer: u32, hello: &Hello) {
+        let losses = &mut self.versions.losses;
+        losses.stranded.retain(|(server, _)| *server != peer);
+        let was_reminded = core::mem::replace(&mut losses.was_reminded, cx.has_lost_files());
+        // Before the first version of the table no agent had a state.
+        if !cx.has_lost_files() || hello.version == 0 || self.versions.disk.is_replacement {
+            return;
+        }
+        if !self.runs_agents() && (self.directory.table.version == 0 || !was_reminded) {
+            self.versions.disk.is_replacement = true;
+            self.store_own(cx, DISK);
+        } else if !was_reminded {
+            let text = format!(
+                "server {peer} remembers a disk of this server that the table does not know: if all \
+                 servers of the table lost their disks, their agents have begun again, empty"
+            );
+            let agent = TABLE.into();
+            cx.emit(AgentsEvent::Warning { agent, text });
+        }
+    }
+
+    /// Tells all peers if the replica of a group has become stranded, or no longer is.
+    pub(super) fn announce_stranded(&mut self, cx: &mut Cx<'_>, group: usize) {
+        let replica = self.replicas[group].as_ref();
+        let is_stranded = replica.is_some_and(|replica| replica.is_stranded())
+            || self.has_empty_register() && self.directory.register_group() == Some(group);
+        let (version, id) = (self.directory.table.version, self.directory.group(group).id);
+        if is_stranded != self.versions.losses.stranded.contains(&(self.id, id)) {
+            self.note_stranded(self.id, version, id, is_stranded);
+            for peer in 0..self.peers.len() as u32 {
+                self.send_stranded(cx, peer, id, is_stranded);
+            }
+        }
+    }
+
+    /// Tells a peer of all stranded replicas on this server.
+    pub(super) fn announce_all_stranded(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        let own = (self.id, 0)..=(self.id, GroupId::MAX);
+        let stranded: Vec<_> = self.versions.losses.stranded.range(own).copied().collect();
+        for (_, group) in stranded {
+            self.send_stranded(cx, peer, group, true);
+        }
+    }
+
+    fn send_stranded(&mut self, cx: &mut Cx<'_>, peer: u32, group: GroupId, is_stranded: bool) {
+        // The item is neither stored nor passed on, so only its receiver must support it.
+        if self.peers[peer as usize].is_up && cx.version_of(peer) >= Format::V1 as u32 {
+            let version = self.directory.table.version;
+            self.push(
+                cx,
+                peer,
+                &Item::Stranded {
+                    version,
+                    group,
+                    is_stranded,
+                },
+            );
+        }
+    }
+
+    pub(super) fn note_stranded(
+        &mut self,
+        server: u32,
+        version: u64,
+        group: GroupId,
+        is_stranded: bool,
+    ) {
+        if version != self.directory.table.version || self.directory.find_group(group).is_none() {
+            return;
+        }
+        if is_stranded {
+            self.versions.losses.stranded.insert((server, group));
+        } else {
+            self.versions.losses.stranded.remove(&(server, group));
+        }
+        self.versions.has_news = true;
+    }
+
+    /// Returns whether a group can never decide anything again. A server that is down may still have its disk.
+    pub(super) fn is_lost(&self, index: usize) -> bool {
+        let group = self.directory.group(index);
+        let has_same_table = |server: u32| {
+            let hello = self.peers[server as usize].hello.as_ref();
+            server == self.id
+                || hello.is_some_and(|hello| hello.version == self.directory.table.version)
+        };
+        // Without the table, a server with a new disk never gets the replicas that could report.
+        let waits_for_table = |server: u32| match &self.peers[server as usize].hello {
+            Some(hello) => !hello.runs_agents,
+            None => server == self.id && !self.runs_agents(),
+        };
+        if group.hosts().all(waits_for_table)
+            && self.directory.register_group() != Some(index)
+            && self.directory.agent_of(index).durable
+        {
+            return self.is_table_lost();
+        }
+        if let Some(chain) = &group.chain {
+            let mut complete = chain.members.iter().filter(|member| member.is_complete);
+            return !chain.members.is_empty()
+                && complete.all(|member| {
+                    self.disk(member.server)
+                        .is_some_and(|disk| disk != member.disk)
+                        && has_same_table(member.server)
+                });
+        }
+        let stranded = &self.versions.losses.stranded;
+        group
+            .hosts()
+            .all(|server| stranded.contains(&(server, group.id)) && has_same_table(server))
+    }
+
+    fn is_table_lost(&self) -> bool {
+        self.directory
+            .register_group()
+            .is_some_and(|group| self.is_lost(group))
+    }
+
+    pub(super) fn lost_groups(&self) -> impl Iterator<Item = usize> {
+        (0..self.directory.groups.len()).filter(|group| self.is_lost(*group))
+    }
+
+    /// Returns what to tell clients and operators about a group, if it is lost.
+    pub(super) fn loss_of(&self, group: usize) -> Option<String> {
+        self.is_lost(group).then(|| self.describe_loss(group))
+    }
+
+    /// Returns why a bucket takes no messages, if its group is lost.
+    pub(super) fn loss_at(&self, place: Place) -> Option<String> {
+        // Spares each request the lookup while nothing is lost.
+        if self.versions.losses.logged.is_empty() {
+            return None;
+        }
+        self.loss_of(self.group_of(Party::Agent(place))?)
+    }
+
+    pub(super) fn describe_loss(&self, group: usize) -> String {
+        let (directory, listed) = (&self.directory, self.directory.listed(group));
+        let agent = &listed.spec.name;
+        let remedy = if self.is_table_lost() {
+            "without the table, agents can't change, and servers with new disks can't join: copy the data to a new grid".into()
+        } else if directory.group(group).is_spare {
+            "it had no data yet: run `chatroom grid apply FILE` again".into()
+        } else if listed.owners.is_empty() {
+            format!("`chatroom grid apply --reset {agent} FILE` lets it begin again, empty")
+        } else {
+            format!(
+                "buckets were moving, so remove {agent} with `chatroom grid apply --delete`, and add it again"
+            )
+        };
+        format!(
+            "{} has lost its state with too many of its disks, on {}; {remedy}",
+            directory.name_of(group),
+            servers(directory.group(group).hosts())
+        )
+    }
+
+    /// Returns the loss that keeps this server from being ready, if any.
+    pub(super) fn own_loss(&self) -> Option<String> {
+        let mut groups = self.lost_groups();
+        let group = groups.find(|group| {
+            let has_replica =
+                self.replicas[*group].is_some() && !self.directory.group(*group).is_spare;
+            has_replica || !self.runs_agents() && self.directory.register_group() == Some(*group)
+        });
+        self.loss_of(group?)
+    }
+
+    /// Logs each loss once.
+    pub(super) fn log_losses(&mut self, cx: &mut Cx<'_>) {
+        let directory = Arc::clone(&self.directory);
+        self.versions
+            .losses
+            .logged
+            .retain(|id| directory.find_group(*id).is_some());
+        for group in Vec::from_iter(self.lost_groups()) {
+            if self
+                .versions
+                .losses
+                .logged
+                .insert(directory.group(group).id)
+                && let Some(text) = self.loss_of(group)
+            {
+                let agent = Arc::clone(&directory.agent_of(group).name);
+                cx.emit(AgentsEvent::Warning { agent, text });
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! A graceful stop: leaders are handed over, and users' agents store a checkpoint, so that the next program
+//! has nothing to replay with a handler that may have changed.
+
+use super::{Agents, Cx, TICK};
+use crate::journal::Owner;
+use crate::replica::Replica;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use chatroom_machine::{Duration, Instant};
+
+/// How many bytes of a checkpoint are stored at a time, now that latency matters less.
+pub(super) const PIECE: usize = 2 << 20;
+/// How long to wait for one sync, for a leader's last values, or for the repair of a successor.
+const TIMEOUT: Duration = Duration::from_millis(10_000);
+
+#[derive(Debug, Default)]
+pub(super) struct Shutdown {
+    /// The replicas that have led. A successor may diverge right after its election, so they stay listed.
+    retired: Vec<Owner>,
+    /// Whether all of them know another leader.
+    has_successors: bool,
+    /// The stored replicas of users' agents.
+    saving: Vec<Owner>,
+    /// Those of them whose checkpoint has not begun.
+    unsaved: BTreeSet<Owner>,
+    /// The position in the journal after the checkpoints, once all are written.
+    saved_at: Option<u64>,
+    since: Option<Instant>,
+    /// Whether to exit now would leave an agent without a replica that the next program can run.
+    pub(super) is_prolonged: bool,
+}
+
+impl Agents {
+    /// Returns whether there is anything to do before the server exits.
+    pub(super) fn begin_shutdown(&mut self) -> bool {
+        let mut shutdown = Shutdown::default();
+        for (&owner, &group) in &self.owners {
+            let Some(replica) = &mut self.replicas[group] else {
+                continue;
+            };
+            if replica.retire() {
+                shutdown.retired.push(owner);
+                self.dirty.insert(group);
+            }
+            if replica.is_stored && !self.directory.agent_of(group).kind.is_built_in {
+                replica.wind_down();
+                shutdown.saving.push(owner);
+                shutdown.unsaved.insert(owner);
+                self.dirty.insert(group);
+            }
+        }
+        shutdown.has_successors = shutdown.retired.is_empty();
+        let has_work = !(shutdown.has_successors && shutdown.saving.is_empty());
+        self.shutdown = has_work.then_some(shutdown);
+        has_work
+    }
+
+    pub(super) fn continue_shutdown(&mut self, cx: &mut Cx<'_>) {
+        let Some(mut shutdown) = self.shutdown.take() else {
+            return;
+        };
+        let waited = cx.now().since(*shutdown.since.get_or_insert(cx.now()));
+        let timeout = self.times.patience(TIMEOUT);
+        let retired = shutdown
+            .retired
+            .iter()
+            .filter_map(|owner| self.replica_of(*owner));
+        let mut leaderless = retired
+            .filter(|(_, replica)| replica.leader().is_none())
+            .peekable();
+        shutdown.has_successors = leaderless.peek().is_none();
+        let repairs_successor = leaderless
+            .any(|(group, replica)| replica.has_stopped_peer(self.directory.group(group)));
+        let is_writing = self.is_busy()
+            || !shutdown.unsaved.is_empty()
+            || shutdown
+                .saving
+                .iter()
+                .filter_map(|owner| self.replica_of(*owner))
+                .any(|(_, replica)| replica.owes_checkpoint());
+        shutdown.saved_at = (!is_writing).then(|| shutdown.saved_at.unwrap_or(self.journal.end()));
+        let is_saved = shutdown.saving.is_empty()
+            || shutdown
+                .saved_at
+                .is_some_and(|end| end <= self.journal.durable);
+        shutdown.is_prolonged =
+            !is_saved && cx.storing_time() < timeout || repairs_successor && waited < timeout;
+        if is_saved && shutdown.has_successors && !self.gateway.is_waiting() {
+            cx.shut_down();
+        } else {
+            self.ticks_at.get_or_insert(cx.now() + TICK);
+        }
+        self.shutdown = Some(shutdown);
+    }
+
+    /// Lets each replica begin its checkpoint. A leader needs another one after whatever it still decides.
+    /// A follower does not: its leader has the later state.
+    pub(super) fn request_checkpoints(&mut self, now: Instant) {
+        let Some(shutdown) = &mut self.shutdown else {
+            return;
+        };
+        let waited = now.since(*shutdown.since.get_or_insert(now));
+        // A user's `snapshot` may block the server, so the hand-over goes first.
+        if waited < TICK && !shutdown.has_successors {
+            return;
+        }
+        let may_wait = waited < self.times.patience(TIMEOUT);
+        for owner in &shutdown.saving {
+            let is_unsaved = shutdown.unsaved.remove(owner);
+            if let Some(&group) = self.owners.get(owner)
+                && let Some(replica) = &mut self.replicas[group]
+                && (is_unsaved || replica.leads())
+            {
+                if may_wait && replica.has_values_in_flight() {
+                    shutdown.unsaved.insert(*owner);
+                } else if replica.request_checkpoint() {
+                    shutdown.saved_at = None;
+                    self.dirty.insert(group);
+                }
+            }
+        }
+    }
+
+    /// Returns a replica after the index of its group.
+    fn replica_of(&self, owner: Owner) -> Option<(usize, &Replica)> {
+        let group = *self.owners.get(&owner)?;
+        Some((group, self.replicas[group].as_ref()?))
+    }
+}

@@ -1,0 +1,108 @@
+//! When the requests of clients time out, what the error says, and what operators are told of lost answers.
+
+use super::{Agents, Cx, TICK};
+use crate::event::AgentsEvent;
+use crate::gateway::Outlook;
+use crate::letter::Party;
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use chatroom_machine::Duration;
+
+/// How long a client's message may wait while its agent can decide nothing.
+const TIMEOUT: Duration = Duration::from_millis(2_000);
+/// How long a deferred request may hold back later replies: enough for the agents that work on it to fail over.
+const DEFERRED_TIMEOUT: Duration = Duration::from_millis(6_000);
+/// For how many syncs in a row it may do so in addition.
+const DEFERRED_SYNCS: u64 = 16;
+/// The shortest interval between two equal warnings about an agent.
+const WARNING_INTERVAL: Duration = Duration::from_millis(60_000);
+
+pub(super) const EXTRA_ANSWER: &str = "a further answer to a client's request was not delivered: \
+    a request has one reply, so let the client ask again for each";
+const NO_ANSWER: &str = "a client's request was handled but not answered, and held up later ones on its \
+    connection until it timed out: answer every request, or send long polls on a \
+    connection of their own";
+
+impl Agents {
+    /// Repeats the requests that are late, and fails those whose time is up.
+    pub(super) fn tick_requests(&mut self, cx: &mut Cx<'_>) {
+        self.gateway.relays.expire(cx.now());
+        let (mut parcels, mut resharding) = (Vec::new(), BTreeMap::new());
+        let timeout = self.times.patience(TIMEOUT);
+        for place in self.gateway.places() {
+            // A bucket that moves may be with any group of its agent, and needs the one that takes it.
+            let others = *resharding.entry(place.agent).or_insert_with(|| {
+                let groups = self.directory.resharding(place.agent);
+                groups.map(|group| self.outlook(group)).max()
+            });
+            let own = self.group_of(Party::Agent(place));
+            let own = own.map_or(Outlook::NoLeader, |group| self.outlook(group));
+            let outlook = others.map_or(own, |others| own.max(others));
+            let replies = self
+                .gateway
+                .tick(cx.now(), place, outlook, timeout, &mut parcels);
+            self.reply(cx, replies);
+        }
+        self.parcels
+            .extend(parcels.into_iter().map(|parcel| (0, parcel)));
+
+        let timeout =
+            self.times.patience(DEFERRED_TIMEOUT) + cx.storing_time().times(DEFERRED_SYNCS);
+        let ticks = timeout.as_micros() / TICK.as_micros();
+        let (replies, agents) = self
+            .gateway
+            .tick_deferred(ticks, |client| cx.is_backpressured(client));
+        self.reply(cx, replies);
+        for agent in agents {
+            self.warn_of_answer(cx, agent, NO_ANSWER);
+        }
+    }
+
+    fn outlook(&self, group: usize) -> Outlook {
+        if self.may_decide(group) {
+            return Outlook::Deciding;
+        }
+        let placed = self.directory.group(group);
+        let is_up = |server: &&u32| **server == self.id || self.peers[**server as usize].is_up;
+        let mut up = placed.voters.iter().filter(is_up);
+        let is_chain = placed.chain.is_some() && !self.is_ephemeral;
+        let needed = if is_chain {
+            1
+        } else {
+            placed.voters.len() / 2 + 1
+        };
+        if up.clone().count() < needed {
+            return Outlook::NoQuorum;
+        }
+        // A new server creates its replicas once the table's agent has answered it.
+        let awaits_table = |server: &u32| match &self.peers[*server as usize].hello {
+            Some(hello) => !hello.runs_agents,
+            None => false,
+        };
+        let is_starting = !self.runs_agents() || up.any(awaits_table);
+        let table = self.directory.register_group();
+        if is_starting && table.is_some_and(|table| self.may_decide(table)) {
+            Outlook::Deciding
+        } else {
+            Outlook::NoLeader
+        }
+    }
+
+    /// Warns of an agent's answers, unless that was done recently.
+    pub(super) fn warn_of_answer(&mut self, cx: &mut Cx<'_>, agent: u64, text: &'static str) {
+        let now = cx.now();
+        self.answer_warnings
+            .retain(|_, at| now.since(*at) < WARNING_INTERVAL);
+        if let Some(index) = self.directory.agent(agent)
+            && !self.answer_warnings.contains_key(&(agent, text))
+        {
+            self.answer_warnings.insert((agent, text), now);
+            let agent = Arc::clone(&self.directory.agents[index].name);
+            cx.emit(AgentsEvent::Warning {
+                agent,
+                text: text.into(),
+            });
+        }
+    }
+}

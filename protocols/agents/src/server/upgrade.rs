@@ -1,0 +1,72 @@
+//! When a grid moves on to the latest [`Format`].
+//!
+//! A server that sees all others support the format adopts it, and tells its peers before it sends them
+//! anything else. Links and the journal keep their order, so whoever holds data in the new format has
+//! already stored a record that earlier releases refuse.
+
+use super::{Agents, Cx, DISK};
+use crate::event::AgentsEvent;
+use crate::format::Format;
+use crate::frame::Item;
+use chatroom_core::Protocol;
+use chatroom_machine::Duration;
+
+/// How long after its start a server waits for peers that are down and have no replica. They may run an
+/// earlier release, but may also be gone for good.
+const ABSENT_PEER_TIMEOUT: Duration = Duration::from_millis(10_000);
+
+impl Agents {
+    /// Adopts the latest format if every server that could have to read it supports it.
+    pub(super) fn negotiate_format(&mut self, cx: &mut Cx<'_>) {
+        if self.format == Format::LATEST || self.refusal.reason().is_some() {
+            return;
+        }
+        let has_waited = cx.now().since(self.started) >= self.times.patience(ABSENT_PEER_TIMEOUT);
+        let has_replica = |server| {
+            (0..self.replicas.len())
+                .any(|group| self.directory.group(group).since(server).is_some())
+        };
+        let agrees = |server: u32| {
+            if self.peers[server as usize].is_up {
+                cx.version_of(server) >= Format::LATEST as u32
+            } else {
+                server == self.id || has_waited && self.runs_agents() && !has_replica(server)
+            }
+        };
+        if (0..self.peers.len() as u32).all(agrees) {
+            self.adopt_format(cx, Format::LATEST);
+        }
+    }
+
+    pub(super) fn adopt_format(&mut self, cx: &mut Cx<'_>, format: Format) {
+        if format <= self.format {
+            return;
+        }
+        (self.format, self.journal.format) = (format, format);
+        if !self.is_ephemeral {
+            self.store_own(cx, DISK);
+        }
+        for peer in 0..self.peers.len() as u32 {
+            if self.peers[peer as usize].hello.is_some() && !self.exclude_if_outdated(cx, peer) {
+                self.announce_format(cx, peer);
+            }
+        }
+        self.dirty.extend(self.owners.values());
+    }
+
+    pub(super) fn announce_format(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        if self.format > Format::V0 {
+            self.push(cx, peer, &Item::Format(self.format));
+        }
+    }
+
+    /// Treats a peer as down if its release can't read the grid's format. Returns whether that is so.
+    pub(super) fn exclude_if_outdated(&mut self, cx: &mut Cx<'_>, peer: u32) -> bool {
+        let is_outdated = cx.version_of(peer) < self.format as u32;
+        if is_outdated && self.peers[peer as usize].is_up {
+            self.peer_down(cx, peer);
+            cx.emit(AgentsEvent::EarlierRelease { peer });
+        }
+        is_outdated
+    }
+}

@@ -1,0 +1,281 @@
+//! Checksums in the log, by which a replica notices that it has diverged.
+//!
+//! Every value names the checksum of the log that its leader expected before it. That is enough for the
+//! built-in types, whose behaviour changes only with the [`Format`].
+//!
+//! A user's handler may be nondeterministic, or may have changed in a deploy. So the replies and messages
+//! that a value causes are held back as a [`Batch`], until the leader's [`Confirmation`] of them is decided
+//! too. A replica that computed something else, now or in a later replay, stops instead of releasing it.
+
+use super::{Effects, Scope, State, Stop};
+use crate::agent::AnyAgent;
+use crate::codec::{Read, Write};
+use crate::format::Format;
+use crate::letter::{Confirmation, Mail, Party, StateChecksum};
+use crate::reply::Reply;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use chatroom_consensus::ALPHA;
+use chatroom_consensus::checksum::{MAX_STATE, Schedule, add};
+use core::hash::Hasher;
+
+/// The tag of the checksum that follows the time at the head of a value. No entry has it.
+const EXPECTED_LOG: u8 = 16;
+/// A leader has at most [`ALPHA`] slots open. If many more values in a row expect another log, it is this
+/// replica's log that is wrong.
+const MAX_SKIPPED: u64 = 2 * ALPHA;
+/// The cost of visiting a bucket, as a number of bytes of state.
+const BUCKET_COST: usize = 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    /// The checksum of the values applied since [`Format::V1`], and their size in bytes.
+    pub(crate) log: u64,
+    bytes: u64,
+    /// How many values in a row were skipped.
+    skipped: u64,
+    schedule: Schedule,
+    /// In the order of their slots. Bounded by the leader's window, since each value confirms all earlier
+    /// ones that the leader has applied.
+    pub(crate) unconfirmed: VecDeque<Batch>,
+    /// Whether only outputs are compared, until the states match again. Two builds may lay out the same
+    /// state differently, which no repair would cure.
+    pub(crate) ignores_state: bool,
+}
+
+/// What one value of the log made a user's agent do.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    pub(crate) expected: Confirmation,
+    /// Whether a bucket was packed, whose state must not leave unconfirmed either.
+    pub(crate) gives_bucket: bool,
+    /// Each with the bucket that sends it.
+    pub(super) mail: Vec<(u16, Party, Mail)>,
+    /// See [`Effects::answers`]. No snapshot has these.
+    pub(super) answers: Vec<(u64, u64, Reply)>,
+}
+
+impl Batch {
+    /// Adds an output to the checksum. `context` tells outputs with equal bytes apart.
+    pub(super) fn record(&mut self, context: u64, bytes: &[u8]) {
+        // Never 0, which stands for a value that ran no code of the user.
+        self.expected.outputs = add(self.expected.outputs ^ context, bytes).max(1);
+    }
+
+    pub(super) fn hold(&mut self, from: u16, to: Party, mail: Mail) {
+        let mut bytes = Vec::new();
+        to.write(&mut bytes);
+        // Whether an address is copied may depend on what a server logs.
+        if !matches!(mail, Mail::OneWay { .. } | Mail::Answer(.., None)) {
+            mail.write(&mut bytes);
+        }
+        self.record(from.into(), &bytes);
+        self.mail.push((from, to, mail));
+    }
+}
+
+impl Audit {
+    /// Appends the checksum of the log that must precede a value.
+    pub(crate) fn write_expected(log: u64, value: &mut Vec<u8>) {
+        value.push(EXPECTED_LOG);
+        value.checksum(log);
+    }
+
+    /// Returns the entries of a value, given what follows its time, or `None` if the value must be skipped.
+    ///
+    /// Paxos may decide a deposed leader's proposal after values of its successors. Its time and its
+    /// confirmations then belong to a history that never happened. Nobody was answered, and senders repeat
+    /// their messages.
+    pub(crate) fn admit<'a>(
+        &mut self,
+        value: &[u8],
+        rest: &'a [u8],
+        format: Format,
+    ) -> Option<&'a [u8]> {
+        let Some(mut entries) = rest.strip_prefix(&[EXPECTED_LOG]) else {
+            return (format == Format::V0).then_some(rest);
+        };
+        if entries.checksum()? != self.log {
+            self.skipped += 1;
+            return None;
+        }
+        (self.log, self.skipped) = (add(self.log, value), 0);
+        self.bytes += value.len() as u64;
+        Some(entries)
+    }
+
+    pub(super) const fn has_another_log(&self) -> bool {
+        self.skipped > MAX_SKIPPED
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.checksum(self.log);
+        for number in [self.bytes, self.schedule.size as u64, self.schedule.applied] {
+            out.number(number);
+        }
+        out.list(&self.unconfirmed, |out, batch| {
+            batch.expected.write(out);
+            out.push(batch.gives_bucket.into());
+            out.list(&batch.mail, |out, (from, to, mail)| {
+                out.number((*from).into());
+                to.write(out);
+                mail.write(out);
+            });
+        });
+    }
+
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        let mail = |from: &mut &[u8]| Some((from.small()?, Party::read(from)?, Mail::read(from)?));
+        let batch = |from: &mut &[u8]| {
+            Some(Batch {
+                expected: Confirmation::read(from)?,
+                gives_bucket: from.flag()?,
+                mail: from.list(mail)?,
+                answers: Vec::new(),
+            })
+        };
+        Some(Self {
+            log: from.checksum()?,
+            bytes: from.number()?,
+            schedule: Schedule {
+                size: from.small()?,
+                applied: from.number()?,
+            },
+            unconfirmed: from.list(batch)?.into(),
+            ..Self::default()
+        })
+    }
+}
+
+impl State {
+    /// Returns whether everything up to its current orders is confirmed, and so has been answered.
+    pub(crate) fn has_confirmed_orders(&self) -> bool {
+        let oldest = self.audit.unconfirmed.front();
+        oldest.is_none_or(|batch| batch.expected.slot > self.ordered_at)
+    }
+
+    /// Starts to hold outputs back, if the agent's type needs that at this position of the log.
+    pub(super) fn open_batch(&self, scope: Scope<'_>, effects: &mut Effects) {
+        if effects.is_replayable && self.format >= Format::V1 && !self.kind(scope).is_built_in {
+            effects.batch.get_or_insert_default();
+        }
+    }
+
+    /// Keeps what the value of `slot` caused until it is confirmed.
+    pub(super) fn close_batch(&mut self, scope: Scope<'_>, slot: u64, effects: &mut Effects) {
+        let Some(mut batch) = effects
+            .batch
+            .take()
+            .filter(|batch| batch.expected.outputs != 0)
+        else {
+            return;
+        };
+        batch.expected.slot = slot;
+        let applied = self.audit.bytes;
+        if self.audit.schedule.is_due(0, applied) {
+            let measured = scope.call("snapshot", || self.checksum());
+            if measured.is_none() {
+                effects.warn(super::SNAPSHOT_PANICKED);
+            }
+            let (size, checksum) = measured.flatten().unzip();
+            self.audit.schedule = Schedule {
+                size: size.unwrap_or(MAX_STATE + 1),
+                applied,
+            };
+            batch.expected.state = checksum;
+        }
+        effects.ran_user_code = true;
+        self.audit.unconfirmed.push_back(batch);
+    }
+
+    /// Returns the size and the checksum of the agent's state, unless it is too large to compare.
+    fn checksum(&self) -> Option<(usize, StateChecksum)> {
+        let (mut size, mut snapshot, mut hasher) = (0, 0, Checksum(0));
+        let mut bytes = Vec::new();
+        for bucket in self.buckets.values() {
+            let (agent, mut bookmark): (&dyn AnyAgent, _) = (&*bucket.agent, Vec::new());
+            bytes.clear();
+            while !agent.snapshot_part(&mut bookmark, MAX_STATE, &mut bytes)
+                && bytes.len() <= MAX_STATE
+            {}
+            size += bytes.len() + BUCKET_COST;
+            if size > MAX_STATE {
+                return None;
+            }
+            snapshot = add(snapshot, &bytes);
+            agent.hash_state(&mut hasher);
+        }
+        Some((
+            size,
+            StateChecksum {
+                snapshot,
+                hash: hasher.finish(),
+            },
+        ))
+    }
+
+    /// Releases the oldest batch if the leader computed the same.
+    pub(super) fn confirm(
+        &mut self,
+        leaders: Confirmation,
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
+        if !effects.accepts_replay {
+            self.compare(leaders)?;
+        }
+        let count = self
+            .audit
+            .unconfirmed
+            .partition_point(|batch| batch.expected.slot <= leaders.slot);
+        for batch in Vec::from_iter(self.audit.unconfirmed.drain(..count)) {
+            effects.answers.extend(batch.answers);
+            for (from, to, mail) in batch.mail {
+                self.enqueue(from, to, mail);
+                effects.touched.insert((from, to));
+            }
+        }
+        Ok(())
+    }
+
+    fn compare(&mut self, leaders: Confirmation) -> Result<(), Stop> {
+        let slot = leaders.slot;
+        let own = self.audit.unconfirmed.front().map(|batch| batch.expected);
+        let own = own.filter(|own| (own.slot, own.outputs) == (slot, leaders.outputs));
+        let own = own.ok_or(Stop::OutputsDiffer { slot })?;
+        if let Some((own, leaders)) = own.state.zip(leaders.state) {
+            if own.matches(leaders) {
+                self.audit.ignores_state = false;
+            } else if !self.audit.ignores_state {
+                return Err(Stop::StateDiffers { slot });
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves what a bucket has sent unconfirmed to its outbox, just before the bucket is packed. The whole
+    /// bucket is then held back instead.
+    pub(super) fn hold_bucket(&mut self, id: u16, effects: &mut Effects) {
+        let Some(current) = &mut effects.batch else {
+            return;
+        };
+        current.gives_bucket = true;
+        current.record(id.into(), &[]);
+        let batches = self.audit.unconfirmed.iter_mut().chain([current]);
+        let held = batches.flat_map(|batch| batch.mail.extract_if(.., |(from, ..)| *from == id));
+        for (from, to, mail) in Vec::from_iter(held) {
+            self.enqueue(from, to, mail);
+        }
+    }
+}
+
+struct Checksum(u64);
+
+impl Hasher for Checksum {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = add(self.0, bytes);
+    }
+}

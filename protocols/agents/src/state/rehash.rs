@@ -1,0 +1,396 @@
+//! Migrates a sharded [`Store`] from hashing keys as they are written (format 0) to hashing their
+//! [canonical spelling](Respelled).
+//!
+//! 1. At its format entry a group stops taking requests and giving buckets away. Senders keep and repeat their
+//!    requests, as when a bucket moves.
+//! 2. Its buckets send each misplaced pair to the right bucket. These are messages between agents, so they take
+//!    effect exactly once through crashes. A bucket whose pairs are all acknowledged is *clean*, and stays so.
+//! 3. Any bucket may have had a pair for any other, so the group resumes once its leader has found all buckets of
+//!    the store clean (`replica/rehash.rs`).
+//!
+//! If a key had several values, the one under the canonical spelling stays, or else the first to arrive. The
+//! others go to `KEY.conflict-1`, `KEY.conflict-2` and so on. A sharded store has no `scan`, and the log suppresses
+//! repeated warnings, so the store lists these keys under [`CONFLICTS`].
+//!
+//! A request that was addressed in format 0 can arrive at any later time. Its old bucket forwards it, and the
+//! new one replies to the original sender.
+
+use super::turn::Envelope;
+use super::{Bucket, Effects, Scope, State, Stop, place};
+use crate::agent::Address;
+use crate::codec::{Read, Write};
+use crate::format::Format;
+use crate::keys::{BUCKETS, bucket_of};
+use crate::letter::{Letter, Mail, Party};
+use crate::types::{Respelled, Store};
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// The ports at which the buckets of one store send each other pairs, names for the list, and requests.
+const PAIR: &str = "pair";
+const CONFLICT: &str = "conflict";
+const FORWARDED: &str = "forwarded";
+/// The key that counts the renamed values. The keys `chatroom.conflicts-1` and so on have their names.
+const CONFLICTS: &str = "chatroom.conflicts";
+/// Once this many bytes of pairs are in flight, further buckets wait until all are acknowledged.
+const BATCH: usize = 512 << 10;
+/// What a pair counts towards a batch besides its bytes.
+const OVERHEAD: usize = 64;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum Rehash {
+    /// The group is in format 0, or is no sharded store.
+    #[default]
+    Verbatim,
+    Migrating {
+        /// The buckets that may still have misplaced pairs.
+        unchecked: BTreeSet<u16>,
+    },
+    /// All buckets of the store are clean, in all groups.
+    Finished,
+    /// The group began with canonical hashing, and knows nothing about the others.
+    Unneeded,
+}
+
+impl Rehash {
+    pub(crate) const fn is_migrating(&self) -> bool {
+        matches!(self, Self::Migrating { .. })
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Verbatim => out.push(0),
+            Self::Migrating { unchecked } => {
+                out.push(1);
+                out.list(unchecked, |out, id| out.number((*id).into()));
+            }
+            Self::Finished => out.push(2),
+            Self::Unneeded => out.push(3),
+        }
+    }
+
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        Some(match from.byte()? {
+            0 => Self::Verbatim,
+            1 => Self::Migrating {
+                unchecked: from.numbers()?.into_iter().collect(),
+            },
+            2 => Self::Finished,
+            3 => Self::Unneeded,
+            _ => return None,
+        })
+    }
+}
+
+/// A pair on its way to its bucket, in canonical spelling.
+#[derive(Clone, Copy)]
+struct Pair<'a> {
+    key: &'a str,
+    value: &'a str,
+    /// How many names it has found taken.
+    conflicts: u64,
+}
+
+impl<'a> Pair<'a> {
+    /// Returns the key under which to store it.
+    fn name(self) -> String {
+        match self.conflicts {
+            0 => self.key.into(),
+            number => format!("{}.conflict-{number}", self.key),
+        }
+    }
+
+    fn to_bytes(self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        bytes.bytes(self.key.as_bytes());
+        bytes.bytes(self.value.as_bytes());
+        bytes.number(self.conflicts);
+        bytes
+    }
+
+    fn read(mut from: &'a [u8]) -> Option<Self> {
+        Some(Self {
+            key: from.text()?,
+            value: from.text()?,
+            conflicts: from.number()?,
+        })
+    }
+}
+
+impl Scope<'_> {
+    /// Returns whether the group belongs to a sharded store, and the sender is a bucket of that store.
+    pub(crate) fn is_sibling(self, sender: Party) -> bool {
+        matches!(sender, Party::Agent(place) if place.agent == self.agent.id)
+            && self.agent.is_sharded_store()
+    }
+}
+
+impl Bucket {
+    /// Returns the oldest unacknowledged message to each bucket of its own agent.
+    pub(crate) fn mail_to_siblings(&self, scope: Scope<'_>) -> impl Iterator<Item = &Mail> {
+        let [first, end] = [0, BUCKETS].map(|id| Party::Agent(place(scope, id)));
+        self.outbox
+            .range(first..end)
+            .filter_map(|(_, stream)| stream.waiting.front())
+    }
+}
+
+/// A store has no routes, so whatever it gets from itself belongs to the migration.
+fn is_internal(scope: Scope<'_>, letter: &Letter<'_>, port: &str) -> bool {
+    matches!(letter.from, Party::Agent(place) if place.agent == scope.agent.id)
+        && letter.port == port
+}
+
+impl State {
+    /// Called after the format or the type may have changed. `had_begun` says whether the group had an epoch
+    /// before.
+    pub(super) fn begin_rehash(&mut self, scope: Scope<'_>, had_begun: bool) {
+        let is_canonical = self.format >= Format::V1
+            && self.has_begun()
+            && scope.agent.is_sharded
+            && self.kind(scope).is_store();
+        if is_canonical && self.rehash == Rehash::Verbatim {
+            self.rehash = if had_begun {
+                Rehash::Migrating {
+                    unchecked: self.buckets.keys().copied().collect(),
+                }
+            } else {
+                Rehash::Unneeded
+            };
+        }
+    }
+
+    /// Called when a bucket has arrived, which its giver may have packed in format 0.
+    pub(super) fn rehash_arrival(&mut self, id: u16) {
+        if let Rehash::Migrating { unchecked } = &mut self.rehash {
+            unchecked.insert(id);
+        } else if self.rehash == Rehash::Unneeded
+            && let Some(store) = self.buckets.get(&id).and_then(Bucket::agent_as::<Store>)
+            && !store.misplaced(id).is_empty()
+        {
+            self.rehash = Rehash::Migrating {
+                unchecked: [id].into(),
+            };
+        }
+    }
+
+    /// Sends the next batch of misplaced pairs, if the last one is acknowledged.
+    pub(super) fn continue_rehash(&mut self, scope: Scope<'_>, effects: &mut Effects) {
+        if !self.rehash.is_migrating() || self.has_pairs_in_flight(scope) {
+            return;
+        }
+        let mut size = 0;
+        while size < BATCH
+            && let Rehash::Migrating { unchecked } = &mut self.rehash
+            && let Some(id) = unchecked.pop_first()
+        {
+            let pairs = self.store_mut(id).map(|store| store.take_misplaced(id));
+            for (key, value) in pairs.iter().flatten() {
+                size += key.len() + value.len() + OVERHEAD;
+                self.send_pair(
+                    scope,
+                    id,
+                    Pair {
+                        key,
+                        value,
+                        conflicts: 0,
+                    },
+                    effects,
+                );
+            }
+        }
+    }
+
+    pub(super) fn finish_rehash(&mut self, effects: &mut Effects) {
+        if self.rehash.is_migrating() {
+            self.rehash = Rehash::Finished;
+            effects.resumed = true;
+        }
+    }
+
+    /// Returns whether all buckets that this group holds are clean.
+    pub(crate) fn is_clean(&self, scope: Scope<'_>) -> bool {
+        match &self.rehash {
+            Rehash::Verbatim => false,
+            Rehash::Migrating { unchecked } => {
+                unchecked.is_empty() && !self.has_pairs_in_flight(scope)
+            }
+            Rehash::Finished | Rehash::Unneeded => true,
+        }
+    }
+
+    /// Returns whether a letter must wait for the end of the migration.
+    pub(crate) fn defers(&self, scope: Scope<'_>, letter: &Letter<'_>) -> bool {
+        self.rehash.is_migrating()
+            && !is_internal(scope, letter, PAIR)
+            && !is_internal(scope, letter, CONFLICT)
+    }
+
+    /// Returns whether the key of a message may be in another bucket than `id` at this position of the log.
+    pub(super) fn may_be_elsewhere(&self, scope: Scope<'_>, id: u16, message: &[u8]) -> bool {
+        let respelled = || scope.agent.respelled(message);
+        match self.rehash {
+            Rehash::Verbatim => respelled().is_some_and(|buckets| buckets.verbatim != id),
+            Rehash::Migrating { .. } => true,
+            Rehash::Finished | Rehash::Unneeded => {
+                respelled().is_some_and(|buckets| buckets.canonical != id)
+            }
+        }
+    }
+
+    /// Handles a letter's current message if it belongs to the migration, and returns whether it did.
+    pub(super) fn intercept(
+        &mut self,
+        scope: Scope<'_>,
+        letter: &Letter<'_>,
+        effects: &mut Effects,
+    ) -> Result<bool, Stop> {
+        if self.rehash == Rehash::Verbatim || !self.kind(scope).is_store() {
+            return Ok(false);
+        }
+        let (id, mut body) = (letter.bucket, letter.body);
+        if is_internal(scope, letter, PAIR)
+            && let Some(pair) = Pair::read(body)
+        {
+            self.adopt_pair(scope, id, pair, effects);
+        } else if is_internal(scope, letter, CONFLICT) {
+            self.list_conflict(scope, id, body, effects);
+        } else if is_internal(scope, letter, FORWARDED)
+            && let Some(sender) = Address::read(&mut body)
+            && let Some(sent_in) = body.number()
+            && let Some(port) = body.text()
+        {
+            self.handle(
+                scope,
+                id,
+                port,
+                Envelope::new(&sender, sent_in),
+                body,
+                effects,
+            )?;
+        } else if let Some(buckets) = Respelled::of(body).filter(|buckets| buckets.verbatim == id) {
+            let mut request = letter.sender.to_bytes();
+            request.number(letter.at.epoch);
+            request.bytes(letter.port.as_bytes());
+            request.extend(body);
+            let to = Party::Agent(place(scope, buckets.canonical));
+            self.send_internal(id, to, FORWARDED, request, effects);
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Returns whether a bucket's message to a store could overtake one with the same key that was addressed in
+    /// format 0.
+    pub(crate) fn would_overtake(
+        &self,
+        scope: Scope<'_>,
+        from: u16,
+        to: Party,
+        mail: &Mail,
+    ) -> bool {
+        let Party::Agent(mut receiver) = to else {
+            return false;
+        };
+        let Some(agent) = scope.directory.agent(receiver.agent) else {
+            return false;
+        };
+        let respelled = |mail: &Mail| match mail {
+            Mail::Message(_, route, body) if !route.is_empty() => {
+                scope.directory.agents[agent].respelled(body)
+            }
+            Mail::Message(..) | Mail::Answer(..) | Mail::OneWay { .. } => None,
+        };
+        let Some(buckets) = respelled(mail).filter(|buckets| buckets.canonical == receiver.bucket)
+        else {
+            return false;
+        };
+        receiver.bucket = buckets.verbatim;
+        let old = self
+            .buckets
+            .get(&from)
+            .and_then(|bucket| bucket.outbox.get(&Party::Agent(receiver)));
+        old.is_some_and(|stream| {
+            stream
+                .waiting
+                .iter()
+                .any(|earlier| respelled(earlier) == Some(buckets))
+        })
+    }
+
+    /// Forwarded requests, which a bucket may bring from a group that has finished, don't count: they wait for
+    /// the end of the migration. A bucket sends its pairs before it forwards anything.
+    fn has_pairs_in_flight(&self, scope: Scope<'_>) -> bool {
+        let mut mail = self
+            .buckets
+            .values()
+            .flat_map(|bucket| bucket.mail_to_siblings(scope));
+        mail.any(|mail| matches!(mail, Mail::Message(port, ..) if **port != *FORWARDED))
+    }
+
+    fn store_mut(&mut self, id: u16) -> Option<&mut Store> {
+        self.buckets.get_mut(&id)?.agent_as_mut()
+    }
+
+    fn adopt_pair(&mut self, scope: Scope<'_>, id: u16, pair: Pair<'_>, effects: &mut Effects) {
+        let name = pair.name();
+        if !self
+            .store_mut(id)
+            .is_some_and(|store| store.adopt(&name, pair.value))
+        {
+            let conflicts = pair.conflicts.saturating_add(1);
+            self.send_pair(scope, id, Pair { conflicts, ..pair }, effects);
+        } else if pair.conflicts > 0 {
+            effects.conflicts.push(format!(
+                "the key {} had a value under another spelling, which is now at the key {name}: keep the right \
+                 value, and delete that key. `get {CONFLICTS}` counts such keys, `get {CONFLICTS}-1` names the first",
+                pair.key
+            ));
+            let to = Party::Agent(place(scope, bucket_of(CONFLICTS.as_bytes())));
+            self.send_internal(id, to, CONFLICT, name.into(), effects);
+        }
+    }
+
+    fn list_conflict(&mut self, scope: Scope<'_>, id: u16, name: &[u8], effects: &mut Effects) {
+        if let Some(number) = self
+            .store_mut(id)
+            .and_then(|store| store.increment(CONFLICTS))
+        {
+            let (key, value) = (
+                &format!("{CONFLICTS}-{number}"),
+                &String::from_utf8_lossy(name),
+            );
+            self.send_pair(
+                scope,
+                id,
+                Pair {
+                    key,
+                    value,
+                    conflicts: 0,
+                },
+                effects,
+            );
+        }
+    }
+
+    fn send_pair(&mut self, scope: Scope<'_>, from: u16, pair: Pair<'_>, effects: &mut Effects) {
+        let to = Party::Agent(place(scope, bucket_of(pair.name().as_bytes())));
+        self.send_internal(from, to, PAIR, pair.to_bytes(), effects);
+    }
+
+    /// No user code made the message, so it need not wait for a confirmation.
+    fn send_internal(
+        &mut self,
+        from: u16,
+        to: Party,
+        port: &str,
+        body: Vec<u8>,
+        effects: &mut Effects,
+    ) {
+        self.enqueue(from, to, Mail::Message(port.into(), "".into(), body));
+        effects.touched.insert((from, to));
+    }
+}

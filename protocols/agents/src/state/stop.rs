@@ -1,0 +1,56 @@
+//! Why a replica can't go on applying its log.
+
+use alloc::sync::Arc;
+use core::fmt;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// Its replies, messages or timers for a slot are not those that the log has confirmed.
+    OutputsDiffer { slot: u64 },
+    /// Nor is its state after that slot.
+    StateDiffers { slot: u64 },
+    /// It has applied other values than its leader.
+    LogDiffers,
+    /// The log needs a type, or a conversion to it, that this program lacks.
+    MissingType { name: Arc<str> },
+    /// Code of the agent other than its handler panicked, so that no state is left to go on with.
+    Panicked { function: &'static str },
+    /// The operator wants none of the agent's code to run.
+    Suspended,
+}
+
+impl fmt::Display for Stop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const CAUSE: &str = "so its handler has changed or is not deterministic";
+        match self {
+            Self::OutputsDiffer { slot } => {
+                write!(
+                    f,
+                    "it computes other replies or messages for slot {slot} than its log records, {CAUSE}"
+                )
+            }
+            Self::StateDiffers { slot } => {
+                write!(
+                    f,
+                    "it computes another state after slot {slot} than its log records, {CAUSE}"
+                )
+            }
+            Self::LogDiffers => f.write_str(
+                "its log differs from the leader's, as after a restore from an old disk image",
+            ),
+            Self::MissingType { name } => {
+                write!(
+                    f,
+                    "its log needs the type {name} or the upgrade to it, which this program lacks"
+                )
+            }
+            Self::Panicked { function } => {
+                write!(
+                    f,
+                    "its `{function}` panicked: its data is kept for a corrected program"
+                )
+            }
+            Self::Suspended => f.write_str("it is suspended with --suspend-agent"),
+        }
+    }
+}

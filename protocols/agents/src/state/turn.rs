@@ -1,0 +1,352 @@
+//! One turn of an agent: it handles a message, and its replies, messages and timers are carried out.
+
+use super::backlog::timer_size;
+use super::{Bucket, Effects, Observed, Scope, State, Stop, place};
+use crate::agent::{Address, AnyAgent, Origin, Outcome, Output, Place, Turn};
+use crate::directory::Agent;
+use crate::format::Format;
+use crate::letter::{Mail, Party};
+use crate::probe::Probe;
+use crate::reply::{Reply, Text};
+use crate::settings::Settings;
+use crate::trace;
+use alloc::borrow::Cow;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use chatroom_machine::Duration;
+
+/// Where a message comes from.
+#[derive(Clone, Copy)]
+pub(super) struct Envelope<'a> {
+    pub(super) sender: &'a Address,
+    /// The sender's epoch.
+    pub(super) sent_in: u64,
+    /// See [`Letter::wants_mail`](crate::letter::Letter::wants_mail).
+    pub(super) wants_mail: bool,
+}
+
+impl<'a> Envelope<'a> {
+    pub(super) const fn new(sender: &'a Address, sent_in: u64) -> Self {
+        Self {
+            sender,
+            sent_in,
+            wants_mail: false,
+        }
+    }
+}
+
+impl State {
+    pub(super) fn handle(
+        &mut self,
+        scope: Scope<'_>,
+        id: u16,
+        port: &str,
+        Envelope {
+            sender,
+            sent_in,
+            wants_mail,
+        }: Envelope<'_>,
+        message: &[u8],
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
+        let Some(bucket) = self.buckets.get_mut(&id) else {
+            return Ok(());
+        };
+        bucket.unshare(scope)?;
+        let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
+        // A server with a steady replica answers its clients by itself.
+        let steady = match sender.0 {
+            Origin::Client {
+                server,
+                incarnation,
+                request,
+            } if !wants_mail && self.orders.steady.contains(&server) => {
+                Some((server, incarnation, request))
+            }
+            Origin::Client { .. } | Origin::Timer | Origin::Agent(..) => None,
+        };
+        // Built-in types answer every request at once.
+        let is_probed = is_client(sender) && !scope.agent.kind.is_built_in;
+        let probed = is_probed.then(|| Address(sender.0.clone(), Probe::armed()));
+        let mut turn = Turn {
+            format: self.format,
+            place: place(scope, id),
+            epoch: bucket.epoch,
+            index: bucket.handled,
+            now,
+            port,
+            sender: probed.as_ref().unwrap_or(sender),
+            attributes: &self.settings.attributes,
+            outputs: &mut effects.outputs,
+            is_heard: effects.batch.is_some()
+                || steady.is_none_or(|(server, ..)| server == effects.server),
+        };
+        let Agent { kind, name, .. } = scope.agent;
+        match kind.handle(name, bucket.agent_mut(), &mut turn, message) {
+            Outcome::Done => {}
+            Outcome::Panicked => effects.panicked = true,
+            Outcome::EchoedError => effects.warn(format!(
+                "it replied with an error to the error reply {} at its port {port:?}. That is dropped, since \
+                 the exchange would never end: handle replies by `turn.port()`",
+                crate::agent::echo(message)
+            )),
+        }
+        if let Some(observed) = &mut effects.observed {
+            observed.push(Observed {
+                epoch: bucket.epoch,
+                version: self.orders.version,
+                bucket: id,
+                index: bucket.handled,
+                now,
+                port: port.into(),
+                sender: sender.clone(),
+                sent_in,
+                message: message.into(),
+                marks: trace::marks(
+                    (scope, &self.settings, id),
+                    (sender, message),
+                    &effects.outputs,
+                ),
+            });
+        }
+        bucket.handled += 1;
+        let answer = match effects.outputs.is_empty() {
+            true => None,
+            false => self.carry_out(scope, id, sender, effects),
+        };
+        if let Some(batch) = &mut effects.batch {
+            batch.record(
+                answer.is_some().into(),
+                answer.as_deref().unwrap_or_default(),
+            );
+        }
+        let is_one_way = probed.is_some_and(|address| address.1.is_uncopied());
+        match steady {
+            Some((server, incarnation, request)) if server == effects.server => {
+                let held = effects.batch.as_mut().map(|batch| &mut batch.answers);
+                held.unwrap_or(&mut effects.answers).push((
+                    incarnation,
+                    request,
+                    if is_one_way {
+                        Reply::OneWay
+                    } else {
+                        Reply::Text(answer.map(to_keep))
+                    },
+                ));
+            }
+            None if is_one_way && self.format >= Format::V1 => {
+                if let Origin::Client {
+                    server,
+                    incarnation,
+                    request,
+                } = sender.0
+                {
+                    self.post(
+                        id,
+                        Party::Server(server),
+                        Mail::OneWay {
+                            incarnation,
+                            request,
+                        },
+                        effects,
+                    );
+                }
+            }
+            None if is_client(sender) => self.answer(id, sender, answer, effects),
+            Some(_) | None => {}
+        }
+        Ok(())
+    }
+
+    /// Does what a bucket asked for in its turn. Returns the answer to a client that sent the message.
+    #[inline(never)]
+    fn carry_out(
+        &mut self,
+        scope: Scope<'_>,
+        id: u16,
+        sender: &Address,
+        effects: &mut Effects,
+    ) -> Option<Vec<u8>> {
+        let mut outputs = core::mem::take(&mut effects.outputs);
+        // Several answers to one client are one, so that each of its requests gets one.
+        let mut answer: Option<Vec<u8>> = None;
+        for output in outputs.drain(..) {
+            match output {
+                Output::Answer(to, text) if to == *sender && is_client(sender) => match &mut answer
+                {
+                    Some(lines) => {
+                        lines.push(b'\n');
+                        lines.extend(text);
+                    }
+                    None => answer = Some(text),
+                },
+                Output::Answer(to, text) => self.answer(id, &to, Some(text), effects),
+                Output::Send(route, body) => self.send(scope, id, &route, &body, effects),
+                Output::Wake(after, message) => {
+                    self.timers_set += 1;
+                    // Later than now, so that no value is followed by others without end.
+                    let at = self.now.saturating_add(after.as_micros().max(1));
+                    if let Some(batch) = &mut effects.batch {
+                        batch.record(at, &message);
+                    }
+                    self.backlog.timers += timer_size(&message);
+                    self.timers.insert((at, self.timers_set), (id, message));
+                }
+            }
+        }
+        effects.outputs = outputs;
+        answer
+    }
+
+    /// Returns the answer to a client's message that changes nothing, and which state it shows. `None` if
+    /// the state is unknown or not confirmed yet.
+    pub(crate) fn peek(
+        &mut self,
+        scope: Scope<'_>,
+        id: u16,
+        message: &[u8],
+    ) -> Option<(Vec<u8>, Observed)> {
+        if !self.has_begun() || !self.holds(scope, id) || !self.audit.unconfirmed.is_empty() {
+            return None;
+        }
+        if self.may_be_elsewhere(scope, id, message) {
+            return None;
+        }
+        let kind = self.kind(scope);
+        // A new state is not kept: replicas create theirs at the same message.
+        let mut new = None;
+        let bucket = match self.buckets.get_mut(&id) {
+            Some(bucket) => bucket,
+            None => new.insert(scope.call("default", || Bucket::new(kind, self.epoch))?),
+        };
+        bucket.unshare(scope).ok()?;
+        let at = Observed {
+            epoch: bucket.epoch,
+            version: self.orders.version,
+            bucket: id,
+            index: bucket.handled,
+            now: Duration::from_micros(self.now.wrapping_add(bucket.offset)),
+            port: Box::default(),
+            sender: Address::new(Origin::Timer),
+            sent_in: 0,
+            message: Vec::new(),
+            marks: Vec::new(),
+        };
+        let answer = read(
+            scope.agent,
+            &self.settings,
+            self.format,
+            bucket.agent_mut(),
+            &at,
+            message,
+        )?;
+        Some((answer, at))
+    }
+
+    /// Sends an answer, and keeps it until it arrived.
+    fn answer(&mut self, from: u16, to: &Address, text: Option<Vec<u8>>, effects: &mut Effects) {
+        match &to.0 {
+            Origin::Timer => {}
+            Origin::Client {
+                server,
+                incarnation,
+                request,
+            } => {
+                let mail = Mail::Answer(*incarnation, *request, text);
+                self.post(from, Party::Server(*server), mail, effects);
+            }
+            Origin::Agent(place, port) => {
+                let mail = Mail::Message(port.clone(), "".into(), text.unwrap_or_default());
+                self.post(from, Party::Agent(*place), mail, effects);
+            }
+        }
+    }
+
+    fn send(&mut self, scope: Scope<'_>, id: u16, route: &str, body: &[u8], effects: &mut Effects) {
+        let settings = Arc::clone(&self.settings);
+        let Some(targets) = settings.routes.get(route) else {
+            let known = Vec::from_iter(settings.routes.keys().take(20));
+            return effects.warn(format!("a message by the route {route:?} is dropped: the grid's file gives it the routes {known:?}"));
+        };
+        for target in targets {
+            if let Some(place) = scope.directory.target_in(self.format, target, body) {
+                let mail = Mail::Message((*target.port).into(), route.into(), body.into());
+                self.post(id, Party::Agent(place), mail, effects);
+            } else {
+                let error = unroutable(route, body);
+                effects.warn(&error);
+                if self.format >= Format::V1 {
+                    let own = Address::new(Origin::Agent(place(scope, id), route.into()));
+                    self.answer(id, &own, Some(error.into()), effects);
+                }
+            }
+        }
+    }
+
+    fn post(&mut self, from: u16, to: Party, mail: Mail, effects: &mut Effects) {
+        if let Some(batch) = &mut effects.batch {
+            return batch.hold(from, to, mail);
+        }
+        self.enqueue(from, to, mail);
+        effects.touched.insert((from, to));
+    }
+}
+
+/// Returns the reply that an agent gets in place of a sharded receiver's, if its message has no bucket.
+pub(crate) fn unroutable(route: &str, message: &[u8]) -> String {
+    let echo = crate::agent::echo(message);
+    format!(
+        "error {echo} was not sent by the route {route}: the receiver is sharded, and its `key` returns no single key for it"
+    )
+}
+
+const fn is_client(sender: &Address) -> bool {
+    matches!(sender.0, Origin::Client { .. })
+}
+
+/// Returns an agent's answer to a message that changes nothing. If it panics, there is none, and the log will
+/// show that to all replicas alike.
+pub(crate) fn read(
+    spec: &Agent,
+    settings: &Settings,
+    format: Format,
+    agent: &mut dyn AnyAgent,
+    at: &Observed,
+    message: &[u8],
+) -> Option<Vec<u8>> {
+    let mut outputs = Vec::new();
+    let mut turn = Turn {
+        format,
+        place: Place {
+            agent: spec.id,
+            bucket: at.bucket,
+        },
+        epoch: at.epoch,
+        index: at.index,
+        now: at.now,
+        port: "",
+        sender: &Address::new(Origin::Timer),
+        attributes: &settings.attributes,
+        outputs: &mut outputs,
+        is_heard: true,
+    };
+    if spec.kind.handle(&spec.name, agent, &mut turn, message) == Outcome::Panicked {
+        return None;
+    }
+    let answers = outputs.into_iter().filter_map(|output| match output {
+        Output::Answer(_, text) => Some(text),
+        Output::Send(..) | Output::Wake(..) => None,
+    });
+    answers.reduce(|lines, line| [lines, line].join(&b'\n'))
+}
+
+/// Frees the usual answer at once: allocators are slow when hundreds of tiny blocks wait together.
+fn to_keep(answer: Vec<u8>) -> Text {
+    match answer == b"ok" {
+        true => Cow::Borrowed(b"ok"),
+        false => Cow::Owned(answer),
+    }
+}

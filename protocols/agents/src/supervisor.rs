@@ -1,0 +1,25 @@
+//! What the program around a server does about agents whose code misbehaves.
+
+use core::panic::RefUnwindSafe;
+
+/// Runs the code of agents, and knows what the operator has decided about faulty ones.
+///
+/// Catching a panic or noticing a hang takes `std`, so the program provides this through
+/// [`AgentType::supervised`](crate::AgentType::supervised).
+pub trait Supervisor: Sync + RefUnwindSafe {
+    /// Runs `code`, which calls `function` of the agent named `agent`. Returns `false` if it panicked.
+    fn call(&self, agent: &str, function: &'static str, code: &mut dyn FnMut()) -> bool;
+
+    /// Returns whether this server must keep the agent's data without running its handler.
+    fn is_suspended(&self, agent: &str) -> bool {
+        let _ = agent;
+        false
+    }
+
+    /// Returns whether the agent goes on even if replaying its stored log gives other results than it gave
+    /// the first time.
+    fn accepts_replay(&self, agent: &str) -> bool {
+        let _ = agent;
+        false
+    }
+}
