@@ -197,6 +197,10 @@ where
             return Ok(());
         }
         self.pass(context, |judge, context| {
+            // The choice of a service has a reply only if it fails.
+            if line.starts_with(b"error unknown service") {
+                judge.client_sent(context, client, STORE.trim_ascii_end())?;
+            }
             judge.client_received(context, client, line)
         })
     }

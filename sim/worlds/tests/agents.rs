@@ -8,6 +8,7 @@ use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{judge, record, run_seed};
 use chatroom_worlds::agents::{AgentServers, PROGRESS, broken_servers};
+use std::collections::BTreeSet;
 use std::fs;
 
 #[test]
@@ -48,7 +49,8 @@ fn a_server_hands_its_leaders_over_before_it_ends() {
             .unwrap();
         assert!(leads.iter().all(|it| it.step < ends.step), "{host}");
         assert!(ends.at.as_micros() < 1_100_000, "{host}");
-        handed_over += leads.len();
+        // Two successors may win a group one after the other.
+        handed_over += BTreeSet::from_iter(leads.iter().map(|record| &record.text)).len();
     }
     // The till, two shards of the stock, and the table.
     assert_eq!(handed_over, 4);
@@ -76,7 +78,7 @@ const FLAWS: [(Flaw, &str); 41] = [
     (Flaw::TimersLate, Reference::TIMERS),
     (Flaw::WrongBucket, Reference::ONCE),
     (Flaw::GenerationsMixed, PROGRESS),
-    (Flaw::AnswersLost, Reference::ANSWERS),
+    (Flaw::AnswersLost, PROGRESS),
     (Flaw::SkippedSilently, PROGRESS),
     (Flaw::ConfirmedEarly, Reference::DELIVERY),
     (Flaw::MovedWithoutState, Reference::ANSWERS),

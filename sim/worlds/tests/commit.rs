@@ -1,6 +1,9 @@
 //! Atomic commit on the simulator: the protocols that ship keep their promises, and each rule that
 //! is broken on purpose is caught by its checker.
 
+use chatroom_commit::{Broken, PaxosCommit};
+use chatroom_core::Node;
+use chatroom_sim::engine::{Spawn, World, run};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::Plan;
@@ -156,6 +159,121 @@ fn each_defect_is_caught() {
     let known = fs::read_to_string(&path).expect("it is committed");
     assert_eq!(properties, known);
     assert!(!properties.contains("lives"), "{properties}");
+}
+
+fn with_events(plan: &Plan, events: &str) -> Plan {
+    Plan::parse(format!("{plan}{events}").as_bytes()).expect("it is a plan")
+}
+
+#[test]
+fn faults_that_no_server_acts_on_hide_no_defect() {
+    for &defect in Defect::ALL {
+        let plan = fs::read(folder().join(format!("{defect}.plan"))).unwrap();
+        let plan = Plan::parse(&plan).unwrap();
+        let last = plan.phases.end.as_micros() - 1;
+        let idle = format!(
+            "at 0 damage 0=1 1000\nat 0 damage 0=1 0\nat 0 restore-disk 0\n\
+             at {last} flip-bit 0 9\nat {last} cut-file 0 9\nat {last} lose-file 0 9\n"
+        );
+        let property = |plan: &Plan| {
+            judge_both(defect, plan)[0]
+                .as_ref()
+                .map(|found| found.property)
+        };
+        if plan.hosts > 1 {
+            assert_eq!(
+                property(&with_events(&plan, &idle)),
+                property(&plan),
+                "{defect}"
+            );
+        }
+    }
+}
+
+/// Three servers that commit a song after one second.
+fn one_song(events: &str) -> Plan {
+    let plan = format!(
+        "chatroom-plan 1\nseed 1\nhosts 3\nend 6000000\nat 0 start 0\nat 0 start 1\nat 0 start 2\n\
+         at 50000 open 0/0 1\nat 1000000 say 0/0 \"add song url\\n\"\n{events}"
+    );
+    Plan::parse(plan.as_bytes()).expect("it is a plan")
+}
+
+#[test]
+fn an_old_disk_that_is_refused_exempts_only_its_server() {
+    let events = "at 900000 copy-disk 2\nat 2000000 restore-disk 2\nat 2100000 start 2\n\
+        at 4000000 say 0/0 \"vote NO\\nadd other url\\n\"\n";
+    let verdict = judge(&paxos_servers(None), &one_song(events))
+        .unwrap()
+        .verdict;
+    assert_eq!(verdict.violation, None);
+    let exemptions = verdict
+        .sometimes
+        .iter()
+        .filter(|(name, _)| name.starts_with("exempt: "));
+    let expected = [
+        ("exempt: a server started with older files", 1),
+        ("exempt: refused files that were replaced or shortened", 1),
+    ];
+    assert_eq!(Vec::from_iter(exemptions), expected);
+    assert!(
+        verdict.sometimes.get("aborted") > 0,
+        "the others are still checked"
+    );
+}
+
+#[test]
+fn an_old_disk_is_refused_at_every_start() {
+    // The pauses let the first start become durable before a peer objects.
+    let events = "at 900000 copy-disk 2\nat 2000000 restore-disk 2\nat 2050000 pause 0\nat 2050000 pause 1\n\
+        at 2100000 start 2\nat 2300000 resume 0\nat 2300000 resume 1\nat 4000000 start 2\nat 5000000 start 2\n";
+    let verdict = judge(&paxos_servers(None), &one_song(events))
+        .unwrap()
+        .verdict;
+    assert_eq!(verdict.violation, None);
+    assert_eq!(
+        verdict
+            .sometimes
+            .get("exempt: refused files that were replaced or shortened"),
+        3
+    );
+}
+
+/// Servers that restart with other acceptors, and therefore refuse their files.
+struct Misconfigured;
+
+impl World for Misconfigured {
+    type Machine = Node<PaxosCommit<Broken>>;
+
+    fn spawn(&self, args: &Spawn) -> Self::Machine {
+        paxos_servers((args.incarnation > 0).then_some(0)).spawn(args)
+    }
+}
+
+#[test]
+fn only_an_earlier_fault_that_reached_a_server_excuses_its_refusal() {
+    for (events, is_excused) in [
+        ("", false),
+        ("at 2000000 restore-disk 2\n", false),
+        ("at 2000000 copy-disk 1\nat 2000000 restore-disk 1\n", false),
+        ("at 2000000 cut-file 1 9\nat 2000000 lose-file 0 9\n", false),
+        (
+            "at 5000000 cut-file 2 9\nat 5000000 damage 1=2 1000\n",
+            false,
+        ),
+        ("at 3100000 damage 0=1 1000\n", false),
+        ("at 2000000 copy-disk 2\nat 2000000 restore-disk 2\n", true),
+        ("at 2000000 damage 1>2 1000\n", true),
+        ("at 2000000 damage 0>1 1000\n", true),
+    ] {
+        let plan = one_song(&format!(
+            "{events}at 3000000 kill 2 fin\nat 4000000 start 2\n"
+        ));
+        let found = run(&Misconfigured, &plan, ())
+            .violation
+            .map(|found| found.property);
+        assert_eq!(found, (!is_excused).then_some("refused"), "{events}");
+    }
 }
 
 /// A coordinator dies while it admits servers, or the last server dies between the record of a

@@ -2,14 +2,15 @@
 //! breaks this is caught.
 
 use chatroom_machine::Duration;
-use chatroom_paxos::{Answer, Origin, Reply, Request, StateMachine};
+use chatroom_paxos::{Answer, ErrorCode, Origin, Reply, Request, StateMachine};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{judge, run_seed};
 use chatroom_worlds::kv::{
-    Call, Judge, LEASE, LINEARIZABLE, ONCE, Operation, Store, Verdict, WATCH, check_linearizable,
+    Call, EXPIRY, Judge, LEASE, LINEARIZABLE, ONCE, Operation, REPLY, Store, UNIQUE, Verdict,
+    WATCH, check_linearizable,
 };
 use chatroom_worlds::paxos::{Defect, Servers, Service};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
@@ -26,6 +27,7 @@ fn every_history_is_linearizable() {
         }
     }
     assert_eq!(sometimes.missing(), [""; 0]);
+    assert!(sometimes.get("restored a backup") > 0);
     assert_eq!(sometimes.get("a history too long to judge"), 0);
 }
 
@@ -48,25 +50,60 @@ struct Flawed<const FLAW: u8>(Store);
 
 /// It applies a command each time that it is repeated in a session.
 const FORGETFUL: u8 = 0;
-/// Its leases last a tenth of their time.
+/// Its leases last half of their time.
 const HASTY: u8 = 1;
 /// It answers `watch` from the next revision.
 const SKIPPING: u8 = 2;
+/// Its leases last five times as long.
+const SLUGGISH: u8 = 3;
+/// Its ids count from 0 in every history.
+const REUSING: u8 = 4;
+/// After a restore, its ids depend only on the backup.
+const REUSING_AFTER_RESTORE: u8 = 5;
+/// It does not reply to `session`.
+const MUTE: u8 = 6;
+/// It replies twice to `session`.
+const ECHOING: u8 = 7;
 
 impl<const FLAW: u8> StateMachine for Flawed<FLAW> {
     const WORD: &'static str = Store::WORD;
     const WATCH_ARGUMENTS: bool = true;
+    const ISSUES_IDS: bool = FLAW != REUSING;
+
+    fn set_first_id(&mut self, first_id: u64) {
+        self.0.set_first_id(first_id);
+    }
+
+    fn error_code(reason: &str) -> ErrorCode {
+        Store::error_code(reason)
+    }
 
     fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
         Store::parse(line, max_len)
     }
 
     fn apply(&mut self, origin: Origin, command: &str) -> Reply {
+        if FLAW == REUSING_AFTER_RESTORE && command.contains(" end ") {
+            self.0.set_first_id(0);
+        }
+        let is_refused = || {
+            let reply = self.0.clone().apply(origin, command);
+            matches!(reply, Reply::Client(line) if line.starts_with("error"))
+        };
         match command.strip_prefix('@').map(|it| it.splitn(3, ' ')) {
-            Some(mut words) if FLAW == FORGETFUL => self
+            Some(mut words) if FLAW == FORGETFUL && !is_refused() => self
                 .0
                 .apply(origin, &format!("={}", words.nth(2).unwrap_or(""))),
-            _ => self.0.apply(origin, command),
+            _ => match self.0.apply(origin, command) {
+                _ if FLAW == MUTE && command == "session" => Reply::None,
+                Reply::Client(line) if FLAW == ECHOING && command == "session" => {
+                    Reply::Client(format!("{line}\n{line}").into())
+                }
+                reply @ (Reply::None
+                | Reply::Client(_)
+                | Reply::AllClients(_)
+                | Reply::Delivered) => reply,
+            },
         }
     }
 
@@ -81,9 +118,17 @@ impl<const FLAW: u8> StateMachine for Flawed<FLAW> {
     }
 
     fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
-        let divisor = if FLAW == HASTY { 10 } else { 1 };
-        { self.0.timers() }
-            .map(move |(timer, after)| (timer, Duration::from_micros(after.as_micros() / divisor)))
+        let percent = match FLAW {
+            HASTY => 50,
+            SLUGGISH => 500,
+            _ => 100,
+        };
+        self.0.timers().map(move |(timer, after)| {
+            (
+                timer,
+                Duration::from_micros(after.as_micros() * percent / 100),
+            )
+        })
     }
 
     fn timer_command(timer: u64) -> Vec<u8> {
@@ -128,21 +173,51 @@ impl<const FLAW: u8> Service for Flawed<FLAW> {
     }
 }
 
-/// Returns the first property that a store with this flaw violates.
-fn caught<const FLAW: u8>(profile: Profile) -> Option<&'static str> {
+/// Returns the properties that a store with this flaw violates, seed by seed.
+fn violated<const FLAW: u8>(profile: Profile) -> impl Iterator<Item = &'static str> {
     let servers = Servers::<Flawed<FLAW>>::new(None);
-    let violation = |seed| run_seed(&servers, seed, profile).verdict.violation;
-    (0..20).find_map(violation).map(|found| found.property)
+    let violation = move |seed| run_seed(&servers, seed, profile).verdict.violation;
+    (0..200).filter_map(violation).map(|found| found.property)
+}
+
+fn caught<const FLAW: u8>(profile: Profile) -> Option<&'static str> {
+    violated::<FLAW>(profile).next()
 }
 
 #[test]
 fn command_applied_again_in_its_session_is_caught() {
-    assert_eq!(caught::<FORGETFUL>(Profile::Chaos), Some(ONCE));
+    // A repeated `put` gets the same reply, so only its second effect shows.
+    for expected in [ONCE, LINEARIZABLE] {
+        assert!(
+            violated::<FORGETFUL>(Profile::Chaos).any(|property| property == expected),
+            "{expected}"
+        );
+    }
 }
 
 #[test]
 fn lease_that_ends_early_is_caught() {
     assert_eq!(caught::<HASTY>(Profile::Calm), Some(LEASE));
+}
+
+#[test]
+fn lease_that_ends_late_is_caught() {
+    assert_eq!(caught::<SLUGGISH>(Profile::Calm), Some(EXPIRY));
+}
+
+#[test]
+fn reused_ids_are_caught() {
+    assert_eq!(caught::<REUSING>(Profile::Swarm), Some(UNIQUE));
+    assert_eq!(
+        caught::<REUSING_AFTER_RESTORE>(Profile::Swarm),
+        Some(UNIQUE)
+    );
+}
+
+#[test]
+fn missing_and_surplus_replies_are_caught() {
+    assert_eq!(caught::<MUTE>(Profile::Calm), Some(REPLY));
+    assert_eq!(caught::<ECHOING>(Profile::Calm), Some(REPLY));
 }
 
 #[test]

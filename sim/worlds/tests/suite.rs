@@ -2,6 +2,7 @@
 //! into it once.
 
 mod agents;
+mod agents_checkers;
 mod altered;
 mod chain;
 mod chat;
@@ -10,10 +11,12 @@ mod committed;
 mod contract;
 mod explore;
 mod explored;
+mod faulty_agents;
 mod fuzzed;
 mod golden;
 mod judge;
 mod kv;
+mod lost_disks;
 mod mutants;
 mod operated;
 mod paxos;

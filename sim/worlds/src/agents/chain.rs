@@ -325,6 +325,9 @@ pub fn changed_chain(variant: u64, hosts: u16, number: u64) -> Composition {
 #[must_use]
 pub fn shop(hosts: u16) -> Composition {
     let mut shop = changed_chain(0, hosts, 0);
+    // No agent has this type at first. The soak adds one, for its leases.
+    shop.types
+        .push(AgentType::of::<chatroom_agents::Store>("kv"));
     for agent in &mut shop.agents {
         let (voters, shards) = match &*agent.name {
             "till" => (3, None),

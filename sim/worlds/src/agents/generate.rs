@@ -11,7 +11,7 @@ use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 
 /// The time from the heal to the last messages of each host's clients.
-pub(super) const LAST_MESSAGES: u64 = 2_000 * MS;
+const LAST_MESSAGES: u64 = 2_000 * MS;
 /// To how many agents each of these clients sends its last messages.
 const LAST_AGENTS: u64 = 8;
 
@@ -31,7 +31,7 @@ pub(super) fn generate(
 ) -> Plan {
     let setup = |plan: &mut Plan, _, choice| {
         slow::draw(plan, profile, choice);
-        plan.phases.end = plan.phases.end + super::judge::behind_an_error(plan);
+        plan.phases.end = plan.phases.end + super::availability::behind_an_error(plan);
         let profile = profile.to_string();
         plan.notes
             .insert("protocol".to_owned(), "agents".to_owned());
@@ -43,10 +43,24 @@ pub(super) fn generate(
             compositions.collect(),
         )
     };
-    match hosts {
+    let plan = match hosts {
         Some(hosts) => chatroom_sim::generate::generate_for(hosts, seed, profile, setup),
         None => chatroom_sim::generate::generate(seed, profile, setup),
+    };
+    with_error_codes(plan)
+}
+
+/// Lets every client ask for error codes in its first line.
+pub(super) fn with_error_codes(mut plan: Plan) -> Plan {
+    for event in std::mem::take(&mut plan.events) {
+        if let Change::Open(client, _) = event.change {
+            plan.push(event.at, event.change);
+            plan.push(event.at, Change::Say(client, b"codes\n".into()));
+        } else {
+            plan.events.push(event);
+        }
     }
+    plan
 }
 
 /// Loses the disk of one server in one plan in eight.

@@ -1,74 +1,111 @@
-//! Compares everything that clients of agents read with what the agents' own code says.
+//! Passes the events of a run to all checkers, and compares what clients read with what the agents' own code
+//! says.
 
-use super::generate::LAST_MESSAGES;
-use crate::paxos::{LAST, PROGRESS_BOUND};
-use crate::slow;
-use chatroom_agents::{AgentsEvent, Answer, Fault, Reference};
-use chatroom_core::NodeEvent;
-use chatroom_machine::{Conn, Duration, Instant, Machine};
+use super::availability::{Availability, NOT_ANSWERED, TRUE_ERRORS};
+use super::clients::{Exchange, ONE_REPLY, Pipeline, Request};
+use super::history::History;
+use super::locks::Locks;
+use super::scenario::is_deployed;
+use super::writes::Writes;
+use chatroom_agents::{Address, AgentsEvent, Answer, Composition, Fault, Reference};
+use chatroom_core::{CloseReason, ErrorCode, NodeEvent};
+use chatroom_machine::{Conn, Instant, Machine};
 use chatroom_sim::lines::LineObserver;
-use chatroom_sim::names::{Client, Host, Incarnation, Peer};
+use chatroom_sim::names::{Client, Incarnation, Peer};
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// After all faults, whatever was sent arrives, timers fire, and clients are answered.
+/// While a group has no fault, whatever was sent to it arrives, its timers fire, and its clients are answered.
 pub const PROGRESS: &str = "progress";
+/// No server queues more for a peer than its limit, which would close their link.
+const BOUNDED: &str = "bounded";
 
-/// The time after the heal by which a server must be back to count as up.
-const BACK: Duration = Duration::from_millis(400);
-/// The size in bytes of the buffers below which links are narrow.
-const NARROW: u32 = 16 << 10;
-
-/// Returns how much longer than others a message may wait for its answer: the client's message before it may
-/// be for an agent that is down, and gets its error only after two seconds of the default times.
-pub(super) fn behind_an_error(plan: &Plan) -> Duration {
-    let error = slow::times(plan)
-        .patience(Duration::from_millis(2_000))
-        .as_micros()
-        + 100_000;
-    let usual = (PROGRESS_BOUND + slow::allowance(plan)).as_micros();
-    Duration::from_micros(error.saturating_sub(usual))
-}
-
-/// Checks a run by a [`Reference`], and that the grid recovers.
+/// Checks a run by a [`Reference`], and by the true time, the plan's faults and the clients' bytes.
 #[derive(Debug)]
 pub struct Judge {
     reference: Reference,
-    heal: Instant,
-    end: Instant,
-    slow: Duration,
-    /// How long anything may take after all faults.
-    bound: Duration,
-    /// Whether links carry so little at a time that moving a thousand buckets takes many seconds.
-    is_narrow: bool,
+    availability: Availability,
+    locks: Locks,
+    writes: Writes,
+    history: History,
+    /// The agent of clients that choose none. `None` for a user's agents, whose replies have no known form.
+    first_agent: Option<String>,
+    /// A bit for each incarnation that runs another handler.
+    deploys: u64,
+    /// Whether such a server has started. The reference can't know which handler decided a message, so
+    /// from then on the checkers of the clients' bytes stand in for it.
+    has_two_handlers: bool,
+    /// Whether a link has begun to flip bits. Servers trust TCP's checksum, so they may then say anything.
     is_damaged: bool,
-    /// Whether nothing fails and nothing is slow, so that not even a change may cause an error.
-    is_calm: bool,
-    /// Whether a disk is lost, without which some agents may not go on.
-    loses_disk: bool,
-    /// The connection of each client, and what it is about to read there.
-    connections: BTreeMap<(Incarnation, Conn), u64>,
-    answers: BTreeMap<u64, VecDeque<Answer>>,
+    /// The link of each connection between a server and a client, by either end.
+    accepted: BTreeMap<(Incarnation, Conn), u64>,
     links: BTreeMap<Client, u64>,
-    /// The links that their clients have left, or replaced by another one.
-    left: BTreeSet<u64>,
+    connections: BTreeMap<u64, Connection>,
+    /// The requests that servers have passed on and not answered.
+    asked: BTreeMap<Address, Request>,
+    /// The requests that took effect, and those whose clients were told that they never will, with the events.
+    handled: BTreeMap<Address, u64>,
+    refused: BTreeMap<Address, u64>,
     /// The versions of the table with an unfinished change.
     unsettled: BTreeSet<u64>,
-    /// The latest version that any server has, and when one first had it. Version 0 counts from the heal.
-    table: Option<(u64, Instant)>,
-    up: BTreeSet<Host>,
-    hosts: usize,
-    /// Whether a server started or ended after the time by which it should have been back.
-    is_late: bool,
-    /// The first event after the time by which everything must be finished at the end.
-    late_from: Option<u64>,
     sometimes: Sometimes,
 }
 
+#[derive(Debug, Default)]
+struct Connection {
+    pipeline: Pipeline,
+    /// What the server has reported that the client is about to read.
+    announced: VecDeque<Announced>,
+    /// Whether the client has asked for error codes, which the node confirms without an event.
+    awaits_codes: bool,
+    has_left: bool,
+}
+
+#[derive(Debug)]
+struct Announced {
+    answer: Answer,
+    sender: Address,
+}
+
+impl Connection {
+    /// Compares a line with what the agents' code says. Returns the answer that it completes, if any.
+    fn compare(&mut self, line: &[u8]) -> Result<Option<Announced>, String> {
+        if line == b"codes" && std::mem::take(&mut self.awaits_codes) {
+            return Ok(None);
+        }
+        match &mut self.announced.front_mut().ok_or("no agent sent it")?.answer {
+            Answer::Error if !line.starts_with(b"error") => return Err("expected an error".into()),
+            Answer::Own | Answer::Error => {}
+            Answer::Text(texts) => {
+                let rest = |text: &Vec<u8>| match text.strip_prefix(line)? {
+                    [] => Some(Vec::new()),
+                    [b'\n', rest @ ..] => Some(rest.to_vec()),
+                    _ => None,
+                };
+                let rests: Vec<_> = texts.iter().filter_map(rest).collect();
+                if rests.is_empty() {
+                    let expected = texts.iter().map(|text| String::from_utf8_lossy(text));
+                    return Err(format!("expected one of {:?}", Vec::from_iter(expected)));
+                } else if !rests.iter().any(Vec::is_empty) {
+                    *texts = rests;
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(self.announced.pop_front())
+    }
+}
+
 impl Judge {
-    pub(super) fn new(plan: &Plan, reference: Reference, has_table: bool) -> Self {
+    /// `known_agents` are this crate's own, which reply to each request with one line.
+    pub(super) fn new(
+        plan: &Plan,
+        reference: Reference,
+        known_agents: Option<&Composition>,
+        deploys: u64,
+    ) -> Self {
         let mut sometimes = Sometimes::new();
         for name in [
             "answered",
@@ -82,32 +119,27 @@ impl Judge {
         ] {
             sometimes.expect(name);
         }
-        let damages = |change: &Change| matches!(change, Change::Damage(_, share) if *share > 0);
-        let loses = |change: &Change| matches!(change, Change::Disk(_, DiskFault::Lose));
-        let is_harmless =
-            |it: &Change| matches!(it, Change::Start(_) | Change::Open(..) | Change::Say(..));
+        if known_agents.is_some() {
+            sometimes.expect("a lock was held");
+            sometimes.expect("a lock had another holder");
+        }
         Self {
             reference,
-            unsettled: BTreeSet::new(),
-            table: has_table.then_some((0, plan.phases.heal)),
-            heal: plan.phases.heal,
-            end: plan.phases.end,
-            slow: slow::allowance(plan),
-            bound: PROGRESS_BOUND + slow::allowance(plan) + behind_an_error(plan),
-            is_narrow: plan.net.buffer < NARROW,
-            is_damaged: plan.events.iter().any(|event| damages(&event.change)),
-            is_calm: slow::allowance(plan) == Duration::ZERO
-                && plan.net.buffer >= NARROW
-                && plan.events.iter().all(|it| is_harmless(&it.change)),
-            loses_disk: plan.events.iter().any(|event| loses(&event.change)),
-            connections: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            availability: Availability::new(plan),
+            locks: Locks::default(),
+            writes: Writes::default(),
+            history: History::default(),
+            first_agent: known_agents.map(|known| known.agents[0].name.clone()),
+            deploys,
+            has_two_handlers: false,
+            is_damaged: false,
+            accepted: BTreeMap::new(),
             links: BTreeMap::new(),
-            left: BTreeSet::new(),
-            up: BTreeSet::new(),
-            hosts: plan.hosts.into(),
-            is_late: false,
-            late_from: None,
+            connections: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            handled: BTreeMap::new(),
+            refused: BTreeMap::new(),
+            unsettled: BTreeSet::new(),
             sometimes,
         }
     }
@@ -116,43 +148,74 @@ impl Judge {
         core::mem::take(&mut self.sometimes)
     }
 
-    /// Returns whether links or disks are so slow that groups may still be busy with a version of the table:
-    /// they begin only after the first one, and a change is many decisions in a row.
-    fn follows_table(&self, now: Instant) -> bool {
-        let is_busy = |(version, since): (u64, Instant)| {
-            self.unsettled.contains(&version) || now < since + PROGRESS_BOUND + self.slow.times(2)
-        };
-        (self.slow > Duration::ZERO || self.is_narrow) && self.table.is_some_and(is_busy)
-    }
-
-    fn check_end(&mut self) -> Result<(), Violation> {
-        let recovered = self.heal + Duration::from_micros(LAST_MESSAGES) + self.slow;
-        let is_short = self.end < recovered + self.bound;
-        if self.is_damaged || self.is_late || is_short || self.follows_table(self.end) {
-            return Ok(());
-        }
+    fn check_end(&mut self, end: Instant) -> Result<(), Violation> {
         self.sometimes.hit("judged progress");
-        // A server may read a client's messages after the client has left.
-        for ((who, conn), link) in &self.connections {
-            if self.left.contains(link) {
+        let mut unanswered = Vec::new();
+        for ((who, conn), link) in &self.accepted {
+            let connection = self.connections.entry(*link).or_default();
+            if connection.has_left {
+                // A server may read a client's messages after the client has left.
                 self.reference.left(who.host.0.into(), *conn);
+            } else {
+                unanswered.extend(connection.pipeline.unanswered());
             }
         }
-        let late_from = self.late_from.unwrap_or(u64::MAX);
-        for open in self.reference.unfinished() {
-            let is_up = |id: &u32| self.up.iter().any(|host| u32::from(host.0) == *id);
-            let is_excused = open.since >= late_from || !open.servers.iter().all(is_up);
-            Violation::unless(is_excused, PROGRESS, [open.since], || open.text)?;
+        if !self.has_two_handlers {
+            for pending in self.reference.pending() {
+                self.availability
+                    .check_pending(pending, end, &mut self.sometimes)?;
+            }
+        }
+        for mut request in unanswered {
+            request.refresh(&self.reference);
+            let checked = self
+                .availability
+                .check_wait(&request, end, &mut self.sometimes);
+            self.unless_handlers_differ(&request, checked)?;
         }
         Ok(())
     }
 
-    fn emitted(
+    /// Exempts the wallet from progress once its replicas have different handlers: they must stop rather
+    /// than disagree.
+    fn unless_handlers_differ(
         &mut self,
-        context: u64,
-        who: Incarnation,
-        event: &AgentsEvent,
+        request: &Request,
+        checked: Result<(), Violation>,
     ) -> Result<(), Violation> {
+        if checked.is_err() && self.has_two_handlers && request.agent == "wallet" {
+            self.sometimes
+                .hit("exempt: the group's replicas had different handlers");
+            return Ok(());
+        }
+        checked
+    }
+
+    /// Checks that a request has not both taken effect and been refused.
+    fn check_refusal(&self, sender: &Address) -> Result<(), Violation> {
+        let steps = [self.handled.get(sender), self.refused.get(sender)];
+        Violation::unless(
+            steps.contains(&None),
+            TRUE_ERRORS,
+            steps.into_iter().flatten().copied(),
+            || "a request took effect, though the code of its error says that it has none".into(),
+        )
+    }
+
+    /// Checks a reply of one of this crate's agents.
+    fn check_reply(&mut self, exchange: &Exchange<'_>) -> Result<(), Violation> {
+        let (availability, counts) = (&self.availability, &mut self.sometimes);
+        self.locks.check(exchange, availability, counts)?;
+        self.writes.check(exchange, counts)?;
+        self.history.check(exchange)?;
+        if self.has_two_handlers && exchange.reply.starts_with("payments") {
+            counts.hit("read the history after a deploy");
+        }
+        let checked = availability.check_wait(&exchange.request, exchange.received, counts);
+        self.unless_handlers_differ(&exchange.request, checked)
+    }
+
+    fn count(&mut self, event: &AgentsEvent) {
         if let AgentsEvent::Restored { .. } = event {
             self.sometimes.hit("went on with a peer's state");
         } else if let AgentsEvent::Read { .. } = event {
@@ -170,86 +233,156 @@ impl Judge {
                 self.sometimes.hit("replaced an unfinished change");
             }
         }
-        let answer = self.reference.observe(context, who.host.0.into(), event);
+    }
+
+    fn emitted(
+        &mut self,
+        step: u64,
+        now: Instant,
+        who: Incarnation,
+        event: &AgentsEvent,
+    ) -> Result<(), Violation> {
+        self.count(event);
+        self.availability.note_time(step, now);
+        if self.has_two_handlers
+            && !matches!(
+                event,
+                AgentsEvent::Table(_) | AgentsEvent::Disagreement { .. }
+            )
+        {
+            return Ok(());
+        }
+        let server = who.host.0.into();
+        let answer = self.reference.observe(step, server, event);
         let answer = answer.map_err(|fault: Fault| Violation {
             property: fault.property,
             text: fault.text,
             events: fault.steps,
         })?;
-        if let (Some(answer), AgentsEvent::Answered { client, .. }) = (answer, event)
-            && let Some(link) = self.connections.get(&(who, *client))
+        if let AgentsEvent::Asked {
+            sender,
+            agent,
+            message,
+            ..
+        } = event
         {
-            self.answers.entry(*link).or_default().push_back(answer);
+            let request = Request::new(&self.reference, server, agent, message, step, now);
+            self.asked.insert(sender.clone(), request);
+        } else if let AgentsEvent::Handled { observed, .. } = event {
+            self.handled.insert(observed.sender.clone(), step);
+            self.check_refusal(&observed.sender)?;
+        } else if let (Some(answer), AgentsEvent::Answered { client, sender, .. }) = (answer, event)
+            && let Some(link) = self.accepted.get(&(who, *client))
+        {
+            let (connection, sender) = (self.connections.entry(*link).or_default(), sender.clone());
+            connection.announced.push_back(Announced { answer, sender });
         }
         Ok(())
     }
 }
 
 impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
-    fn client_received(
+    fn client_sent(
         &mut self,
         context: &Context<'_, M>,
         client: Client,
         line: &[u8],
     ) -> Result<(), Violation> {
         let link = self.links.get(&client).copied().unwrap_or(u64::MAX);
+        let connection = self.connections.entry(link).or_default();
+        connection.awaits_codes |= line == b"codes";
+        if let Some(first_agent) = &self.first_agent {
+            let (server, agent) = (
+                client.host.0.into(),
+                connection.pipeline.receiver(line, first_agent),
+            );
+            let request = Request::new(
+                &self.reference,
+                server,
+                agent,
+                line,
+                context.step,
+                context.now,
+            );
+            self.locks.sent(&request);
+            connection.pipeline.sent(request);
+        }
+        Ok(())
+    }
+
+    fn client_received(
+        &mut self,
+        context: &Context<'_, M>,
+        client: Client,
+        line: &[u8],
+    ) -> Result<(), Violation> {
         if self.is_damaged {
             return Ok(());
         }
-        let read = String::from_utf8_lossy(line);
-        let answers = self.answers.entry(link).or_default();
-        match answers.front_mut() {
-            Some(Answer::Own) => {
-                answers.pop_front();
-                Ok(())
-            }
-            Some(Answer::Error) => {
-                answers.pop_front();
-                self.sometimes.hit("an error instead of an answer");
-                let settled = self.heal + Duration::from_micros(LAST_MESSAGES) + self.slow;
-                let is_right = line.starts_with(b"error");
-                Violation::unless(is_right, Reference::ANSWERS, [context.step], || {
-                    format!("client {client} got {read:?} instead of an error")
-                })?;
-                let is_last = client.number == LAST && context.now >= settled;
-                // A replica whose sessions end with each version may need a snapshot, which has no answers.
-                let changes = self.table.is_some_and(|it| self.unsettled.contains(&it.0));
-                // The message has waited for as long as anything may take.
-                let is_excused = !(is_last || self.is_calm)
-                    || line.ends_with(b"the agent was removed")
-                    || changes && line.ends_with(b"has missed the answer")
-                    || self.follows_table(context.now - PROGRESS_BOUND)
-                    || self.loses_disk
-                    || self.is_late
-                    || self.up.len() < self.hosts;
-                Violation::unless(is_excused, PROGRESS, [context.step], || {
-                    format!("client {client} got {read:?}, though all servers were up")
-                })
-            }
-            Some(Answer::Text(texts)) => {
-                self.sometimes.hit("answered");
-                let expected = texts.iter().map(|it| String::from_utf8_lossy(it));
-                let expected = format!("{:?}", Vec::from_iter(expected));
-                texts.retain_mut(|text| {
-                    let end = text.iter().position(|byte| *byte == b'\n');
-                    let fits = text[..end.unwrap_or(text.len())] == *line;
-                    if fits {
-                        text.drain(..end.map_or(text.len(), |end| end + 1));
-                    }
-                    fits
-                });
-                let (fits, is_over) = (!texts.is_empty(), texts.iter().any(Vec::is_empty));
-                if is_over {
-                    answers.pop_front();
-                }
-                Violation::unless(fits, Reference::ANSWERS, [context.step], || {
-                    format!("client {client} got {read:?}: expected one of {expected}")
-                })
-            }
-            None => Violation::unless(false, Reference::ANSWERS, [context.step], || {
-                format!("client {client} got {read:?}, which no agent sent it")
-            }),
+        let (step, received, reply) = (context.step, context.now, &*String::from_utf8_lossy(line));
+        let link = self.links.get(&client).copied().unwrap_or(u64::MAX);
+        let connection = self.connections.entry(link).or_default();
+        let announced = if self.has_two_handlers {
+            Ok(None)
+        } else {
+            connection.compare(line)
+        };
+        let announced = announced.map_err(|problem| Violation {
+            property: Reference::ANSWERS,
+            text: format!("client {client} got {reply:?}: {problem}"),
+            events: vec![step],
+        })?;
+        let mut request = announced
+            .as_ref()
+            .and_then(|announced| self.asked.remove(&announced.sender));
+        let is_known = self.first_agent.is_some();
+        if is_known {
+            let next = connection.pipeline.received(reply, step, received)?;
+            let is_next = request.is_none_or(|meant| meant.line == next.line);
+            Violation::unless(is_next, ONE_REPLY, [next.step, step], || {
+                format!("{next} got {reply:?}, which the server meant for another request")
+            })?;
+            request = Some(next);
         }
+        let Some(mut request) = request.filter(|request| !request.agent.is_empty()) else {
+            return Ok(());
+        };
+        request.refresh(&self.reference);
+        let exchange = Exchange {
+            request,
+            reply,
+            step,
+            received,
+        };
+        let failed = announced.filter(|announced| announced.answer == Answer::Error);
+        // The other codes are about the request, which a plan may get wrong.
+        let is_transient = matches!(
+            exchange.code(),
+            Some(ErrorCode::Uncertain | ErrorCode::Unavailable | ErrorCode::Full)
+        );
+        let is_handled = failed
+            .as_ref()
+            .is_some_and(|failed| self.handled.contains_key(&failed.sender));
+        if !is_known && is_handled && reply.contains(NOT_ANSWERED) {
+            self.sometimes
+                .hit("exempt: a user's agent handled a request without a reply");
+        } else if failed.is_some() || is_known && is_transient {
+            self.sometimes.hit("an error instead of an answer");
+            let checked = self
+                .availability
+                .check_error(&exchange, &mut self.sometimes);
+            self.unless_handlers_differ(&exchange.request, checked)?;
+        } else {
+            self.sometimes.hit("answered");
+        }
+        if let Some(Announced { sender, .. }) = failed.filter(|_| exchange.is_refusal()) {
+            self.refused.insert(sender.clone(), step);
+            self.check_refusal(&sender)?;
+        }
+        if is_known {
+            self.check_reply(&exchange)?;
+        }
+        Ok(())
     }
 
     fn observe(
@@ -257,23 +390,24 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
         context: &Context<'_, M>,
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
-        if self.late_from.is_none() && context.now + self.bound >= self.end {
-            self.late_from = Some(context.step);
+        if self.is_damaged {
+            return Ok(());
         }
-        let is_late = context.now > self.heal + BACK;
         if let Event::Started { who } = event {
-            self.is_late |= is_late;
-            self.up.insert(who.host);
+            self.availability.faults.started(who.host, context.now);
+            self.has_two_handlers |= is_deployed(self.deploys, who.number);
         } else if let Event::Ended { who, .. } = event {
-            self.is_late |= is_late;
-            self.up.remove(&who.host);
-            self.connections.retain(|(of, _), _| of != who);
+            self.availability.faults.ended(who.host, context.now);
+            self.accepted.retain(|(of, _), _| of != who);
             self.reference.ended(who.host.0.into(), false);
-        } else if let Event::Change {
-            change: Change::Disk(host, DiskFault::Lose),
-        } = event
-        {
-            self.reference.ended(host.0.into(), true);
+        } else if let Event::Change { change } = event {
+            if let Change::Disk(host, DiskFault::Lose) = change {
+                self.reference.ended(host.0.into(), true);
+            } else if let Change::Damage(_, 1..) = change {
+                self.is_damaged = true;
+                self.sometimes
+                    .hit("exempt: the rest of a run after a link began to flip bits");
+            }
         } else if let Event::Opened {
             who,
             conn,
@@ -282,26 +416,30 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
             ..
         } = event
         {
-            self.connections.insert((*who, *conn), *link);
+            self.accepted.insert((*who, *conn), *link);
         } else if let Event::ClientClosed { link, .. } | Event::ClientLost { link, .. } = event {
-            self.left.insert(*link);
+            self.connections.entry(*link).or_default().has_left = true;
         } else if let Event::ClientOpened { client, link } = event {
-            self.left.extend(self.links.insert(*client, *link));
-        } else if let Event::Emitted {
-            who,
-            event: NodeEvent::Protocol(event),
-            ..
-        } = event
-            && !self.is_damaged
-        {
-            if let AgentsEvent::Table(table) = event
-                && self.table.is_none_or(|(known, _)| known < table.version())
-            {
-                self.table = Some((table.version(), context.now));
+            if let Some(replaced) = self.links.insert(*client, *link) {
+                self.connections.entry(replaced).or_default().has_left = true;
             }
-            return self.emitted(context.step, *who, event);
+        } else if let Event::Emitted { who, event, .. } = event {
+            if let NodeEvent::Protocol(event) = event {
+                return self.emitted(context.step, context.now, *who, event);
+            } else if let NodeEvent::Down { peer, reason, .. } = event {
+                return Violation::unless(
+                    *reason != CloseReason::FellBehind,
+                    BOUNDED,
+                    [context.step],
+                    || {
+                        format!(
+                            "server {who} queued more for server {peer} than its limit, and closed their link"
+                        )
+                    },
+                );
+            }
         } else if let Event::Over = event {
-            return self.check_end();
+            return self.check_end(context.now);
         }
         Ok(())
     }

@@ -1,9 +1,19 @@
 //! Agents on the simulator: plans and a judge for any composition, and a chain of agents that depend on
 //! each other.
+//!
+//! Two kinds of checkers run. The [`Reference`] runs the agents' own code on what servers report. The others
+//! take their facts from outside the servers: the simulator's clock, the plan's faults and the clients' bytes.
 
+mod availability;
 mod chain;
+mod clients;
+mod faults;
 mod generate;
+mod history;
 mod judge;
+mod locks;
+mod scenario;
+mod writes;
 
 pub use chain::{chain, changed_chain, shop};
 pub use chatroom_agents::flaws::Flaw;
@@ -12,14 +22,15 @@ pub use judge::{Judge, PROGRESS};
 use crate::advice::refused;
 use crate::slow;
 use chatroom_agents::flaws::{Flawed, Options};
-use chatroom_agents::{Agents, AgentsEvent, Composition, Reference};
-use chatroom_core::{Config, Node, Protocol, Times};
+use chatroom_agents::{AgentType, Agents, AgentsEvent, Composition, Reference};
+use chatroom_core::{Config, Limits, Node, Protocol, Times};
 use chatroom_sim::engine::{Spawn, World};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::lines::ByLine;
 use chatroom_sim::plan::{Plan, PlanError, fault};
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
+use scenario::Scenario;
 
 /// The note with the number of the [`chain`]'s composition.
 const VARIANT: &str = "composition";
@@ -43,6 +54,11 @@ fn with_notes(mut composition: Composition, plan: &Plan) -> Composition {
     composition
 }
 
+fn replace_type(composition: &mut Composition, new: AgentType) {
+    composition.types.retain(|old| old.name != new.name);
+    composition.types.push(new);
+}
+
 /// Servers with agents.
 #[derive(Clone, Debug)]
 pub struct AgentServers<P: Protocol = Agents> {
@@ -50,6 +66,8 @@ pub struct AgentServers<P: Protocol = Agents> {
     /// the [`chain`].
     given: Option<(Composition, u16, String)>,
     flaw: Option<Flaw>,
+    /// Replaces the type with the same name.
+    buggy_type: Option<AgentType>,
     options: fn(Composition, Option<Flaw>) -> P::Options,
 }
 
@@ -57,6 +75,10 @@ pub struct AgentServers<P: Protocol = Agents> {
 #[derive(Clone, Debug)]
 pub struct AgentWorld<P: Protocol> {
     options: P::Options,
+    /// The options of servers that run another handler, and a bit for each incarnation that does.
+    deployed: P::Options,
+    deploys: u64,
+    limits: Limits,
     is_ephemeral: bool,
     times: Times,
 }
@@ -66,12 +88,24 @@ impl Default for AgentServers {
         Self {
             given: None,
             flaw: None,
+            buggy_type: None,
             options: |composition, _| composition,
         }
     }
 }
 
 impl AgentServers {
+    /// Creates the default servers with an injected bug: `buggy_type` replaces the type of its name, in the
+    /// [`Reference`] too, so only an independent checker can notice.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_injected_bug(buggy_type: AgentType) -> Self {
+        Self {
+            buggy_type: Some(buggy_type),
+            ..Self::default()
+        }
+    }
+
     /// Creates servers with this composition, in grids of this size. On a command line these options
     /// select them.
     #[must_use]
@@ -89,6 +123,7 @@ pub fn broken_servers(flaw: Flaw) -> AgentServers<Flawed> {
     AgentServers {
         given: None,
         flaw: Some(flaw),
+        buggy_type: None,
         options: |composition, flaw| Options { composition, flaw },
     }
 }
@@ -103,10 +138,17 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> World for AgentWorld<P> {
         config.incarnation = incarnation + (u64::from(args.host.0) << 16);
         (config.seed, config.observe) = (args.seed, true);
         (config.ephemeral, config.times) = (self.is_ephemeral, self.times.clone());
-        // Small, so that records are often written again, and servers that were away need snapshots.
-        config.limits.high_water = 1_000;
-        config.protocol = self.options.clone();
+        config.limits = self.limits.clone();
+        config.protocol = if scenario::is_deployed(self.deploys, args.incarnation) {
+            self.deployed.clone()
+        } else {
+            self.options.clone()
+        };
         Node::new(config).expect("the values are within their bounds")
+    }
+
+    fn may_refuse(&self, reason: &str) -> bool {
+        self.deploys != 0 && reason.contains("wallet can't replay its stored log")
     }
 }
 
@@ -115,6 +157,11 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
     type Judge = ByLine<Judge>;
 
     fn plan(&self, seed: u64, profile: Profile) -> Plan {
+        if self.given.is_none()
+            && let Some(scenario) = Scenario::draw(seed, profile)
+        {
+            return scenario.plan(seed, profile);
+        }
         let hosts = self.given.as_ref().map(|(_, hosts, _)| *hosts);
         generate::generate(seed, profile, hosts, |plan, choice| match &self.given {
             Some((composition, ..)) => vec![composition.clone()],
@@ -142,10 +189,14 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
     }
 
     fn prepare(&self, plan: &Plan) -> Result<(AgentWorld<P>, Self::Judge), PlanError> {
-        let composition = match &self.given {
-            Some((composition, ..)) => composition.clone(),
-            None if plan.notes.get(SHOP.0).is_some_and(|it| it == SHOP.1) => shop(plan.hosts),
-            None => {
+        let scenario = Scenario::of(plan)?;
+        let mut composition = match (&self.given, scenario) {
+            (Some((composition, ..)), _) => composition.clone(),
+            (None, Some(scenario)) => scenario.composition(plan),
+            (None, None) if plan.notes.get(SHOP.0).is_some_and(|it| it == SHOP.1) => {
+                shop(plan.hosts)
+            }
+            (None, None) => {
                 let variant = plan.notes.get(VARIANT).and_then(|it| it.parse().ok());
                 let first = match plan.notes.contains_key(CHANGES) {
                     true => changed_chain(variant.unwrap_or_default(), plan.hosts, 0),
@@ -154,6 +205,14 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
                 with_notes(first, plan)
             }
         };
+        let mut deployed = composition.clone();
+        let deploys = scenario::deploys(plan)?;
+        if deploys != 0 {
+            replace_type(&mut deployed, scenario::CHANGED_WALLET);
+        }
+        if let Some(buggy_type) = self.buggy_type {
+            replace_type(&mut composition, buggy_type);
+        }
         let is_ephemeral = plan
             .notes
             .get("durability")
@@ -163,9 +222,13 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             Ok(reference) => reference,
             Err(mistake) => return fault(0, mistake.to_string()),
         };
-        let judge = Judge::new(plan, reference, composition.has_table);
+        let known_agents = self.given.is_none().then_some(&composition);
+        let judge = Judge::new(plan, reference, known_agents, deploys);
         let grid = AgentWorld {
             options: (self.options)(composition, self.flaw),
+            deployed: (self.options)(deployed, self.flaw),
+            deploys,
+            limits: scenario::limits(plan)?,
             is_ephemeral,
             times: slow::times(plan),
         };

@@ -2,6 +2,7 @@
 //! Bernstein, Hadzilacos and Goodman (1987), section 7.3.
 
 use super::generate::{LAST, LAST_REQUEST};
+use super::taint::Taint;
 use crate::slow;
 use chatroom_commit::{
     Broken, Commit, CommitEvent, Decision, NodeEvent, Op, PaxosCommit, Pending, Txn,
@@ -124,9 +125,7 @@ pub struct Judge {
     heal: Instant,
     /// How much longer everything may take than usual: see [`slow::allowance`].
     slow: Duration,
-    /// Whether nothing can be checked, because bytes are damaged or the state of a server went back to
-    /// an earlier one. Peers notice that only if they were up and linked.
-    unchecked: bool,
+    taint: Taint,
     /// Whether two grids have decided something. Then they must still end as one.
     split: bool,
     /// The grid of each server that has ever been a member, named after the step in which it began.
@@ -236,16 +235,7 @@ impl Judge {
             hosts: plan.hosts,
             heal: plan.phases.heal,
             slow: slow::allowance(plan),
-            unchecked: any(|change| {
-                matches!(
-                    change,
-                    Change::Damage(..)
-                        | Change::Disk(
-                            _,
-                            DiskFault::Flip(_) | DiskFault::CutFile(_) | DiskFault::LoseFile(_)
-                        )
-                )
-            }),
+            taint: Taint::new(plan),
             split: false,
             grids: BTreeMap::new(),
             began_in: BTreeMap::new(),
@@ -278,6 +268,12 @@ impl Judge {
     /// Returns the interesting cases of the run.
     pub fn sometimes(&mut self) -> Sometimes {
         core::mem::take(&mut self.sometimes)
+    }
+
+    /// Returns whether what a server does from now on may break the properties.
+    fn is_exempt(&self, host: Host) -> bool {
+        // A damaged byte closes its link, and three-phase commit takes a closed link for a crash.
+        self.taint.covers(host) || self.faults.is_none() && self.taint.has_damage()
     }
 
     /// Returns the note that ends a report of different decisions.
@@ -407,6 +403,8 @@ impl Judge {
         let live: Vec<_> = hosts
             .filter_map(|host| Some((host, context.machine(host)?.protocol())))
             .collect();
+        // A tainted server that still runs may keep the others from finishing.
+        self.unsettled |= live.iter().any(|(host, _)| self.is_exempt(*host));
         let mut expected = BTreeMap::new();
         for seen in self.committed.values() {
             match &seen.decision.op {
@@ -519,7 +517,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
         if replaced || line.starts_with(b"error") && context.now < self.heal {
             self.unanswered.remove(&client);
         }
-        if self.unchecked || !answers && !unknown {
+        if self.is_exempt(client.host) || !answers && !unknown {
             return Ok(());
         }
         let asked = self.asked.get_mut(&client).and_then(VecDeque::pop_front);
@@ -540,7 +538,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
         self.sometimes.hit("last request answered");
         for host in (0..self.hosts).map(Host).filter(|_| committed) {
             let server = context.machine(host).map(Node::protocol);
-            let server = server.filter(|server| server.participates());
+            let server = server.filter(|server| server.participates() && !self.is_exempt(host));
             let shown = server.is_none_or(|server| server.playlist().contains_key(&song));
             Violation::unless(shown, ACKNOWLEDGED, [said, context.step], || {
                 let told = client.host;
@@ -555,14 +553,8 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
         context: &Context<'_, Node<P>>,
         event: &Event<'_, NodeEvent>,
     ) -> Result<(), Violation> {
-        self.unchecked |= matches!(
-            event,
-            Event::Change {
-                change: Change::Disk(_, DiskFault::Restore)
-            }
-        );
-        if self.unchecked {
-            return Ok(());
+        if let Some(exemption) = self.taint.observe(event) {
+            self.sometimes.hit(exemption);
         }
         let late = context.now > self.heal + RESTART_LIMIT;
         if let Event::Started { who } = event {
@@ -596,6 +588,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
             event: NodeEvent::Protocol(event),
             ..
         } = event
+            && !self.is_exempt(who.host)
         {
             match event {
                 CommitEvent::Recorded { pending } => {

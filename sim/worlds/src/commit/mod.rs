@@ -7,6 +7,7 @@
 mod explored;
 mod generate;
 mod judge;
+mod taint;
 
 pub use chatroom_commit::Defect;
 pub use explored::Explored;

@@ -6,7 +6,7 @@ use chatroom_machine::ListenerId;
 use chatroom_paxos::MASTERS;
 use chatroom_sim::generate::{Commands, MS, PlanBuilder, Profile};
 use chatroom_sim::names::Host;
-use chatroom_sim::plan::Plan;
+use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 
 /// The time from the heal to the last write and reads on each server.
@@ -14,36 +14,43 @@ pub(super) const LAST_COMMANDS: u64 = 2_000 * MS;
 const KEYS: u64 = 6;
 /// How long a client takes to number its next command in a session.
 const NUMBERED: u64 = 50 * MS;
+/// The client that begins a restoration, and the one that sends its steps, again in case they were lost.
+const RESTORER: u8 = 4;
+const UPLOADER: u8 = 6;
+/// The client of each host that gets its ids after a total loss. Client 0 keeps those from before.
+const NEWCOMER: u8 = 5;
 
-struct Clients;
+struct Clients {
+    profile: Profile,
+}
 
 /// Returns the plan of a seed.
 #[must_use]
 pub fn generate(seed: u64, profile: Profile) -> Plan {
     chatroom_sim::generate::generate(seed, profile, |plan, _, choice| {
         slow::draw(plan, profile, choice);
-        let profile = profile.to_string();
         plan.notes.insert("protocol".to_owned(), "kv".to_owned());
-        plan.notes.insert("profile".to_owned(), profile);
+        plan.notes.insert("profile".to_owned(), profile.to_string());
+        let recalled = "session lease revision changes restore";
+        plan.notes.insert("recall".to_owned(), recalled.to_owned());
         draw_durability(plan, choice);
-        Clients
+        Clients { profile }
     })
 }
 
-/// Returns a command in a session, which is the same whenever it is repeated. Repeating its effect
-/// would change what clients see.
-fn numbered(session: u64, number: u64) -> Vec<u8> {
-    let (key, value) = ((session + number) % KEYS, format!("s{session}.{number}"));
+/// Returns a command in the session of a host's client, which is the same whenever it is repeated.
+/// Repeating its effect would change what clients see.
+fn numbered(host: u64, client: u8, number: u64) -> Vec<u8> {
+    let (key, value) = ((host + number) % KEYS, format!("s{host}.{client}.{number}"));
     let command = match number % 3 {
         0 => format!("put k{key} {value}"),
         1 => format!("cas k{key} - {value}"),
         _ => format!("delete k{key}"),
     };
-    format!("@{session} {number} {command}\n").into_bytes()
+    format!("@{{session {host}/{client}}} {number} {command}\n").into_bytes()
 }
 
-/// Opens a session through each host, and uses those of all. A session has the position of its
-/// opening in the log as its number, so most have a low one.
+/// Opens a session through each host, and uses those of all.
 fn add_sessions(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     let choice = builder.choice.on("sessions").at(host.0.into());
     let opened = choice.on("open").between(150 * MS, 400 * MS);
@@ -52,7 +59,7 @@ fn add_sessions(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     for i in 0..choice.on("count").below(12) {
         let choice = choice.at(i);
         let at = choice.on("at").between(400 * MS, builder.heal);
-        let line = numbered(choice.on("session").below(hosts + 2), 1 + at / NUMBERED);
+        let line = numbered(choice.on("session").below(hosts), 0, 1 + at / NUMBERED);
         builder.say(host, 0, at, line.clone());
         // The client got no answer and repeats the command, at the same server or another.
         for again in 0..choice.on("again").below(3) {
@@ -64,15 +71,15 @@ fn add_sessions(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     }
 }
 
-/// Lets clients watch, write pairs of keys at once, and hold the key `hN` with the lease N. A plan can't
-/// wait for the numbers of leases and revisions, but the first ones are low.
+/// Lets clients watch, write pairs of keys at once, and hold the key `hN` with the lease N.
 fn add_changes(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     let choice = builder.choice.on("changes").at(host.0.into());
     let first = choice.on("first").between(150 * MS, 400 * MS);
     builder.say(host, 0, first, b"revision\nlease 600\n".to_vec());
     for i in 0..choice.on("count").between(4, 24) {
         let choice = choice.at(i);
-        let lease = 1 + choice.on("lease").below(builder.plan.hosts.into());
+        let owner = choice.on("lease").below(builder.plan.hosts.into());
+        let lease = format!("{{lease {owner}/0}}");
         let (line, until) = match choice.on("what").below(10) {
             0..=1 => (format!("hold {lease} h{lease} held\n"), 900 * MS),
             2..=4 => (format!("renew {lease}\n"), 2_000 * MS),
@@ -80,15 +87,90 @@ fn add_changes(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
                 format!("txn put x {0}.{i} put y {0}.{i}\n", host.0),
                 u64::MAX,
             ),
-            _ => (
-                format!("watch {}\n", choice.on("after").below(30)),
-                u64::MAX,
-            ),
+            7 => (format!("watch {{changes {owner}/0}}\n"), u64::MAX),
+            _ => (format!("watch {{revision {owner}/0}}\n"), u64::MAX),
         };
         let at = choice
             .on("at")
             .between(first, until.min(builder.heal).max(first));
         builder.say(host, 0, at, line.into_bytes());
+    }
+}
+
+/// Takes a lease amid the faults, and probes it at all servers around the time of its end.
+fn add_lease(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
+    let choice = builder.choice.on("lease").at(host.0.into());
+    let (asked, millis) = (
+        builder.moment(choice.on("at")),
+        choice.on("ms").between(100, 2_000),
+    );
+    builder.open(host, 1, asked - 20 * MS);
+    builder.say(host, 1, asked, format!("lease {millis}\n").into_bytes());
+    for i in 0..8 {
+        let choice = choice.at(i);
+        let to = u16::try_from(choice.on("to").below(builder.plan.hosts.into())).unwrap_or(0);
+        let at = asked + choice.on("after").between(millis / 2, 2 * millis) * MS;
+        let line = if choice.on("renews").chance(200) {
+            format!("renew {{lease {host}/1}}\n").into_bytes()
+        } else {
+            probe(host, 1)
+        };
+        builder.say(Host(to), 0, at.min(builder.heal), line);
+    }
+}
+
+/// Returns a command that shows whether a client's lease exists, without renewing it.
+fn probe(host: Host, client: u8) -> Vec<u8> {
+    let lease = format!("{{lease {host}/{client}}}");
+    format!("hold {lease} h{lease} held\n").into_bytes()
+}
+
+/// Makes all servers lose their state at once, up to twice. In half of these plans an operator restores
+/// the same backup each time. Clients go on with the ids that they have, beside others that get new ones.
+fn add_total_losses(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
+    let choice = builder.choice.on("total losses");
+    let restores = choice.on("restores").chance(500);
+    let mut lost = choice.on("at").between(700 * MS, 1_500 * MS);
+    for _ in 0..2 {
+        let back = lost + if restores { 800 * MS } else { 300 * MS };
+        let used = back + 300 * MS;
+        if used > builder.heal {
+            return;
+        }
+        builder.push(lost, Change::Disk(host, DiskFault::Lose));
+        builder.push(
+            lost + choice.at(host.0.into()).between(1, 50 * MS),
+            Change::Start(host),
+        );
+        if restores && host.0 == 0 {
+            let step = format!("restore {{restore {host}/{RESTORER}}}");
+            let steps = format!("{step} pairs put saved 1\n{step} end 1 {}\n", 1_u64 << 52);
+            builder.open(host, RESTORER, lost + 60 * MS);
+            builder.say(host, RESTORER, lost + 70 * MS, b"restore\n".to_vec());
+            for at in [back - 100 * MS, used, builder.heal + 1_000 * MS] {
+                builder.open(host, UPLOADER, at - MS);
+                builder.say(host, UPLOADER, at, steps.clone().into_bytes());
+            }
+        }
+        for client in [0, NEWCOMER] {
+            builder.open(host, client, back - MS);
+            builder.say(
+                host,
+                client,
+                used,
+                numbered(host.0.into(), client, 1 + used / NUMBERED),
+            );
+            builder.say(host, client, used, probe(host, client));
+            let watch = format!("watch {{revision {host}/{client}}}\n");
+            builder.say(host, client, used, watch.into_bytes());
+        }
+        builder.say(
+            host,
+            NEWCOMER,
+            back,
+            b"session\nrevision\nlease 600\n".to_vec(),
+        );
+        lost = used + choice.on("again").between(100 * MS, 2_000 * MS);
     }
 }
 
@@ -119,8 +201,15 @@ impl Commands for Clients {
         builder.open(host, 1, choice.on("second").between(100 * MS, builder.heal));
         add_log_faults(builder, host);
         add_sessions(builder, host);
-        if builder.choice.on("changes").chance(300) {
+        // A new group waits for all its servers, so amid other crashes it seldom gets far.
+        let may_lose = builder.families.crash || self.profile == Profile::Swarm;
+        let loses_all = may_lose && builder.choice.on("loses all").chance(200);
+        if loses_all {
+            add_total_losses(builder, host);
+        }
+        if loses_all || builder.choice.on("changes").chance(300) {
             add_changes(builder, host);
+            add_lease(builder, host);
         }
         let hosts = u64::from(builder.plan.hosts);
         for i in 0..choice.on("count").between(8, 40) {
@@ -158,7 +247,12 @@ impl Commands for Clients {
         let heal = builder.heal + slow::allowance(&builder.plan).as_micros();
         builder.open(host, LAST, heal + 1_500 * MS);
         let lines: String = (0..KEYS).map(|key| format!("get k{key}\n")).collect();
-        let lines = format!("put k0 last{}\n{lines}", host.0);
+        let lines = format!("put k0 last{}\nlease 300\n{lines}", host.0);
         builder.say(host, LAST, heal + LAST_COMMANDS, lines.into_bytes());
+        let expired =
+            heal + LAST_COMMANDS + 1_200 * MS + slow::allowance(&builder.plan).as_micros();
+        for client in [0, 1, LAST] {
+            builder.say(host, LAST, expired, probe(host, client));
+        }
     }
 }

@@ -2,8 +2,12 @@
 
 use super::changes::Changes;
 use super::generate::LAST_COMMANDS;
+use super::ids::Ids;
+use super::leases::Leases;
 use super::linear::{Call, Operation, Verdict, check_linearizable, parse_operation};
-use crate::paxos::{Availability, LAST, PROGRESS, PROGRESS_BOUND, is_uncheckable};
+use super::losses::{Doubt, Losses};
+use super::replies::{Pending, REPLY, Replies};
+use crate::paxos::{Availability, LAST, PROGRESS, PROGRESS_BOUND};
 use crate::slow;
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_paxos::{NodeEvent, PaxosEvent};
@@ -12,7 +16,7 @@ use chatroom_sim::names::Client;
 use chatroom_sim::observer::{Context, Event, Violation};
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 /// There is an order of all operations that explains every answer, and in which each takes effect
 /// between its call and its answer.
@@ -21,28 +25,79 @@ pub const LINEARIZABLE: &str = "linearizable";
 /// only once follows from [`LINEARIZABLE`], which counts all its calls as one.
 pub const ONCE: &str = "once";
 
-/// An unanswered line of a client.
+/// A request and its reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Exchange<'a> {
+    pub(super) request: &'a str,
+    pub(super) reply: &'a str,
+    pub(super) sent: Instant,
+    pub(super) received: Instant,
+    /// The index of the history that replied.
+    pub(super) history: usize,
+}
+
+/// A violation that the current event shows.
+#[derive(Debug)]
+pub(super) struct Finding {
+    property: &'static str,
+    text: String,
+}
+
+impl Finding {
+    pub(super) const fn new(property: &'static str, text: String) -> Self {
+        Self { property, text }
+    }
+
+    fn at(self, step: u64) -> Violation {
+        Violation {
+            property: self.property,
+            text: self.text,
+            events: vec![step],
+        }
+    }
+}
+
+/// What clients saw of a group, from its start until all servers lost their state.
 #[derive(Clone, Debug)]
-struct Open {
-    /// The key of the operation and its index; `None` for any other line.
-    operation: Option<(String, usize)>,
-    sent: Instant,
-    line: String,
+struct History {
+    ops: BTreeMap<String, Vec<Call>>,
+    /// The operations in sessions, by session and number: the key and the index.
+    numbered: BTreeMap<String, (String, usize)>,
+    changes: Changes,
+    leases: Leases,
+    /// Whether a restoration was requested, and its end not acknowledged.
+    is_restoring: bool,
+    /// The doubt with which it ended.
+    final_doubt: Option<Doubt>,
+}
+
+impl History {
+    fn new(plan: &Plan) -> Self {
+        Self {
+            ops: BTreeMap::new(),
+            numbered: BTreeMap::new(),
+            changes: Changes::default(),
+            leases: Leases::new(plan),
+            is_restoring: false,
+            final_doubt: None,
+        }
+    }
 }
 
 /// Observes a run and checks the properties.
 #[derive(Clone, Debug)]
 pub struct Judge {
     availability: Availability,
-    changes: Changes,
-    heal: Instant,
-    /// How much longer everything may take than usual: see [`slow::allowance`].
-    slow: Duration,
-    uncheckable: bool,
-    ops: BTreeMap<String, Vec<Call>>,
-    /// The operations in sessions, by session and number: the key and the index.
-    numbered: BTreeMap<String, (String, usize)>,
-    open: BTreeMap<Client, VecDeque<Open>>,
+    losses: Losses,
+    /// When the group must have recovered from all faults.
+    settled: Instant,
+    /// How long a reply may take from then on.
+    bound: Duration,
+    /// All histories so far. The last is the current one.
+    histories: Vec<History>,
+    empty_history: History,
+    ids: Ids,
+    replies: Replies,
     sometimes: Sometimes,
 }
 
@@ -59,18 +114,23 @@ impl Judge {
             "answered again in a session",
             "saw a revision again",
             "saw a lease end",
+            "judged an expiry",
+            "began a new history",
+            "refused an id of an earlier history",
         ] {
             sometimes.expect(name);
         }
         Self {
             availability: Availability::new(plan),
-            changes: Changes::new(plan),
-            heal: plan.phases.heal,
-            slow: slow::allowance(plan),
-            uncheckable: is_uncheckable(plan),
-            ops: BTreeMap::new(),
-            numbered: BTreeMap::new(),
-            open: BTreeMap::new(),
+            losses: Losses::new(plan),
+            settled: plan.phases.heal
+                + Duration::from_micros(LAST_COMMANDS)
+                + slow::allowance(plan),
+            bound: PROGRESS_BOUND + slow::allowance(plan),
+            histories: vec![History::new(plan)],
+            empty_history: History::new(plan),
+            ids: Ids::default(),
+            replies: Replies::default(),
             sometimes,
         }
     }
@@ -82,7 +142,7 @@ impl Judge {
 
     /// Checks whether the answers so far are linearizable.
     fn check_answers(&mut self, step: u64) -> Result<(), Violation> {
-        for (key, ops) in &self.ops {
+        for (key, ops) in self.histories.iter().flat_map(|history| &history.ops) {
             let verdict = check_linearizable(ops);
             self.sometimes.hit(match verdict {
                 Verdict::Unknown => "a history too long to judge",
@@ -107,30 +167,113 @@ impl Judge {
         Ok(())
     }
 
-    fn check_end(&mut self, step: u64, now: Instant) -> Result<(), Violation> {
-        self.check_answers(step)?;
-        if !self.availability.has_majority() {
-            return Ok(());
+    /// Returns whether the group must answer once it has settled.
+    fn is_healthy(&self) -> bool {
+        self.losses.doubt.is_none() && self.availability.has_majority()
+    }
+
+    /// Checks at the end of a run that no request has waited too long.
+    fn check_unanswered(&mut self, now: Instant) -> Result<(), Finding> {
+        let (is_healthy, bound) = (self.is_healthy(), self.bound);
+        if is_healthy {
+            self.sometimes.hit("judged progress");
+            for (client, request) in self.replies.pending() {
+                let is_late = request.sent >= self.settled && now.since(request.sent) >= bound;
+                if is_late && client.number == LAST && self.availability.is_up(client.host) {
+                    let why = format!("client {client} has no answer after {bound}");
+                    return Err(Finding::new(PROGRESS, why));
+                }
+            }
         }
-        self.sometimes.hit("judged progress");
-        for (client, open) in &self.open {
-            let since = self.heal + Duration::from_micros(LAST_COMMANDS) + self.slow;
-            let bound = PROGRESS_BOUND + self.slow;
-            let late = open.iter().find(|open| {
-                let waited = now.since(open.sent);
-                client.number == LAST && open.sent >= since && waited >= bound
-            });
-            let excused = late.is_none() || !self.availability.is_up(client.host);
-            Violation::unless(excused, PROGRESS, [step], || {
-                format!("client {client} has no answer after {bound}")
-            })?;
+        for (client, request, since) in self.replies.owed() {
+            if now.since(since.max(self.settled)) < bound {
+                continue;
+            }
+            if is_healthy {
+                let why = format!("client {client} has no reply to {:?}", request.line);
+                return Err(Finding::new(REPLY, why));
+            }
+            // While a server knows a leader, its timeout is longer than a run.
+            self.sometimes
+                .hit("exempt: a request still waits, and no majority is certain");
         }
         Ok(())
+    }
+
+    /// Checks an error in reply to an operation that was sent after the group had settled.
+    fn check_late_error(&mut self, client: Client, exchange: &Exchange<'_>) -> Result<(), Finding> {
+        let reply = exchange.reply;
+        if reply.starts_with("error a backup is being restored")
+            && self.histories[exchange.history].is_restoring
+        {
+            self.sometimes
+                .hit("exempt: unavailable after an interrupted restore");
+        } else if !self.is_healthy() {
+            self.sometimes
+                .hit("exempt: an error, and no majority is certain");
+        } else {
+            let why = format!("client {client} got {reply:?} although a majority is up");
+            return Err(Finding::new(PROGRESS, why));
+        }
+        Ok(())
+    }
+
+    /// Checks a reply by itself. Returns its request if the reply also counts for linearizability.
+    fn check_reply(
+        &mut self,
+        client: Client,
+        reply: &str,
+        now: Instant,
+    ) -> Result<Option<Pending>, Finding> {
+        let request = self.replies.pair(client, reply, now);
+        if let Some(doubt @ Doubt::Damaged) = self.losses.doubt {
+            self.sometimes.hit(doubt.exemption());
+            return Ok(None);
+        }
+        let request = request?;
+        let exchange = Exchange {
+            request: &request.line,
+            reply,
+            sent: request.sent,
+            received: now,
+            history: request.history,
+        };
+        let is_error = reply.starts_with("error");
+        if reply.starts_with("error no quorum") {
+            self.sometimes.hit("no quorum");
+        }
+        if is_error
+            && request.operation.is_some()
+            && client.number == LAST
+            && request.sent >= self.settled
+        {
+            self.check_late_error(client, &exchange)?;
+        }
+        let healthy_since = self.is_healthy().then_some(self.settled);
+        let (history, sometimes) = (&mut self.histories[request.history], &mut self.sometimes);
+        let doubt = history.final_doubt.or(self.losses.doubt);
+        if doubt < Some(Doubt::RolledBack) {
+            self.ids.check(&exchange, sometimes)?;
+        }
+        if let Some(doubt) = doubt {
+            sometimes.add(doubt.exemption(), u64::from(!is_error));
+            return Ok(None);
+        }
+        history.leases.check(&exchange, healthy_since, sometimes)?;
+        history
+            .changes
+            .check(&exchange, &mut history.leases, sometimes)?;
+        if reply == "ok" && request.line.starts_with("restore ") && request.line.contains(" end ") {
+            history.is_restoring = false;
+            sometimes.hit("restored a backup");
+        }
+        // After an error, the command may still have taken effect.
+        Ok((!is_error).then_some(request))
     }
 }
 
 /// Splits a command in a session into `@ID NUMBER` and the rest.
-fn split_session(line: &str) -> (Option<&str>, &str) {
+pub(super) fn split_session(line: &str) -> (Option<&str>, &str) {
     let mut spaces = line.match_indices(' ').map(|(at, _)| at);
     match (line.starts_with('@'), spaces.nth(1)) {
         (true, Some(end)) => (Some(&line[..end]), &line[end + 1..]),
@@ -147,14 +290,20 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
     ) -> Result<(), Violation> {
         let line = String::from_utf8_lossy(line);
         let (name, command) = split_session(&line);
-        let operation = match name.and_then(|name| self.numbered.get(name)) {
+        let current = self.histories.len() - 1;
+        let history = &mut self.histories[current];
+        history.leases.note_attempt(command, context.now);
+        history.is_restoring |= command == "restore";
+        let operation = match name.and_then(|name| history.numbered.get(name)) {
             Some(known) => Some(known.clone()),
             // These get no reply.
-            None if line.starts_with("crash") || line == "watch" => return Ok(()),
+            None if line.starts_with("crash") || matches!(line.trim(), "" | "watch") => {
+                return Ok(());
+            }
             None => parse_operation(command).map(|(key, operation)| {
                 // Reads are not numbered: each may get another answer.
                 let reads = operation == Operation::Get;
-                let ops = self.ops.entry(key.to_owned()).or_default();
+                let ops = history.ops.entry(key.to_owned()).or_default();
                 ops.push(Call {
                     operation,
                     called: context.step,
@@ -162,18 +311,18 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
                 });
                 let new = (key.to_owned(), ops.len() - 1);
                 if let Some(name) = name.filter(|_| !reads) {
-                    self.numbered.insert(name.to_owned(), new.clone());
+                    history.numbered.insert(name.to_owned(), new.clone());
                 }
                 new
             }),
         };
-        let sent = context.now;
-        let open = Open {
-            operation,
-            sent,
+        let request = Pending {
             line: line.into_owned(),
+            sent: context.now,
+            history: current,
+            operation,
         };
-        self.open.entry(client).or_default().push_back(open);
+        self.replies.push(client, request);
         Ok(())
     }
 
@@ -183,46 +332,21 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
         client: Client,
         line: &[u8],
     ) -> Result<(), Violation> {
-        let open = self.open.get_mut(&client).and_then(VecDeque::pop_front);
-        let Some(Open {
-            operation,
-            sent,
-            line: asked,
-        }) = open
-        else {
-            return Ok(());
-        };
         let answer = String::from_utf8_lossy(line).into_owned();
-        if !self.uncheckable {
-            let times = sent..context.now;
-            let broken = self
-                .changes
-                .check(&asked, &answer, times, &mut self.sometimes);
-            if let Err((property, why)) = broken {
-                return Violation::unless(false, property, [context.step], || why);
-            }
+        // These are events for a client that sent a bare `watch`.
+        if answer.starts_with("up ") || answer.starts_with("down ") {
+            return Ok(());
         }
-        if answer.starts_with("error") {
-            // The command may still have taken effect.
-            if answer.starts_with("error no quorum") {
-                self.sometimes.hit("no quorum");
-            }
-            let late =
-                operation.is_some() && client.number == LAST && self.availability.has_majority();
-            let unexpected =
-                late && sent >= self.heal + Duration::from_micros(LAST_COMMANDS) + self.slow;
-            return Violation::unless(
-                !unexpected || self.uncheckable,
-                PROGRESS,
-                [context.step],
-                || format!("client {client} got {answer:?} although a majority is up"),
-            );
-        }
-        self.sometimes.hit("answered");
-        let Some((key, index)) = operation else {
+        let checked = self.check_reply(client, &answer, context.now);
+        let Some(request) = checked.map_err(|finding| finding.at(context.step))? else {
             return Ok(());
         };
-        let call = self.ops.get_mut(&key).and_then(|ops| ops.get_mut(index));
+        self.sometimes.hit("answered");
+        let Some((key, index)) = request.operation else {
+            return Ok(());
+        };
+        let ops = &mut self.histories[request.history].ops;
+        let call = ops.get_mut(&key).and_then(|ops| ops.get_mut(index));
         let Some(call) = call else {
             return Ok(());
         };
@@ -231,8 +355,7 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
             return Ok(());
         };
         self.sometimes.hit("answered again in a session");
-        let same = *first == answer || self.uncheckable;
-        Violation::unless(same, ONCE, [*step, context.step], || {
+        Violation::unless(*first == answer, ONCE, [*step, context.step], || {
             format!(
                 "client {client} got {answer:?} for {:?}, repeated in a session, which was answered \
                  with {first:?} before",
@@ -247,22 +370,23 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
         event: &Event<'_, NodeEvent>,
     ) -> Result<(), Violation> {
         self.availability.observe(context.now, event);
-        if self.availability.has_new_log() && !self.uncheckable {
-            self.uncheckable = true;
-            self.check_answers(context.step)?;
-        }
-        if !self.uncheckable {
+        self.replies.observe(event);
+        let has_ended = self.losses.observe(event, &self.availability);
+        if self.losses.doubt.is_none() {
             self.availability.check_refusal(context, event)?;
         }
-        if let Event::ClientOpened { client, .. }
-        | Event::ClientLost { client, .. }
-        | Event::ClientClosed { client, .. } = event
-        {
-            self.open.remove(client);
-        } else if let Event::Over = event
-            && !self.uncheckable
-        {
-            self.check_end(context.step, context.now)?;
+        if has_ended {
+            if let Some(history) = self.histories.last_mut() {
+                history.final_doubt = self.losses.start_anew();
+            }
+            self.availability.start_anew();
+            self.histories.push(self.empty_history.clone());
+            self.sometimes.hit("began a new history");
+        }
+        if let Event::Over = event {
+            self.check_answers(context.step)?;
+            self.check_unanswered(context.now)
+                .map_err(|finding| finding.at(context.step))?;
         } else if let Event::Emitted {
             event: NodeEvent::Protocol(PaxosEvent::Restored { .. }),
             ..

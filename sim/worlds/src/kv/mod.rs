@@ -1,17 +1,26 @@
 //! The replicated key-value store on the simulator: its plans and its judge.
 //!
 //! The history must be linearizable, with commands that a session repeats counted once. All
-//! watchers must see the same revisions without a gap, and no lease may end early.
+//! watchers must see the same revisions without a gap, and a lease must last its time and end soon after.
+//! Each request gets one reply. When all servers lose their state, a new history begins, which is
+//! checked in the same way and must refuse the ids of earlier ones.
 
 mod changes;
 mod generate;
+mod ids;
 mod judge;
+mod leases;
 mod linear;
+mod losses;
+mod replies;
 
-pub use changes::{LEASE, WATCH};
+pub use changes::WATCH;
 pub use generate::generate;
+pub use ids::UNIQUE;
 pub use judge::{Judge, LINEARIZABLE, ONCE};
+pub use leases::{EXPIRY, LEASE};
 pub use linear::{Call, Operation, Verdict, check_linearizable, parse_operation};
+pub use replies::REPLY;
 
 use crate::paxos::Service;
 use chatroom_paxos::{KeyValue, Sessions};

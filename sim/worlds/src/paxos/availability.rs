@@ -97,6 +97,19 @@ impl Availability {
         }
     }
 
+    /// Forgets the group, after every server has lost its state.
+    pub(crate) fn start_anew(&mut self) {
+        (self.members, self.damaged) = (None, None);
+        (self.members_removed, self.decided, self.new_log) = (false, false, false);
+        // As after one loss, progress takes all servers: a new group waits for them.
+        self.losses = 1;
+    }
+
+    /// Returns whether servers lose their state when they exit.
+    pub(crate) const fn is_ephemeral(&self) -> bool {
+        self.forgets
+    }
+
     fn lose(&mut self, host: Host) {
         self.losses += 1;
         let last = self.started.get(&host).map_or(0, |last| last + 1);
@@ -127,7 +140,7 @@ impl Availability {
             change: Change::Disk(_, DiskFault::Restore),
         } = event
         {
-            self.new_log |= self.hides_old_disks;
+            self.new_log |= self.hides_old_disks && !self.forgets;
         } else if let Event::Change {
             change:
                 Change::Disk(host, DiskFault::Flip(_) | DiskFault::CutFile(_) | DiskFault::LoseFile(_)),

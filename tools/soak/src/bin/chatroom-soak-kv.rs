@@ -26,6 +26,7 @@ struct Arguments {
     #[arg(long, default_value = "target/release/chatroom")]
     binary: PathBuf,
     /// Run the simulator's shop of agents instead, change them all the time, and let its judge check them.
+    /// Also check by real time that locks and leases never have two holders, and end soon after their time.
     #[arg(long)]
     agents: bool,
     /// The number of servers.

@@ -1,12 +1,15 @@
 //! The same faults for the simulator's shop of agents, while their replicas, shards and kind of replication
-//! change. `chatroom up` runs the simulator's judge on all events of the servers.
+//! change. `chatroom up` runs the simulator's judge on all events of the servers. That judge takes its
+//! time from the log, so further clients check locks and leases by real time (`locks.rs`).
 
 use super::client::{ask, ask_once, connect};
 use super::grid::UpGrid;
+use super::locks::{self, CalmClock, Contest};
 use super::{Report, Settings, TICK, inject_faults};
 use crate::incarnation::lock;
 use chatroom_agents::examples::fill;
 use chatroom_agents::{AgentSpec, Composition};
+use chatroom_kit::{TIMEOUT, retry};
 use chatroom_worlds::agents::shop;
 use fastrand::Rng;
 use std::io;
@@ -26,11 +29,47 @@ fn all_answer(address: SocketAddr) -> bool {
         "stock\ncount a",
         "ledger\npages",
         "locks\nlock probe 0",
+        "doors\nlock probe 0",
+        "gates\nlock probe 0",
+        "leases\nput probe 0",
     ];
-    questions.iter().all(|question| {
+    let answers = |question| {
         let answer = ask_once(address, &format!("agent {question}"));
-        answer.is_some_and(|it| !it.starts_with("error"))
+        answer.is_some_and(|answer| !answer.starts_with("error"))
+    };
+    // All at once, since each may wait for a bucket that moves.
+    thread::scope(|scope| {
+        let probes = questions.map(|question| scope.spawn(move || answers(question)));
+        probes
+            .into_iter()
+            .all(|probe| probe.join().unwrap_or(false))
     })
+}
+
+/// Asks a server to change the grid's agents. The error is its reply.
+fn apply(address: SocketAddr, agents: &Composition) -> Result<(), String> {
+    match ask_once(address, &(agents.to_orders() + "@grid apply")) {
+        Some(reply) if reply.starts_with("applied ") => Ok(()),
+        reply => Err(reply.unwrap_or_else(|| "no reply".into())),
+    }
+}
+
+/// Adds the agents of the contests, and waits for them before further changes can delay that one.
+fn add_contested_agents(address: SocketAddr, mut shop: Composition) -> io::Result<()> {
+    shop.agents.extend(locks::agents());
+    let attempt = || {
+        if all_answer(address) {
+            return Ok(());
+        }
+        apply(address, &shop)?;
+        retry(TIMEOUT, || {
+            all_answer(address)
+                .then_some(())
+                .ok_or("they do not answer".to_owned())
+        })
+    };
+    retry(TIMEOUT, attempt)
+        .map_err(|why| io::Error::other(format!("cannot add agents for locks and leases: {why}")))
 }
 
 /// Runs the shop with its clients, changes and faults.
@@ -39,11 +78,14 @@ fn all_answer(address: SocketAddr) -> bool {
 /// If processes cannot be started or reached. Violations are in the report.
 pub fn run(settings: &Settings) -> io::Result<Report> {
     let grid = UpGrid::start(settings, "agents")?;
-    let (shop, frames) = (shop(settings.servers as u16), grid.frames()?);
+    let shop = shop(settings.servers as u16);
+    add_contested_agents(grid.addresses[0], shop.clone())?;
+    let frames = grid.frames()?;
     let (is_over, unanswered) = (AtomicBool::new(false), AtomicU64::new(0));
     let goes_on = || !is_over.load(Ordering::Acquire);
     let (mut report, verdict) = (Report::default(), Mutex::new(serde_json::Value::Null));
     let rng = |number: usize| Rng::with_seed(settings.seed ^ (number as u64 + 1) << 32);
+    let calm = CalmClock::default();
     let changes = thread::scope(|scope| {
         scope.spawn(|| {
             for mut frame in frames.take_while(|_| goes_on()) {
@@ -74,15 +116,35 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
         let operator = scope.spawn(|| {
             let (mut rng, mut count) = (rng(settings.clients), 0);
             while goes_on() {
-                let orders = changed(&shop, settings.servers, &mut rng).to_orders() + "@grid apply";
-                let answer = ask_once(grid.addresses[rng.usize(..settings.servers)], &orders);
-                count += u64::from(answer.is_some_and(|it| it.starts_with("applied ")));
+                let agents = changed(&shop, settings.servers, &mut rng);
+                let address = grid.addresses[rng.usize(..settings.servers)];
+                count += u64::from(apply(address, &agents).is_ok());
                 sleep(CHANGE);
             }
             count
         });
-        let result = inject_faults(settings, (&grid, all_answer), &mut report);
+        let agents = locks::agents().into_iter().cycle().take(locks::CONTESTS);
+        let start_contest = |(number, agent)| {
+            let rng = rng(settings.clients + 1 + number);
+            let contest = Contest {
+                agent,
+                addresses: &grid.addresses,
+                calm: &calm,
+                is_over: &is_over,
+                rng,
+            };
+            scope.spawn(move || contest.run())
+        };
+        let contests: Vec<_> = agents.enumerate().map(start_contest).collect();
+        let result = inject_faults(settings, (&grid, all_answer), || calm.run(), &mut report);
         is_over.store(true, Ordering::Release);
+        for contest in contests {
+            let found = contest.join().expect("a contest does not panic");
+            report.violations.extend(found.violations);
+            report.locks += found.locks;
+            report.leases += found.leases;
+            report.overdue = report.overdue.max(found.overdue);
+        }
         result.map(|()| operator.join().unwrap_or_default())
     })?;
     let verdict = lock(&verdict);
@@ -90,6 +152,12 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
     report.answered = verdict["explained"].as_u64().unwrap_or_default();
     if report.answered == 0 || !verdict["violation"].is_null() {
         report.violations.push(format!("the judge says {verdict}"));
+    }
+    if report.locks == 0 || report.leases == 0 {
+        let (locks, leases) = (report.locks, report.leases);
+        report.violations.push(format!(
+            "{locks} locks and {leases} leases were checked: expected some of each"
+        ));
     }
     Ok(report)
 }
@@ -111,13 +179,14 @@ fn example(shop: &Composition, rng: &mut Rng) -> String {
     )
 }
 
-/// Returns the shop with other replicas and shards, and a second ledger that is a chain.
+/// Returns the shop with other replicas and shards, a second ledger that is a chain, and the agents of the contests.
 fn changed(shop: &Composition, servers: usize, rng: &mut Rng) -> Composition {
     let mut shop = shop.clone();
     shop.agents.push(AgentSpec {
         by_chain: true,
         ..AgentSpec::new("copy", "ledger")
     });
+    shop.agents.extend(locks::agents());
     for agent in &mut shop.agents {
         agent.voters = [1, 3, 3][rng.usize(..3)];
         agent.servers = { rng.choose_multiple(0..servers as u32, 3).into_iter() }.collect();

@@ -8,6 +8,7 @@ mod agents;
 mod client;
 mod grid;
 mod history;
+mod locks;
 mod python;
 mod watcher;
 mod writes;
@@ -88,6 +89,12 @@ pub struct Report {
     pub cuts: u64,
     /// Changes of running agents that were asked for.
     pub changes: u64,
+    /// Locks of agents that a second client got, neither early nor late.
+    pub locks: u64,
+    /// The same for keys that were held with a lease.
+    pub leases: u64,
+    /// The longest that a lock or lease was still held after its time, under faults too.
+    pub overdue: Duration,
     /// The number of checkpoints.
     pub checkpoints: u64,
     /// The longest time after a heal until every server had decided something.
@@ -114,6 +121,8 @@ impl fmt::Display for Report {
             ("servers stopped", self.stops),
             ("directions of links cut or slowed", self.cuts),
             ("changes of agents", self.changes),
+            ("locks that lasted their time", self.locks),
+            ("leases that lasted their time", self.leases),
             ("checkpoints", self.checkpoints),
         ]
         .into_iter()
@@ -130,6 +139,13 @@ impl fmt::Display for Report {
             write!(
                 f,
                 " The longest call took {longest:.3?}; its limit was {LIMIT:?}."
+            )?;
+        }
+        if self.locks + self.leases > 0 {
+            let overdue = self.overdue;
+            write!(
+                f,
+                " Locks and leases were seen held up to {overdue:.1?} after their time, outages included."
             )?;
         }
         writeln!(f)
@@ -163,7 +179,7 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
     let kinds = libraries.into_iter().chain([Kind::Staying, Kind::Lines]);
     let clients: Vec<_> = kinds.cycle().take(settings.clients).collect();
     let shared = Shared::new(&grid.addresses, settings.pause, settings.seed);
-    let act = |report: &mut Report| inject_faults(settings, (&grid, stores), report);
+    let act = |report: &mut Report| inject_faults(settings, (&grid, stores), || (), report);
     with_clients(&shared, &clients, &libraries, &mut report, act)?;
     Ok(report)
 }
@@ -223,9 +239,11 @@ fn with_clients<T>(
     result
 }
 
+/// Injects faults until the time is over. Calls `on_recovery` whenever the grid has recovered from them.
 fn inject_faults(
     settings: &Settings,
     (grid, decides): (&UpGrid, Probe),
+    on_recovery: impl Fn(),
     report: &mut Report,
 ) -> io::Result<()> {
     let mut rng = Rng::with_seed(settings.seed);
@@ -238,6 +256,9 @@ fn inject_faults(
             repairs.clear();
             grid.perform("heal")?;
             check_progress((&grid.addresses, decides), report);
+            if rounds > 0 {
+                on_recovery();
+            }
             if now >= end {
                 return Ok(());
             }

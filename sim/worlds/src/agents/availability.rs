@@ -1,0 +1,240 @@
+//! Checks that groups work, and that errors are true, unless the plan's faults explain otherwise. Each
+//! exemption covers the groups of one request for one interval, and is counted.
+
+use super::PROGRESS;
+use super::clients::{Exchange, Request};
+use super::faults::Faults;
+use crate::paxos::PROGRESS_BOUND;
+use crate::slow;
+use chatroom_agents::{Dependency, Pending};
+use chatroom_core::ErrorCode;
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::observer::Violation;
+use chatroom_sim::plan::Plan;
+use chatroom_sim::sometimes::Sometimes;
+use std::ops::Range;
+
+/// An error claims nothing that is false.
+pub(super) const TRUE_ERRORS: &str = "true-errors";
+
+/// Part of the error for a request whose agent has deferred the reply for too long.
+pub(super) const NOT_ANSWERED: &str = "has not answered it";
+
+/// How long after a fault a group must work again, with fast links and disks.
+const RECOVERY: Duration = Duration::from_millis(1_600);
+/// How long a reply may take that needs one unchanging group, with fast links and disks. It is less than
+/// a request's timeout, so waiting for another agent's requests to time out is a violation.
+const PROMPT: Duration = Duration::from_millis(1_500);
+/// The size in bytes of the buffers below which links are narrow.
+const NARROW: u32 = 16 << 10;
+
+/// Returns how much longer than others a message may wait for its answer: the client's message before it may
+/// be for an agent that is down, and gets its error only after two seconds of the default times.
+pub(super) fn behind_an_error(plan: &Plan) -> Duration {
+    let error = slow::times(plan)
+        .patience(Duration::from_millis(2_000))
+        .as_micros()
+        + 100_000;
+    let usual = (PROGRESS_BOUND + slow::allowance(plan)).as_micros();
+    Duration::from_micros(error.saturating_sub(usual))
+}
+
+fn earlier(moment: Instant, by: Duration) -> Instant {
+    Instant::from_micros(moment.as_micros().saturating_sub(by.as_micros()))
+}
+
+#[derive(Debug)]
+pub(super) struct Availability {
+    pub(super) faults: Faults,
+    /// What lasting slowness of links and disks adds to every deadline.
+    slow: Duration,
+    /// How long one step may take without faults.
+    bound: Duration,
+    /// Whether links carry so little at a time that moving a thousand buckets takes many seconds.
+    is_narrow: bool,
+    /// The first event of each moment at which servers reported something.
+    moments: Vec<(u64, Instant)>,
+}
+
+impl Availability {
+    pub(super) fn new(plan: &Plan) -> Self {
+        Self {
+            faults: Faults::new(plan),
+            slow: slow::allowance(plan),
+            bound: PROGRESS_BOUND + slow::allowance(plan) + behind_an_error(plan),
+            is_narrow: plan.net.buffer < NARROW,
+            moments: vec![(0, Instant::ZERO)],
+        }
+    }
+
+    /// Notes the time of an event to which the reference may refer.
+    pub(super) fn note_time(&mut self, step: u64, now: Instant) {
+        if self.moments.last().is_none_or(|(_, last)| *last < now) {
+            self.moments.push((step, now));
+        }
+    }
+
+    fn time_of(&self, step: u64) -> Instant {
+        self.moments[self.moments.partition_point(|(first, _)| *first <= step) - 1].1
+    }
+
+    /// Extends an interval back by the time that a group may take to recover.
+    pub(super) fn with_recovery(&self, during: &Range<Instant>) -> Range<Instant> {
+        earlier(during.start, RECOVERY + self.slow)..during.end
+    }
+
+    /// Returns whether one of the groups may have been busy with a change at or after a moment.
+    fn was_changing(&self, groups: &[Dependency], from: Instant) -> bool {
+        let is_recent = |step| from < self.time_of(step) + self.slow.times(2);
+        groups
+            .iter()
+            .any(|group| group.is_changing || group.changed.is_some_and(is_recent))
+    }
+
+    /// Returns the exemption for groups that did not work during an interval, if there is one.
+    fn exemption(
+        &self,
+        groups: &[Dependency],
+        server: Option<u32>,
+        during: &Range<Instant>,
+    ) -> Option<&'static str> {
+        let is_slow = self.slow > Duration::ZERO || self.is_narrow;
+        self.faults
+            .exemption(groups, server, &self.with_recovery(during))
+            .or_else(|| {
+                // A change is many decisions in a row.
+                (is_slow && self.was_changing(groups, during.start))
+                    .then_some("exempt: the group was changing over slow links or disks")
+            })
+    }
+
+    /// Returns whether groups had to work without a break for `length`, at some time within an interval.
+    pub(super) fn worked_for(
+        &self,
+        groups: &[Dependency],
+        length: Duration,
+        within: &Range<Instant>,
+    ) -> bool {
+        let recovered = self
+            .faults
+            .transitions()
+            .map(|at| at + RECOVERY + self.slow);
+        let mut starts = recovered
+            .filter(|at| within.contains(at))
+            .chain([within.start]);
+        starts.any(|start| {
+            let end = start + length + self.slow;
+            let end = end + self.faults.clock_error(&(start..end));
+            end <= within.end && self.exemption(groups, None, &(start..end)).is_none()
+        })
+    }
+
+    /// Checks an error that a server sent in place of an agent's reply.
+    pub(super) fn check_error(
+        &self,
+        exchange: &Exchange<'_>,
+        counts: &mut Sometimes,
+    ) -> Result<(), Violation> {
+        let Exchange { request, reply, .. } = exchange;
+        let (groups, server) = (&request.groups, Some(request.server));
+        let during = request.sent..exchange.received;
+        let blames_replicas = reply.contains("too few replicas");
+        // Without a code a client has to assume the worst.
+        let code = exchange.code().unwrap_or(ErrorCode::Uncertain);
+        let is_transient = matches!(
+            code,
+            ErrorCode::Uncertain | ErrorCode::Unavailable | ErrorCode::Full
+        );
+        let exemption = if request.agent_id.is_none() {
+            Some("exempt: the agent did not exist, or was removed")
+        } else if !is_transient {
+            None
+        } else if blames_replicas {
+            self.faults
+                .exemption(groups, server, &self.with_recovery(&during))
+        } else {
+            // A replica whose sessions end with each version may need a snapshot, which has no replies.
+            let skipped = code == ErrorCode::Uncertain
+                && reply.ends_with("has missed the answer")
+                && self.was_changing(groups, request.sent);
+            // The client's server can't measure the disks of the agents to which routes lead.
+            let overtaken = code == ErrorCode::Uncertain
+                && reply.contains(NOT_ANSWERED)
+                && self.slow > Duration::ZERO;
+            self.exemption(groups, server, &during)
+                .or(overtaken
+                    .then_some("exempt: a deferred reply timed out over slow links or disks"))
+                .or(skipped.then_some("exempt: a replica of a changing group skipped the reply"))
+        };
+        let property = if blames_replicas || !is_transient {
+            TRUE_ERRORS
+        } else {
+            PROGRESS
+        };
+        exempt_or_fail(exemption, counts, property, exchange.steps(), || {
+            format!("{exchange}, though no fault of the plan explains that")
+        })
+    }
+
+    /// Checks how long a request has waited since all earlier ones of its client were answered.
+    pub(super) fn check_wait(
+        &self,
+        request: &Request,
+        now: Instant,
+        counts: &mut Sometimes,
+    ) -> Result<(), Violation> {
+        let groups = &request.groups;
+        let is_simple = groups
+            .iter()
+            .all(|group| Some(group.agent) == request.agent_id)
+            && !self.is_narrow
+            && !self.was_changing(groups, request.sent);
+        // Otherwise the reply may take a round trip through other agents.
+        let limit = if is_simple {
+            PROMPT + self.slow
+        } else {
+            self.bound.times(3)
+        };
+        // A new grid first has to elect its leaders and register its disks.
+        let deadline = request.first_in_line.max(Instant::ZERO + self.slow) + limit;
+        if now <= deadline || request.agent_id.is_none() {
+            return Ok(());
+        }
+        let exemption = self.exemption(groups, Some(request.server), &(request.sent..deadline));
+        exempt_or_fail(exemption, counts, PROGRESS, [request.step], || {
+            format!("{request} had no reply within {limit}, though its agent had no fault")
+        })
+    }
+
+    /// Checks something that has not happened by the end of the run.
+    pub(super) fn check_pending(
+        &self,
+        pending: Pending,
+        end: Instant,
+        counts: &mut Sometimes,
+    ) -> Result<(), Violation> {
+        let due = earlier(end, self.bound + pending.delay);
+        let due = earlier(due, self.faults.clock_error(&(due..due + pending.delay)));
+        if self.time_of(pending.since) >= due {
+            return Ok(());
+        }
+        let exemption = self.exemption(&pending.groups, pending.server, &(due..end));
+        exempt_or_fail(exemption, counts, PROGRESS, [pending.since], || {
+            pending.text
+        })
+    }
+}
+
+/// Counts the exemption, or returns a violation if there is none.
+pub(super) fn exempt_or_fail(
+    exemption: Option<&'static str>,
+    counts: &mut Sometimes,
+    property: &'static str,
+    steps: impl IntoIterator<Item = u64>,
+    text: impl FnOnce() -> String,
+) -> Result<(), Violation> {
+    if let Some(name) = exemption {
+        counts.hit(name);
+    }
+    Violation::unless(exemption.is_some(), property, steps, text)
+}

@@ -1,0 +1,203 @@
+//! When each server and each link was faulty, by the plan and the simulator's clock.
+
+use chatroom_agents::Dependency;
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::names::Host;
+use chatroom_sim::plan::{Change, Connects, DiskFault, MAX_MOMENT, Plan};
+use std::ops::Range;
+
+/// Servers that first start within this time start together, which is no fault.
+const STARTUP: Instant = Instant::from_micros(100_000);
+/// How long a fault outlasts its end in the plan, while delayed and retransmitted bytes arrive.
+const AFTERMATH: Duration = Duration::from_millis(400);
+const NEVER: Instant = Instant::from_micros(2 * MAX_MOMENT);
+
+/// The faults of one run.
+#[derive(Debug)]
+pub(super) struct Faults {
+    /// When each server was down.
+    outages: Vec<Vec<Range<Instant>>>,
+    /// All other faults, each with the two ends of its link, or its server twice.
+    others: Vec<([u32; 2], Range<Instant>)>,
+    jumps: Vec<(Instant, Duration)>,
+    /// The largest drift of any clock, in parts per million.
+    drift: u64,
+}
+
+/// How long the effect of a change lasts.
+enum Effect {
+    Harmless,
+    Momentary,
+    Until(Change),
+}
+
+fn effect(change: &Change) -> Effect {
+    Effect::Until(match *change {
+        Change::Pause(host) => Change::Resume(host),
+        Change::ExhaustDescriptors(host, true) => Change::ExhaustDescriptors(host, false),
+        Change::StopReading(client, true) => Change::StopReading(client, false),
+        Change::Cut(link) => Change::Mend(link),
+        Change::Clog(link) => Change::Unclog(link),
+        Change::Lag(link, by) if by > Duration::ZERO => Change::Lag(link, Duration::ZERO),
+        Change::Connects(link, Connects::Hang | Connects::Refused) => {
+            Change::Connects(link, Connects::Work)
+        }
+        Change::Buffer(link, 1..) => Change::Buffer(link, 0),
+        Change::Disk(host, DiskFault::Hang(true)) => Change::Disk(host, DiskFault::Hang(false)),
+        Change::Disk(host, DiskFault::Full(true)) => Change::Disk(host, DiskFault::Full(false)),
+        Change::Disk(host, DiskFault::Slow(by)) if by > Duration::ZERO => {
+            Change::Disk(host, DiskFault::Slow(Duration::ZERO))
+        }
+        Change::Stop(_) | Change::Jump(..) | Change::Reset(_) | Change::HalfOpen(_) => {
+            return Effect::Momentary;
+        }
+        // Whatever ends a server counts when the server ends.
+        Change::Start(_)
+        | Change::Kill(..)
+        | Change::Resume(_)
+        | Change::Drift(..)
+        | Change::ExhaustDescriptors(..)
+        | Change::Resize(..)
+        | Change::Mend(_)
+        | Change::Unclog(_)
+        | Change::Lag(..)
+        | Change::Connects(..)
+        | Change::Damage(..)
+        | Change::Buffer(..)
+        | Change::Disk(..)
+        | Change::Heal
+        | Change::Open(..)
+        | Change::Say(..)
+        | Change::Finish(_)
+        | Change::Leave(_)
+        | Change::StopReading(..) => return Effect::Harmless,
+    })
+}
+
+fn overlap(one: &Range<Instant>, other: &Range<Instant>) -> bool {
+    one.start <= other.end && other.start < one.end
+}
+
+impl Faults {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let mut faults = Self {
+            outages: vec![Vec::from_iter(Some(Instant::ZERO..NEVER)); plan.hosts.into()],
+            others: Vec::new(),
+            jumps: Vec::new(),
+            drift: 0,
+        };
+        let heal = plan.phases.heal;
+        let next = |change: &Change, from: Instant| {
+            let later = plan
+                .events
+                .iter()
+                .filter(|event| event.at >= from && event.change == *change);
+            later.map(|event| event.at).min()
+        };
+        for event in &plan.events {
+            if let Change::Jump(_, by) = event.change {
+                faults.jumps.push((event.at, by));
+            } else if let Change::Drift(_, ppm) = event.change {
+                faults.drift = faults.drift.max(ppm.unsigned_abs().into());
+            } else if matches!(event.change, Change::Disk(_, DiskFault::Slow(_)))
+                && next(&event.change, heal).is_some()
+            {
+                // A disk that stays slow is no fault: all deadlines allow for it.
+                continue;
+            }
+            let heals = event.at < heal && event.change.client().is_none();
+            let latest = if heals { heal } else { NEVER };
+            let end = match effect(&event.change) {
+                Effect::Harmless => continue,
+                Effect::Momentary => event.at,
+                Effect::Until(repair) => next(&repair, event.at).unwrap_or(NEVER).min(latest),
+            };
+            if let [Some(one), other] = event.change.hosts() {
+                let ends = [one, other.unwrap_or(one)].map(|host| host.0.into());
+                faults.others.push((ends, event.at..end + AFTERMATH));
+            }
+        }
+        faults
+    }
+
+    pub(super) fn started(&mut self, host: Host, now: Instant) {
+        let outages = &mut self.outages[host.index()];
+        if let Some(outage) = outages.pop()
+            && (outage.start > Instant::ZERO || now > STARTUP)
+        {
+            outages.push(outage.start..now);
+        }
+    }
+
+    pub(super) fn ended(&mut self, host: Host, now: Instant) {
+        self.outages[host.index()].push(now..NEVER);
+    }
+
+    /// Returns whether a server was down at any moment of an interval.
+    pub(super) fn was_down(&self, server: u32, during: &Range<Instant>) -> bool {
+        self.outages[server as usize]
+            .iter()
+            .any(|outage| overlap(outage, during))
+    }
+
+    fn stayed_down(&self, server: u32, during: &Range<Instant>) -> bool {
+        let covers = |outage: &Range<_>| outage.start <= during.start && during.end < outage.end;
+        self.outages[server as usize].iter().any(covers)
+    }
+
+    /// Returns the exemption for groups, and the server of their client, that faults may have kept from
+    /// working during an interval. A minority that stays down is none.
+    pub(super) fn exemption(
+        &self,
+        groups: &[Dependency],
+        server: Option<u32>,
+        during: &Range<Instant>,
+    ) -> Option<&'static str> {
+        let mut running = Vec::from_iter(server);
+        for group in groups {
+            let before = running.len();
+            running.extend(
+                group
+                    .servers
+                    .iter()
+                    .filter(|id| !self.stayed_down(**id, during)),
+            );
+            if group.is_lost {
+                return Some("exempt: the group lost most of its disks");
+            } else if running.len() - before + group.tolerates < group.servers.len() {
+                return Some("exempt: a server that the group needs stayed down");
+            }
+        }
+        if running.iter().any(|id| self.was_down(*id, during)) {
+            return Some("exempt: a server of the group had just ended or started");
+        }
+        let mut active = self.others.iter().filter(|(_, time)| overlap(time, during));
+        active
+            .any(|(ends, _)| ends.iter().all(|id| running.contains(id)))
+            .then_some("exempt: a link, disk or process of the group was faulty")
+    }
+
+    /// Returns the moments at which an interval without new faults may begin.
+    pub(super) fn transitions(&self) -> impl Iterator<Item = Instant> {
+        let outages = self
+            .outages
+            .iter()
+            .flatten()
+            .flat_map(|outage| [outage.start, outage.end]);
+        outages.chain(self.others.iter().map(|(_, time)| time.end))
+    }
+
+    /// Returns by how much a server's clock may have measured an interval wrongly.
+    pub(super) fn clock_error(&self, during: &Range<Instant>) -> Duration {
+        let drift = during
+            .end
+            .since(during.start)
+            .as_micros()
+            .saturating_mul(self.drift);
+        let jumps = self.jumps.iter().filter(|(at, _)| during.contains(at));
+        jumps.fold(
+            Duration::from_micros(drift.div_ceil(1_000_000)),
+            |sum, (_, by)| sum + *by,
+        )
+    }
+}

@@ -1,0 +1,185 @@
+//! Small grids that each put one promise under stress, and the notes that describe them in a plan.
+
+mod agents;
+mod generate;
+
+use super::VARIANT;
+use agents::{Bank, Broker, Wallet};
+use chatroom_agents::{AgentSpec, AgentType, Composition, types};
+use chatroom_core::Limits;
+use chatroom_sim::generate::Profile;
+use chatroom_sim::plan::{Plan, PlanError, fault};
+use chatroom_sim::random::Choice;
+use std::ops::RangeInclusive;
+
+/// The note with the name of the scenario.
+const SCENARIO: &str = "scenario";
+/// The note with a bit for each incarnation of a server that runs [`CHANGED_WALLET`].
+const DEPLOYS: &str = "deploys";
+/// The note with the number of bytes that a peer may lag before its link is closed.
+const LAG: &str = "peer-lag";
+/// The longest request in plans with that note, in bytes.
+const SHORT_TEXT: usize = 2_000;
+
+/// The next release of the wallet, under the same name: it makes payments that the first one refuses.
+pub(super) const CHANGED_WALLET: AgentType = AgentType::of::<Wallet<500>>("wallet");
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scenario {
+    /// Clients compete for locks and leases, of durable agents and others.
+    Locks,
+    /// Clients create and read keys in several spellings, and a disk is lost.
+    Keys,
+    /// Clients send and read more than the servers' limits, also for an agent that is down.
+    Flood,
+    /// Servers restart with another handler.
+    Deploy,
+}
+
+impl Scenario {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Locks => "locks",
+            Self::Keys => "keys",
+            Self::Flood => "flood",
+            Self::Deploy => "deploy",
+        }
+    }
+
+    /// Returns the scenario of a seed. Three seeds in eight have one.
+    pub(super) fn draw(seed: u64, profile: Profile) -> Option<Self> {
+        match Choice::seed(seed).on(SCENARIO).below(16) {
+            _ if profile == Profile::Bytes => None,
+            0..=2 => Some(Self::Locks),
+            3 => Some(Self::Keys),
+            4 => Some(Self::Flood),
+            5 => Some(Self::Deploy),
+            _ => None,
+        }
+    }
+
+    pub(super) fn of(plan: &Plan) -> Result<Option<Self>, PlanError> {
+        let Some(name) = plan.notes.get(SCENARIO) else {
+            return Ok(None);
+        };
+        let all = [Self::Locks, Self::Keys, Self::Flood, Self::Deploy];
+        match all.into_iter().find(|scenario| scenario.name() == name) {
+            None => fault(
+                0,
+                format!("note {SCENARIO} {name:?}: expected locks, keys, flood or deploy"),
+            ),
+            found => Ok(found),
+        }
+    }
+
+    /// Returns the agents. Without a variant, replicated ones have three voters that decide by majority.
+    pub(super) fn composition(self, plan: &Plan) -> Composition {
+        let variant = plan
+            .notes
+            .get(VARIANT)
+            .and_then(|number| number.parse().ok());
+        let varies = |name: &str, what: &str, chance| {
+            variant.is_some_and(|variant| Choice::seed(variant).on(name).on(what).chance(chance))
+        };
+        let hosts = u32::from(plan.hosts);
+        let replicated = |name: &str, kind: &str| AgentSpec {
+            voters: if varies(name, "alone", 150) {
+                1
+            } else {
+                hosts.min(3)
+            },
+            servers: (0..hosts.min(3)).collect(),
+            by_chain: varies(name, "chain", 300),
+            ..AgentSpec::new(name, kind)
+        };
+        let volatile = |name, kind| AgentSpec {
+            durable: false,
+            by_chain: false,
+            ..replicated(name, kind)
+        };
+        let routed = |name, route: &str| AgentSpec {
+            routes: [(route.into(), vec![route.into()])].into(),
+            ..replicated(name, name)
+        };
+        let sharded = |shards| AgentSpec {
+            shards: Some(shards),
+            without: ["scan".into()].into(),
+            ..replicated("store", "kv")
+        };
+        let single = AgentSpec {
+            servers: [hosts - 1].into(),
+            ..AgentSpec::new("single", "kv")
+        };
+        let agents = match self {
+            Self::Locks => vec![
+                replicated("locks", "locks"),
+                routed("broker", "store"),
+                volatile("volatile-locks", "locks"),
+                volatile("volatile-store", "kv"),
+                replicated("store", "kv"),
+            ],
+            Self::Keys => vec![sharded(2), single],
+            Self::Flood => vec![
+                sharded(if varies("store", "many", 300) { 12 } else { 1 }),
+                single,
+            ],
+            Self::Deploy => vec![routed("wallet", "bank"), replicated("bank", "bank")],
+        };
+        let mut types = types();
+        types.extend([
+            AgentType::of::<Wallet<300>>("wallet"),
+            AgentType::of::<Bank>("bank"),
+            AgentType::of::<Broker>("broker"),
+        ]);
+        Composition {
+            types,
+            agents,
+            has_table: true,
+            ..Composition::default()
+        }
+    }
+}
+
+fn number(plan: &Plan, note: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, PlanError> {
+    let Some(text) = plan.notes.get(note) else {
+        return Ok(None);
+    };
+    match text.parse().ok().filter(|number| range.contains(number)) {
+        None => fault(
+            0,
+            format!(
+                "note {note} {text:?}: expected {} to {}",
+                range.start(),
+                range.end()
+            ),
+        ),
+        found => Ok(found),
+    }
+}
+
+/// Returns a bit for each incarnation that runs the changed handler.
+pub(super) fn deploys(plan: &Plan) -> Result<u64, PlanError> {
+    number(plan, DEPLOYS, 0..=u64::MAX).map(Option::unwrap_or_default)
+}
+
+pub(super) fn is_deployed(deploys: u64, incarnation: u32) -> bool {
+    deploys
+        .checked_shr(incarnation)
+        .is_some_and(|bits| bits & 1 == 1)
+}
+
+/// Returns the limits of a plan's servers.
+pub(super) fn limits(plan: &Plan) -> Result<Limits, PlanError> {
+    // Small, so that records are often written again, and servers that were away need snapshots.
+    let mut limits = Limits {
+        high_water: 1_000,
+        ..Limits::default()
+    };
+    if let Some(lag) = number(plan, LAG, 16 << 10..=1 << 30)? {
+        (limits.lag, limits.text) = (lag as usize, SHORT_TEXT);
+        limits.replies = limits.lag / 8;
+        // These plans have large states, and each piece of a snapshot takes a sync.
+        limits.high_water = limits.lag / 32;
+    }
+    Ok(limits)
+}

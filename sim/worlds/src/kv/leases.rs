@@ -1,0 +1,174 @@
+//! Checks how long leases last, by the simulator's true time.
+
+use super::ids::used;
+use super::judge::{Exchange, Finding};
+use crate::slow;
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::plan::{Change, Plan};
+use chatroom_sim::sometimes::Sometimes;
+use std::collections::BTreeMap;
+
+/// A lease lasts its time, from when its request or last renewal was sent until a reply shows its end,
+/// less the drift of the plan's fastest clock. It never comes back.
+pub const LEASE: &str = "lease";
+/// While a majority is up after the faults, a lease ends within half a second after its time, or later
+/// by a time that follows from the latency and the slowest disk.
+pub const EXPIRY: &str = "expiry";
+
+/// Two ticks of the leader, and the way of the expiry through the log.
+const GRACE: Duration = Duration::from_millis(500);
+const MILLION: u64 = 1_000_000;
+
+/// The leases of one history.
+#[derive(Clone, Debug)]
+pub(super) struct Leases {
+    by_id: BTreeMap<u64, Lease>,
+    /// By how much the fastest clock is too fast, in parts per million.
+    drift: u64,
+    /// When clocks jump ahead, and how far.
+    jumps: Vec<(Instant, Duration)>,
+    grace: Duration,
+}
+
+#[derive(Clone, Debug)]
+struct Lease {
+    lifetime: Duration,
+    /// When its id was received.
+    granted: Instant,
+    /// When the last acknowledged request was sent that began or renewed it.
+    earliest_start: Instant,
+    /// When any such request was last sent or answered.
+    latest_start: Instant,
+    /// When the first reply was received that showed its end.
+    ended: Option<Instant>,
+    is_revoked: bool,
+}
+
+impl Leases {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let (mut drift, mut jumps) = (0, Vec::new());
+        for event in &plan.events {
+            if let Change::Drift(_, ppm) = event.change {
+                drift = u64::try_from(ppm).unwrap_or(0).max(drift);
+            } else if let Change::Jump(_, by) = event.change {
+                jumps.push((event.at, by));
+            }
+        }
+        Self {
+            by_id: BTreeMap::new(),
+            drift,
+            jumps,
+            grace: GRACE + slow::allowance(plan),
+        }
+    }
+
+    /// Notes a command that may take effect, even if it is never acknowledged.
+    pub(super) fn note_attempt(&mut self, command: &str, now: Instant) {
+        if let Some(("lease", id)) = used(command)
+            && let Some(lease) = self.by_id.get_mut(&id)
+        {
+            lease.is_revoked |= command.starts_with("revoke");
+            if command.starts_with("renew") {
+                lease.latest_start = now;
+            }
+        }
+    }
+
+    /// Checks a reply. The group has had a majority and no fault from `healthy_since` on.
+    pub(super) fn check(
+        &mut self,
+        exchange: &Exchange<'_>,
+        healthy_since: Option<Instant>,
+        sometimes: &mut Sometimes,
+    ) -> Result<(), Finding> {
+        let Exchange {
+            request,
+            reply,
+            sent,
+            received,
+            ..
+        } = *exchange;
+        let number = |line: &str| line.strip_prefix("lease ")?.parse().ok();
+        if let (Some(millis), Some(id)) = (number(request), number(reply)) {
+            let lease = Lease {
+                lifetime: Duration::from_millis(millis),
+                granted: received,
+                earliest_start: sent,
+                latest_start: received,
+                ended: None,
+                is_revoked: false,
+            };
+            self.by_id.insert(id, lease);
+        }
+        self.note_attempt(request, received);
+        let Some(("lease", id)) = used(request) else {
+            return Ok(());
+        };
+        let Some(lease) = self.by_id.get_mut(&id) else {
+            return Ok(());
+        };
+        let deadline =
+            healthy_since.map(|since| since.max(lease.latest_start) + lease.lifetime + self.grace);
+        let is_overdue = deadline.is_some_and(|deadline| sent > deadline);
+        if is_overdue {
+            sometimes.hit("judged an expiry");
+        }
+        if reply.starts_with("error no lease") && lease.granted < sent {
+            return self.check_end(id, received, sometimes);
+        }
+        if reply != "ok" {
+            return Ok(());
+        }
+        if lease.ended.is_some_and(|ended| ended < sent) {
+            return Err(Finding::new(
+                LEASE,
+                format!("lease {id} is back after its end"),
+            ));
+        }
+        if is_overdue {
+            let (lifetime, age) = (lease.lifetime, sent.since(lease.latest_start));
+            return Err(Finding::new(
+                EXPIRY,
+                format!("lease {id} of {lifetime} still exists after {age}"),
+            ));
+        }
+        if request.starts_with("renew") {
+            lease.earliest_start = lease.earliest_start.max(sent);
+        }
+        // The news of its end may have overtaken this reply.
+        lease
+            .ended
+            .map_or(Ok(()), |ended| self.check_end(id, ended, sometimes))
+    }
+
+    /// Checks that a lease may have ended by `now`.
+    pub(super) fn check_end(
+        &mut self,
+        id: u64,
+        now: Instant,
+        sometimes: &mut Sometimes,
+    ) -> Result<(), Finding> {
+        let Some(lease) = self.by_id.get_mut(&id) else {
+            return Ok(());
+        };
+        sometimes.hit("saw a lease end");
+        let (start, end) = (lease.earliest_start, *lease.ended.get_or_insert(now));
+        let (lifetime, lasted) = (lease.lifetime, end.since(start));
+        let least = Duration::from_micros(lifetime.as_micros() * MILLION / (MILLION + self.drift));
+        if lasted >= least || lease.is_revoked {
+            return Ok(());
+        }
+        let jumps = self
+            .jumps
+            .iter()
+            .filter(|(at, _)| (start..=end).contains(at));
+        if jumps.fold(lasted, |sum, (_, by)| sum + *by) >= least {
+            sometimes.hit("exempt: a lease shortened by a clock jump during it");
+            return Ok(());
+        }
+        let why = format!(
+            "lease {id} of {lifetime} had ended {lasted} after it was asked for or renewed"
+        );
+        Err(Finding::new(LEASE, why))
+    }
+}

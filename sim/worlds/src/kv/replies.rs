@@ -1,0 +1,116 @@
+//! Pairs the requests that clients sent with the replies that they read.
+
+use super::judge::{Finding, split_session};
+use chatroom_machine::Instant;
+use chatroom_paxos::NodeEvent;
+use chatroom_sim::names::{Client, Host};
+use chatroom_sim::observer::Event;
+use std::collections::{BTreeMap, VecDeque};
+
+/// Each request gets one reply, in order: an error, or a reply of its kind.
+pub const REPLY: &str = "reply";
+
+/// An unanswered request.
+#[derive(Clone, Debug)]
+pub(super) struct Pending {
+    pub(super) line: String,
+    pub(super) sent: Instant,
+    /// The history to which it was sent. No connection outlives one.
+    pub(super) history: usize,
+    /// The key of its operation, and the index among that key's calls.
+    pub(super) operation: Option<(String, usize)>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Connection {
+    link: u64,
+    pending: VecDeque<Pending>,
+    last_reply: Instant,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Replies {
+    connections: BTreeMap<Client, Connection>,
+    /// The links that running servers have accepted. A client may never learn that its server died.
+    accepted: BTreeMap<u64, Host>,
+}
+
+/// Returns whether a reply is of a kind that the request can get.
+fn fits(request: &str, reply: &str) -> bool {
+    let (_, command) = split_session(request);
+    let [name, kind] = [command, reply].map(|line| line.split(' ').next().unwrap_or_default());
+    match name {
+        _ if kind == "error" => true,
+        "restore" if command != name => kind == "ok",
+        "put" | "hold" | "renew" | "revoke" | "add" | "remove" | "replace" => kind == "ok",
+        "get" => matches!(kind, "value" | "none"),
+        "delete" => matches!(kind, "ok" | "none"),
+        "cas" | "cad" | "txn" => matches!(kind, "ok" | "differs"),
+        "scan" => kind == "pairs",
+        "watch" => kind == "changes",
+        "backup" => matches!(kind, "backup" | "part" | "last"),
+        _ => kind == name,
+    }
+}
+
+impl Replies {
+    pub(super) fn observe(&mut self, event: &Event<'_, NodeEvent>) {
+        if let Event::ClientOpened { client, link } = *event {
+            self.connections.insert(
+                client,
+                Connection {
+                    link,
+                    ..Connection::default()
+                },
+            );
+        } else if let Event::ClientLost { client, .. } | Event::ClientClosed { client, .. } = event
+        {
+            self.connections.remove(client);
+        } else if let Event::Opened { who, link, .. } = event {
+            self.accepted.insert(*link, who.host);
+        } else if let Event::Ended { who, .. } = event {
+            self.accepted.retain(|_, host| *host != who.host);
+        }
+    }
+
+    pub(super) fn push(&mut self, client: Client, request: Pending) {
+        self.connections
+            .entry(client)
+            .or_default()
+            .pending
+            .push_back(request);
+    }
+
+    /// Returns the request that a reply answers.
+    pub(super) fn pair(
+        &mut self,
+        client: Client,
+        reply: &str,
+        now: Instant,
+    ) -> Result<Pending, Finding> {
+        let connection = self.connections.entry(client).or_default();
+        connection.last_reply = now;
+        let why = match connection.pending.pop_front() {
+            Some(request) if fits(&request.line, reply) => return Ok(request),
+            Some(request) => format!("client {client} got {reply:?} for {:?}", request.line),
+            None => format!("client {client} got {reply:?} without a request"),
+        };
+        Err(Finding::new(REPLY, why))
+    }
+
+    /// Returns all unanswered requests.
+    pub(super) fn pending(&self) -> impl Iterator<Item = (Client, &Pending)> {
+        self.connections.iter().flat_map(|(client, connection)| {
+            connection.pending.iter().map(|request| (*client, request))
+        })
+    }
+
+    /// Returns each request that a running server must answer next, and since when it is the next.
+    pub(super) fn owed(&self) -> impl Iterator<Item = (Client, &Pending, Instant)> {
+        self.connections.iter().filter_map(|(client, connection)| {
+            self.accepted.get(&connection.link)?;
+            let request = connection.pending.front()?;
+            Some((*client, request, request.sent.max(connection.last_reply)))
+        })
+    }
+}
