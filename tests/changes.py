@@ -246,6 +246,24 @@ def groups(program: str) -> None:
         assert b"was written with group agents" in printed, printed
 
 
+def lost_disk(program: str) -> None:
+    """An agent without its only disk refuses requests until the operator resets it."""
+    with Servers(3, program) as grid:
+        grid.write(tail='[agent.store]\ntype = "locks"\nservers = [2]\n')
+        grid.start_all("--state", "state", "--log", "error")
+        until(lambda: grid.ask(0, "lock door 600000") == "held", "the lock is taken")
+        token = int(grid.ask(0, "lock gate 1").split()[1])
+        reset = [program, "grid", "apply", "--reset", "store", "grid.toml"]
+        refused = subprocess.run(reset, cwd=grid.folder, capture_output=True, text=True, check=False)
+        assert refused.returncode == 2 and "can't be reset" in refused.stderr, refused
+        grid.kill(2)
+        grid.start(2, "--state", "empty", "--log", "error")
+        until(lambda: "lost=[store]" in grid.ask(0, "status"), "the loss is named")
+        assert grid.ask(0, "lock door 1").startswith("error store has lost its state")
+        finish(subprocess.Popen(reset, cwd=grid.folder, stdout=subprocess.PIPE, text=True))
+        assert int(grid.ask(0, "lock door 1").split()[1]) > token
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--program", default=PROGRAM)
@@ -254,6 +272,7 @@ def main() -> int:
     with Agents(options.program) as grid:
         run(grid, *((5_000, 1_248, 1_000) if options.full else (1_000, 256, 20)))
     groups(options.program)
+    lost_disk(options.program)
     return 0
 
 

@@ -1,6 +1,10 @@
 //! The examples do what their pages say.
 
 mod server;
+// Cargo builds examples, but does not run their tests.
+#[allow(dead_code, reason = "its `main` is not called")]
+#[path = "../examples/shop/main.rs"]
+mod shop;
 
 use server::{
     BINARY, GridFile, Master, Server, Signal, TIMEOUT, folder, host, http, master_port, on,

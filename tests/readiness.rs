@@ -2,9 +2,13 @@
 //! real processes, some of which lose everything that they stored.
 #![cfg(unix)]
 
+mod hangs;
 mod server;
 
-use server::{Group, RUNTIMES, run, text, wait_for};
+use server::{
+    BINARY, GridFile, Group, RUNTIMES, Server, host, http, link_port, master_port, program, run,
+    text, wait_for,
+};
 use std::fs;
 
 impl Group {
@@ -159,4 +163,35 @@ fn a_blocked_commit_is_not_ready() {
     }
     group.start(2);
     (0..3).for_each(|id| group.wait_until_ready(id));
+}
+
+/// The alert `ChatroomReplicaLacking` queries this metric.
+#[test]
+fn replicas_that_could_not_take_over_are_counted() {
+    let host = host();
+    let mut grid = String::from("name = \"g\"\nagent.store = { type = \"kv\", voters = 3 }\n");
+    for id in 0..3 {
+        let (link, masters) = (link_port(id), master_port(id));
+        grid += &format!(
+            "[[server]]\nid = {id}\nlisten = \"{host}:{link}\"\nmasters = \"{host}:{masters}\"\n\
+             metrics = \"{host}:910{id}\"\n"
+        );
+    }
+    let file = GridFile::new(&grid);
+    let start = |id| {
+        let mut command = program(
+            BINARY,
+            &format!("serve {id} --log off --grid {file} --state"),
+        );
+        command.arg(file.folder());
+        Server::spawn(command, host, master_port(id))
+    };
+    let mut servers: Vec<_> = (0..3).map(start).collect();
+    let scrape = || http(host, 9100, "GET /metrics HTTP/1.0\r\n\r\n").unwrap_or_default();
+    wait_for(scrape, |metrics| {
+        metrics.contains("\nchatroom_ready 1\n") && metrics.contains("\nchatroom_lacking 0\n")
+    });
+    servers.truncate(1);
+    // The store and the table.
+    wait_for(scrape, |metrics| metrics.contains("\nchatroom_lacking 2\n"));
 }

@@ -1,138 +1,27 @@
-//! What was released stays: files of earlier releases open whole, and grids of the last release and
+//! What was released stays: files of earlier releases open whole, and grids of an earlier release and
 //! this one lose nothing while one server after the other is replaced.
 #![cfg(unix)]
 
+#[path = "released/agents.rs"]
+mod agents;
 #[path = "released/moved.rs"]
 mod moved;
+#[path = "released/samples.rs"]
+mod samples;
 mod server;
+#[path = "released/steps.rs"]
+mod steps;
 
-use serde_json::Value;
 use server::{
-    BINARY, Folder, Master, Server, Signal, chatroom, files, folder, host, last_release,
-    master_port, program, serve, text, until, wait_for,
+    BINARY, Master, Server, Signal, folder, host, http, master_port, program, releases, serve,
+    until, wait_for,
 };
-use std::fs;
 use std::net::{Ipv4Addr, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
-
-/// A copy of a sample, removed on drop, whose servers have a loopback address of their own.
-struct Sample {
-    name: String,
-    folder: Folder,
-    host: Ipv4Addr,
-    expected: Value,
-}
-
-impl Sample {
-    fn new(from: &Path) -> Self {
-        let name = from.file_name().unwrap().to_string_lossy().into_owned();
-        let (host, folder) = (host(), folder());
-        let copied = Command::new("cp").arg("-rT").args([from, &folder]).status();
-        assert!(copied.unwrap().success());
-        if folder.join("state.tar.xz").exists() {
-            let mut tar = Command::new("tar");
-            let unpacked = tar.args(["-xJf", "state.tar.xz"]).current_dir(&*folder);
-            assert!(unpacked.status().unwrap().success(), "needs tar and xz");
-            // Servers without a grid's file name their folders after their address.
-            let state = folder.join("state");
-            fs::rename(state.join("127.0.0.1"), state.join(host.to_string())).unwrap();
-        }
-        let grid = folder.join("grid.toml");
-        if let Ok(file) = fs::read_to_string(&grid) {
-            fs::write(grid, file.replace("127.0.0.1", &host.to_string())).unwrap();
-        }
-        let expected = fs::read(folder.join("expect.json")).unwrap();
-        Self {
-            name,
-            folder,
-            host,
-            expected: serde_json::from_slice(&expected).unwrap(),
-        }
-    }
-
-    fn list(&self, key: &str) -> &[Value] {
-        self.expected[key].as_array().map_or(&[], Vec::as_slice)
-    }
-
-    fn serve(&self, arguments: &[String], port: u16) -> Server {
-        let mut command = chatroom("serve");
-        command.args(arguments).current_dir(&*self.folder);
-        Server::spawn(command, self.host, port)
-    }
-
-    /// Starts the servers that left their state behind.
-    fn servers(&self) -> Vec<Server> {
-        let options: Vec<_> = self.list("options").iter().map(word).collect();
-        let start = |id: &Value| {
-            let port = 10_000 + number(id);
-            let place = [word(id), word(&self.expected["n"]), port.to_string()];
-            let host = ["--host".to_owned(), self.host.to_string()];
-            let state = ["--state".to_owned(), "state".to_owned()];
-            self.serve(&[&place[..], &host, &state, &options].concat(), port)
-        };
-        self.list("ids").iter().map(start).collect()
-    }
-
-    /// Repeats a request until the reply is as expected.
-    fn check_reply(&self, server: &Server, line: &str, wanted: &str) {
-        let ask = || {
-            (
-                &self.name,
-                line,
-                ask(&mut server.master(), line).unwrap_or_default(),
-            )
-        };
-        wait_for(ask, |(.., it)| {
-            it == wanted || line == "status" && it.contains(wanted)
-        });
-    }
-
-    fn check_commands(&self) {
-        let arguments: Vec<_> = self.list("serve").iter().map(word).collect();
-        let server = (!arguments.is_empty()).then(|| self.serve(&arguments, 10_000));
-        if let Some(server) = &server {
-            drop(server.master());
-        }
-        for command in self.list("commands") {
-            let mut process = chatroom("");
-            for argument in command[0].as_array().unwrap() {
-                let argument = word(argument);
-                process.arg(match argument == "10000" {
-                    true => format!("{}:{argument}", self.host),
-                    false => argument,
-                });
-            }
-            let output = process.current_dir(&*self.folder).output().unwrap();
-            let said = [text(&output.stdout), text(&output.stderr)].concat();
-            let wanted = word(&command[2]).replace("127.0.0.1", &self.host.to_string());
-            assert!(
-                output.status.code() == Some(number(&command[1]).into()) && said.contains(&wanted),
-                "{}: {process:?} ends with {}: {said}",
-                self.name,
-                output.status
-            );
-        }
-        for asked in self.list("asks") {
-            let server = server.as_ref().expect("a server");
-            self.check_reply(server, &word(&asked[1]), &word(&asked[2]));
-        }
-    }
-}
-
-fn word(value: &Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned)
-}
-
-fn number(value: &Value) -> u16 {
-    value.as_u64().unwrap().try_into().unwrap()
-}
 
 /// Sends a line and returns the reply to it. `None` if the connection ends first.
 fn ask(master: &mut Master, line: &str) -> Option<String> {
@@ -151,35 +40,26 @@ fn reply(master: &mut Master) -> Option<String> {
     }
 }
 
-#[test]
-fn stored_files_open_whole() {
-    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
-    let mut folders = files(&all);
-    folders.retain(|path| path.is_dir());
-    assert!(folders.len() > 20);
-    let next = AtomicUsize::new(0);
-    let check_next = || {
-        while let Some(folder) = folders.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let sample = Sample::new(folder);
-            match sample.expected["kind"].as_str() {
-                Some("state") => {
-                    let servers = sample.servers();
-                    for check in sample.list("checks") {
-                        let id = sample.list("ids").iter().position(|id| *id == check[0]);
-                        let server = &servers[id.expect("it runs")];
-                        sample.check_reply(server, &word(&check[1]), &word(&check[2]));
-                    }
-                }
-                _ => sample.check_commands(),
-            }
-        }
-    };
-    // They spend most of the time waiting for elections.
-    thread::scope(|scope| {
-        for _ in 0..6 {
-            scope.spawn(check_next);
-        }
-    });
+/// Returns the port for the metrics and the health of server `id`.
+const fn metrics_port(id: usize) -> u16 {
+    9100 + id as u16
+}
+
+/// Waits until all servers are ready: a majority would hide one that can't use its files.
+fn wait_until_ready(grid: &str, servers: &mut [Server]) {
+    for (id, server) in servers.iter_mut().enumerate() {
+        let host = server.host;
+        let request = format!("GET /readyz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+        let probe = || {
+            assert_eq!(server.try_wait().unwrap(), None, "{grid}: server {id}");
+            (
+                grid,
+                id,
+                http(host, metrics_port(id), &request).unwrap_or_default(),
+            )
+        };
+        wait_for(probe, |(.., response)| response.starts_with("HTTP/1.1 200"));
+    }
 }
 
 /// The time between two acknowledgements within which a server must have been replaced as the leader
@@ -359,14 +239,14 @@ fn master(host: Ipv4Addr, port: u16) -> Option<Master> {
     Master::new(socket, Duration::from_secs(3)).ok()
 }
 
-/// Starts three servers of the last release, replaces each by one of this build, and then each by one
-/// of the last release again.
-fn replace_each(load: Load, options: &str, last: &Path) {
+/// Starts three servers of an earlier release, replaces each by one of this build, and then each by one
+/// of that release again.
+fn replace_each(load: Load, options: &str, old: &Path) {
     let (host, state) = (host(), folder());
     let start = |id, is_new: bool| {
         let runtime = if id == 1 { "smol" } else { "std" };
         let options = format!("--runtime {runtime} {options} --state {}", state.display());
-        let binary = if is_new { Path::new(BINARY) } else { last };
+        let binary = if is_new { Path::new(BINARY) } else { old };
         let command = program(binary, &serve(host, id, 3, &options));
         Server::spawn(command, host, master_port(id))
     };
@@ -422,9 +302,6 @@ fn wait_for_writes(acknowledged: &AtomicUsize, load: Load) {
 /// The same test for the chat, which stores nothing, is in tests/conformance.
 #[test]
 fn replacing_one_server_after_the_other_loses_nothing() {
-    let Some(last) = last_release() else {
-        return;
-    };
     let loads = [
         (Load::KeyValue, "--protocol kv"),
         (Load::Ordered, "--order total"),
@@ -433,10 +310,12 @@ fn replacing_one_server_after_the_other_loses_nothing() {
         (Load::Commit, "--protocol commit --commit 3pc"),
         (Load::Commit, "--protocol commit --commit paxos"),
     ];
-    thread::scope(|scope| {
-        for (load, options) in loads {
-            let last = &last;
-            scope.spawn(move || replace_each(load, options, last));
-        }
-    });
+    for release in releases() {
+        eprintln!("from {}", release.commit);
+        thread::scope(|scope| {
+            for (load, options) in loads {
+                scope.spawn(move || replace_each(load, options, &release.binary));
+            }
+        });
+    }
 }

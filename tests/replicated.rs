@@ -248,8 +248,11 @@ fn an_older_copy_of_the_files_is_refused() {
         for (bytes, path) in copy {
             fs::write(path, bytes).expect("it is as before");
         }
-        let error = refusal(group, 2, 3);
-        assert!(error.contains("the files are an older copy"), "{error}");
+        // A supervisor may start it again.
+        for _ in 0..3 {
+            let error = refusal(group, 2, 3);
+            assert!(error.contains("the files are an older copy"), "{error}");
+        }
     }
 }
 

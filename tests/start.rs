@@ -68,7 +68,7 @@ fn an_empty_variable_counts_as_unset() {
     let held = text(&run("serve --help").stdout).to_owned();
     let named = held.split("[env: ").skip(1);
     let mut names: Vec<_> = named.filter_map(|rest| rest.split('=').next()).collect();
-    assert_eq!(names.len(), 48, "{names:?}");
+    assert_eq!(names.len(), 50, "{names:?}");
     names.retain(|name| *name != "CHATROOM_HOST");
     command.envs(names.iter().map(|name| (name, "")));
     command.args(["--host", &host.to_string()]);
@@ -167,11 +167,16 @@ fn every_variable_in_the_sources_is_known() {
     let (commits, mut chats): (Vec<&str>, Vec<_>) =
         (names.iter().copied()).partition(|name| own.contains(&&name["CHATROOM_".len()..]));
     let replicated = ["CHATROOM_MEMBERS", "CHATROOM_DURABILITY"];
-    chats.retain(|name| !replicated.contains(name) && *name != "CHATROOM_ZONE");
+    let agents = [
+        "CHATROOM_ZONE",
+        "CHATROOM_SUSPEND_AGENT",
+        "CHATROOM_ACCEPT_REPLAY",
+    ];
+    chats.retain(|name| !replicated.contains(name) && !agents.contains(name));
     is_known("chat", &chats);
     is_known("commit", &commits);
     is_known("paxos", &replicated);
-    is_known("agents", &["CHATROOM_ZONE"]);
+    is_known("agents", &agents);
 }
 
 #[test]
@@ -221,11 +226,11 @@ fn too_few_threads_are_reported_in_one_sentence() {
         );
     }
     for (runtime, arguments, needs) in [
-        ("std", "serve 0 3 10000", 4),
-        ("smol", "serve 0 3 10000", 2),
-        ("std", "serve 0 1 10000 --log off", 1),
-        ("smol", "serve 0 200 10000 --log off", 1),
-        ("smol", "serve 0 3 10000 --metrics 127.0.0.1:0", 3),
+        ("std", "serve 0 3 10000", 5),
+        ("smol", "serve 0 3 10000", 3),
+        ("std", "serve 0 1 10000 --log off", 2),
+        ("smol", "serve 0 200 10000 --log off", 2),
+        ("smol", "serve 0 3 10000 --metrics 127.0.0.1:0", 4),
     ] {
         for most in 1..=needs {
             let mut server = with(most, runtime, arguments);

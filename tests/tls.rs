@@ -318,8 +318,9 @@ fn connections_without_a_valid_certificate_are_refused() {
             let text = fs::read_to_string(path).unwrap();
             let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
             let names = text.split(|c| !is_name(c));
-            // A chat has no quorum; tests/metrics.rs has the metrics of replicated logs.
-            let of_all = |name: &&str| name.starts_with("chatroom_") && *name != "chatroom_quorum";
+            // A chat has neither a quorum nor replicas: see tests/metrics.rs and tests/readiness.rs.
+            let replicated = ["chatroom_quorum", "chatroom_lacking"];
+            let of_all = |name: &&str| name.starts_with("chatroom_") && !replicated.contains(name);
             for name in names.filter(of_all) {
                 assert!(
                     metrics.contains(&format!("\n{name}")),

@@ -10,6 +10,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::ops::{Deref, DerefMut, Index, IndexMut};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::OnceLock;
 use std::{env, fmt, fs};
 
 pub const BINARY: &str = env!("CARGO_BIN_EXE_chatroom");
@@ -76,16 +77,39 @@ pub fn skipped(why: &str) {
     let _ = writeln!(io::stderr(), "SKIPPED {}", why.trim_end());
 }
 
-/// Returns the binary of the last release: the one that `CHATROOM_TEST_LAST_RELEASE` names, or else
-/// the one that `.ci/last-release` built. If there is none, says so.
-pub fn last_release() -> Option<PathBuf> {
-    let given = env::var_os("CHATROOM_TEST_LAST_RELEASE").map(PathBuf::from);
-    let built = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("last-release/chatroom");
-    let found = given.or_else(|| built.exists().then_some(built));
-    if found.is_none() {
-        skipped("a grid with the last release: .ci/last-release builds it");
-    }
-    found
+/// An earlier release.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Release {
+    pub commit: &'static str,
+    pub binary: PathBuf,
+}
+
+/// Returns the releases that `.ci/last-release` has built, oldest first. `CHATROOM_TEST_LAST_RELEASE`
+/// may name the binary of the last one. A missing release is skipped with a notice.
+///
+/// # Panics
+/// If one is missing and `REQUIRE_RELEASES` is set, as in CI.
+pub fn releases() -> &'static [Release] {
+    static FOUND: OnceLock<Vec<Release>> = OnceLock::new();
+    let commits = include_str!("../../.ci/releases");
+    let built = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("releases");
+    let find = |commit| {
+        let is_last = commits.lines().next_back() == Some(commit);
+        let given = env::var_os("CHATROOM_TEST_LAST_RELEASE").filter(|_| is_last);
+        let binary = built.join(commit).join("chatroom");
+        if given.is_none() && !binary.exists() {
+            let why = format!(
+                "grids with release {commit} need {}: .ci/last-release builds it",
+                binary.display()
+            );
+            assert!(env::var_os("REQUIRE_RELEASES").is_none(), "{why}");
+            skipped(&why);
+            return None;
+        }
+        let binary = given.map_or(binary, PathBuf::from);
+        Some(Release { commit, binary })
+    };
+    FOUND.get_or_init(|| commits.lines().filter_map(find).collect())
 }
 
 /// Set for a test that runs in namespaces of its own.

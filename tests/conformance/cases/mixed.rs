@@ -1,9 +1,10 @@
-//! Grids of different servers: both runtimes, the last release, and a server that shares no code
+//! Grids of different servers: both runtimes, earlier releases, and a server that shares no code
 //! with ours.
 
 use crate::grid::pump::{Pump, is_ascending, numbers, text};
 use crate::grid::server::Signal;
-use crate::grid::{Kind, RecordedGrid, all, last_release, long_timeouts, until};
+use crate::grid::server::releases;
+use crate::grid::{Kind, RecordedGrid, all, long_timeouts, until};
 
 pub(crate) fn both_runtimes_interoperate(kind: Kind) {
     let other = if kind == Kind::Std {
@@ -41,13 +42,16 @@ fn wait_for_traffic(grid: &RecordedGrid, ids: &[usize], count: usize) {
 }
 
 pub(crate) fn no_message_is_lost_between_this_and_the_last_release(kind: Kind) {
-    if last_release().is_none() {
-        return;
+    for release in releases() {
+        check_mixes(kind, Kind::Earlier(release));
     }
+}
+
+fn check_mixes(kind: Kind, earlier: Kind) {
     for mix in 1..7 {
         let of = |id: usize| match mix >> id & 1 {
             0 => kind,
-            _ => Kind::Last,
+            _ => earlier,
         };
         let grid = RecordedGrid::connected(&[0, 1, 2].map(of), long_timeouts());
         let pump = Pump::start(&grid, &grid.ids());
@@ -57,13 +61,16 @@ pub(crate) fn no_message_is_lost_between_this_and_the_last_release(kind: Kind) {
 }
 
 /// Each server in turn shuts down and restarts as this build, while the other two exchange
-/// messages, and then each as the last release again.
+/// messages, and then each as the earlier release again.
 pub(crate) fn a_rolling_upgrade_loses_no_message(kind: Kind) {
-    if last_release().is_none() {
-        return;
+    for release in releases() {
+        check_upgrade(kind, Kind::Earlier(release));
     }
-    let mut grid = RecordedGrid::connected(&all(Kind::Last, 3), long_timeouts());
-    let back = grid.ids().into_iter().map(|id| (id, Kind::Last));
+}
+
+fn check_upgrade(kind: Kind, earlier: Kind) {
+    let mut grid = RecordedGrid::connected(&all(earlier, 3), long_timeouts());
+    let back = grid.ids().into_iter().map(|id| (id, earlier));
     for (id, next) in grid.ids().into_iter().map(|id| (id, kind)).chain(back) {
         let living = grid.others(id);
         let begin = living.iter().map(|&id| grid.master(id).get().len());

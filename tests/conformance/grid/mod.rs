@@ -13,7 +13,7 @@ use server::{
     BINARY, Folder, Master, Process, Signal, TIMEOUT, command, files, folder, host, resident,
     until_within,
 };
-pub(crate) use server::{last_release, link_port, master_port};
+pub(crate) use server::{Release, link_port, master_port};
 use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
@@ -64,8 +64,8 @@ pub(crate) enum Kind {
     Std,
     /// Ours, with one thread for all connections.
     Smol,
-    /// Ours, as of the last release.
-    Last,
+    /// Ours, as of an earlier release.
+    Earlier(&'static Release),
     /// The server in `tests/foreign`, which shares no code with ours.
     Foreign,
     /// The same, but it broadcasts before its first ping.
@@ -198,7 +198,7 @@ impl RecordedGrid {
                 shell.args(["-c", &script]).arg(binary);
                 shell
             }
-            (Kind::Last, _) => command(last_release().expect("the last release")),
+            (Kind::Earlier(release), _) => command(&release.binary),
             (Kind::Foreign | Kind::MsgFirst, _) => {
                 let mut python = command("python3");
                 python.arg(concat!(
@@ -214,7 +214,7 @@ impl RecordedGrid {
             Kind::Std | Kind::Smol if other.is_some() => {
                 command.args(place).process_group(0);
             }
-            Kind::Std | Kind::Smol | Kind::Last => {
+            Kind::Std | Kind::Smol | Kind::Earlier(_) => {
                 command.arg("serve").args(place);
                 command.args(["--runtime", slot.kind.runtime(), "--log", "error"]);
                 // If an option is given twice, the last one counts.
@@ -224,8 +224,8 @@ impl RecordedGrid {
                 for (name, value) in options {
                     command.args([name, value]);
                 }
-                // Recordings of the last release cannot be replayed.
-                if slot.kind != Kind::Last {
+                // Recordings of earlier releases cannot be replayed.
+                if !matches!(slot.kind, Kind::Earlier(_)) {
                     command.arg("--record").arg(&*self.folder);
                 }
             }

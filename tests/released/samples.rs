@@ -1,0 +1,163 @@
+//! Copies of the stored samples, and the checks of those of 01babe3.
+
+use crate::ask;
+use crate::server::{Folder, Server, chatroom, files, folder, host, text, wait_for};
+use serde_json::Value;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{fs, thread};
+
+/// A copy of a sample, removed on drop, whose servers have a loopback address of their own.
+pub(crate) struct Sample {
+    pub(crate) name: String,
+    pub(crate) folder: Folder,
+    pub(crate) host: Ipv4Addr,
+    expected: Value,
+}
+
+impl Sample {
+    fn new(from: &Path) -> Self {
+        let name = from.file_name().unwrap().to_string_lossy().into_owned();
+        let (host, folder) = (host(), folder());
+        let copied = Command::new("cp").arg("-rT").args([from, &folder]).status();
+        assert!(copied.unwrap().success());
+        for archive in ["state.tar.xz", "files.tar.xz"] {
+            if folder.join(archive).exists() {
+                let mut tar = Command::new("tar");
+                let unpacked = tar.args(["-xJf", archive]).current_dir(&*folder);
+                assert!(unpacked.status().unwrap().success(), "needs tar and xz");
+            }
+        }
+        // Servers without a grid's file name their folders after their address.
+        let state = folder.join("state/127.0.0.1");
+        if state.exists() {
+            fs::rename(&state, state.with_file_name(host.to_string())).unwrap();
+        }
+        let grid = folder.join("grid.toml");
+        if let Ok(file) = fs::read_to_string(&grid) {
+            fs::write(grid, file.replace("127.0.0.1", &host.to_string())).unwrap();
+        }
+        let expected = fs::read(folder.join("expect.json")).unwrap();
+        Self {
+            name,
+            folder,
+            host,
+            expected: serde_json::from_slice(&expected).unwrap(),
+        }
+    }
+
+    pub(crate) fn list(&self, key: &str) -> &[Value] {
+        self.expected[key].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    fn serve(&self, arguments: &[String], port: u16) -> Server {
+        let mut command = chatroom("serve");
+        command.args(arguments).current_dir(&*self.folder);
+        Server::spawn(command, self.host, port)
+    }
+
+    /// Starts the servers that left their state behind.
+    fn servers(&self) -> Vec<Server> {
+        let options: Vec<_> = self.list("options").iter().map(word).collect();
+        let start = |id: &Value| {
+            let port = 10_000 + number(id);
+            let place = [word(id), word(&self.expected["n"]), port.to_string()];
+            let host = ["--host".to_owned(), self.host.to_string()];
+            let state = ["--state".to_owned(), "state".to_owned()];
+            self.serve(&[&place[..], &host, &state, &options].concat(), port)
+        };
+        self.list("ids").iter().map(start).collect()
+    }
+
+    /// Repeats a request until the reply is as expected.
+    fn check_reply(&self, server: &Server, line: &str, wanted: &str) {
+        let ask = || {
+            (
+                &self.name,
+                line,
+                ask(&mut server.master(), line).unwrap_or_default(),
+            )
+        };
+        wait_for(ask, |(.., reply)| {
+            reply == wanted || line == "status" && reply.contains(wanted)
+        });
+    }
+
+    fn check_commands(&self) {
+        let arguments: Vec<_> = self.list("serve").iter().map(word).collect();
+        let server = (!arguments.is_empty()).then(|| self.serve(&arguments, 10_000));
+        if let Some(server) = &server {
+            drop(server.master());
+        }
+        for command in self.list("commands") {
+            let mut process = chatroom("");
+            for argument in command[0].as_array().unwrap() {
+                let argument = word(argument);
+                process.arg(match argument == "10000" {
+                    true => format!("{}:{argument}", self.host),
+                    false => argument,
+                });
+            }
+            let output = process.current_dir(&*self.folder).output().unwrap();
+            let said = [text(&output.stdout), text(&output.stderr)].concat();
+            let wanted = word(&command[2]).replace("127.0.0.1", &self.host.to_string());
+            assert!(
+                output.status.code() == Some(number(&command[1]).into()) && said.contains(&wanted),
+                "{}: {process:?} ends with {}: {said}",
+                self.name,
+                output.status
+            );
+        }
+        for asked in self.list("asks") {
+            let server = server.as_ref().expect("a server");
+            self.check_reply(server, &word(&asked[1]), &word(&asked[2]));
+        }
+    }
+}
+
+pub(crate) fn word(value: &Value) -> String {
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned)
+}
+
+pub(crate) fn number(value: &Value) -> u16 {
+    value.as_u64().unwrap().try_into().unwrap()
+}
+
+/// Calls `check` with a copy of each sample of a release, and returns their number.
+pub(crate) fn check_each(commit: &str, check: impl Fn(&Sample) + Sync) -> usize {
+    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
+    let folders = files(&all.join(commit));
+    let next = AtomicUsize::new(0);
+    let check_next = || {
+        while let Some(folder) = folders.get(next.fetch_add(1, Ordering::Relaxed)) {
+            check(&Sample::new(folder));
+        }
+    };
+    // They spend most of the time waiting for elections.
+    thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(check_next);
+        }
+    });
+    folders.len()
+}
+
+#[test]
+fn stored_files_of_01babe3_open_whole() {
+    let count = check_each("01babe3", |sample| {
+        if sample.expected["kind"] != "state" {
+            return sample.check_commands();
+        }
+        let servers = sample.servers();
+        for check in sample.list("checks") {
+            let id = sample.list("ids").iter().position(|id| *id == check[0]);
+            let server = &servers[id.expect("it runs")];
+            sample.check_reply(server, &word(&check[1]), &word(&check[2]));
+        }
+    });
+    assert_eq!(count, 24);
+}

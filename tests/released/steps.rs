@@ -1,0 +1,150 @@
+//! Samples whose expect.json lists `servers` to start and `steps` to take, as those of 502d186 do.
+//!
+//! | step | what must hold |
+//! | --- | --- |
+//! | `ask PORT AGENT LINE REPLY` | the line, sent once, gets this reply |
+//! | `soon PORT AGENT LINE REPLY` | the same for a read, which may be repeated |
+//! | `each PORT AGENT LINE COUNT DIGEST` | with each number below COUNT for `#`, the replies have this [`digest`] |
+//! | `above PORT AGENT LINE NUMBER` | the reply ends with a higher number |
+//! | `run ARGUMENTS STATUS PART…` | the command exits with this status, and prints these parts |
+//! | `table GRID VERSION` | all servers reach this version of the agents' table |
+//! | `kill SERVER` | the server was still running |
+//! | `box ARGUMENTS [LINE, REPLY]…` | a box of GoOvid prints these replies at its terminal |
+
+use crate::samples::{Sample, check_each, number, word};
+use crate::server::{
+    Lines, Master, Process, Server, Signal, TIMEOUT, chatroom, command, master_port, run_with,
+    text, wait_for,
+};
+use crate::{metrics_port, reply, wait_until_ready};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+/// Returns the number of replies, and the first 16 digits of their SHA-256.
+fn digest(replies: &[String]) -> String {
+    let output = run_with(&mut command("sha256sum"), replies.join("\n").as_bytes());
+    let sum = output.expect("needs sha256sum").stdout;
+    format!("{} {}", replies.len(), text(&sum[..16]))
+}
+
+impl Sample {
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = chatroom(&arguments.replace("127.0.0.1", &self.host.to_string()));
+        command.current_dir(&*self.folder);
+        command
+    }
+
+    fn start(&self, id: usize, arguments: &str) -> Server {
+        let mut arguments = format!("{arguments} --metrics 127.0.0.1:{}", metrics_port(id));
+        if !arguments.contains("--grid") {
+            arguments += " --host 127.0.0.1";
+        }
+        Server::spawn(self.command(&arguments), self.host, master_port(id))
+    }
+
+    /// Sends the line of a step `count` times over a new connection, and returns the replies.
+    fn replies(&self, step: &Value, count: u16) -> Vec<String> {
+        let mut client = Master::connect((self.host, number(&step[1])), TIMEOUT);
+        if let Some(agent) = step[2].as_str() {
+            client.send(&format!("agent {agent}"));
+        }
+        let lines = (0..count).map(|index| word(&step[3]).replace('#', &index.to_string()));
+        client.send(&lines.collect::<Vec<_>>().join("\n"));
+        (0..count).map_while(|_| reply(&mut client)).collect()
+    }
+
+    fn check_step(&self, step: &Value, servers: &mut BTreeMap<u16, Server>) {
+        let context = &format!("{}: {step}", self.name);
+        let ask = || self.replies(step, 1).concat();
+        let fields = step.as_array().unwrap();
+        match &*word(&step[0]) {
+            "ask" => assert_eq!(ask(), word(&step[4]), "{context}"),
+            "soon" => {
+                wait_for(|| (context, ask()), |(_, reply)| step[4] == *reply);
+            }
+            "each" => {
+                let read = || (context, digest(&self.replies(step, number(&step[4]))));
+                wait_for(read, |(_, digest)| step[5] == *digest);
+            }
+            "above" => {
+                let reply = ask();
+                let last = reply.rsplit(' ').next().unwrap().parse::<u64>().ok();
+                assert!(
+                    last > step[4].as_u64() && !reply.starts_with("error"),
+                    "{context}: {reply}"
+                );
+            }
+            "run" => {
+                let arguments = word(&step[1]).replace(" 10000", " 127.0.0.1:10000");
+                let output = self.command(&arguments).output().unwrap();
+                let printed = [text(&output.stdout), text(&output.stderr)].concat();
+                let status = Some(number(&step[2]).into());
+                assert_eq!(output.status.code(), status, "{context}: {printed}");
+                for part in &fields[3..] {
+                    assert!(printed.contains(&word(part)), "{context}: {printed}");
+                }
+            }
+            "table" => {
+                let mut status = self.command(&format!("status --json --grid {}", word(&step[1])));
+                let oldest = || {
+                    let grid: Value =
+                        serde_json::from_slice(&status.output().unwrap().stdout).unwrap();
+                    let version = |id| word(&grid["servers"][id]["table"]).parse::<u64>().ok();
+                    (context, (0..servers.len()).map(version).min().flatten())
+                };
+                wait_for(oldest, |(_, version)| *version >= step[2].as_u64());
+            }
+            "kill" => {
+                let mut server = servers.remove(&number(&step[1])).unwrap();
+                assert_eq!(server.end(Signal::KILL), None, "{context}");
+            }
+            "box" => self.check_box(&word(&step[1]), &fields[2..]),
+            _ => panic!("{context}: there is no such step"),
+        }
+    }
+
+    fn check_box(&self, arguments: &str, dialogue: &[Value]) {
+        // The box's address is also its name, so it stays.
+        let mut command = chatroom(&format!("{arguments} --host {}", self.host));
+        command.current_dir(&*self.folder);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = Process::start(&mut command).unwrap();
+        let printed = Lines::new(process.stdout.take().unwrap());
+        for exchange in dialogue {
+            writeln!(process.stdin.as_ref().unwrap(), "{}", word(&exchange[0])).unwrap();
+            // A restarted box may print the last acknowledgements of its earlier run again.
+            let reply = printed.take_until(|line| line != "ok").pop();
+            assert_eq!(reply, Some(word(&exchange[1])), "{}", self.name);
+        }
+    }
+}
+
+#[test]
+fn stored_files_of_502d186_open_whole() {
+    let count = check_each("502d186", |sample| {
+        let start = |(id, arguments)| sample.start(id, &word(arguments));
+        let mut servers: Vec<_> = sample
+            .list("servers")
+            .iter()
+            .enumerate()
+            .map(start)
+            .collect();
+        wait_until_ready(&sample.name, &mut servers);
+        let mut servers = (0..).zip(servers).collect();
+        assert!(!sample.list("steps").is_empty(), "{}", sample.name);
+        for step in sample.list("steps") {
+            sample.check_step(step, &mut servers);
+        }
+        for (id, mut server) in servers {
+            assert_eq!(
+                server.try_wait().unwrap(),
+                None,
+                "{}: server {id}",
+                sample.name
+            );
+        }
+    });
+    assert_eq!(count, 19);
+}
