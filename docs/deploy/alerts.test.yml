@@ -40,6 +40,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations: {summary: a has not been ready for five minutes}
+  - name: A replica that keeps diverging alerts, and a restart does not
+    interval: 1m
+    input_series:
+      - {series: 'chatroom_lacking{instance="a"}', values: "1 1 1 0 1 1 1 0 1 1 1"}
+      - {series: 'chatroom_lacking{instance="b"}', values: "0 0 0 256 0 0 0 0 0 0 0"}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: ChatroomReplicaLacking
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: a has a replica that could not take over from its leader}
   - name: Half of a grid of two is no majority
     interval: 10s
     input_series:

@@ -27,6 +27,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not been ready for five minutes"
+      # The median, since a replica that keeps diverging is well for a moment after each repair.
+      - alert: ChatroomReplicaLacking
+        expr: quantile_over_time(0.5, chatroom_lacking[10m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has a replica that could not take over from its leader"
       - alert: ChatroomPeerMissing
         expr: chatroom_peer_up == 0
         for: 1m
