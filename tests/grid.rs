@@ -6,7 +6,7 @@ use server::{
     GridFile, Lines, Process, RUNTIMES, Server, Signal, chatroom, host, in_namespaces, on, run,
     text, wait_for, wrapped,
 };
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::thread;
@@ -448,4 +448,59 @@ fn grid_files_in_contrib_are_valid() {
         let checked = run(&format!("grid check {file}"));
         assert!(checked.status.success(), "{}", text(&checked.stderr));
     }
+}
+
+/// Runs `grid apply` against a server that gives these replies in turn. Returns the status and the versions from
+/// which it was asked to apply.
+fn apply_with_replies(options: &str, replies: &[&str]) -> (Option<i32>, Vec<String>) {
+    let file = GridFile::new(&(on(&[host()]) + "[agent.a]\ntype = \"kv\"\n"));
+    let listener = TcpListener::bind((host(), 0)).unwrap();
+    let address = listener.local_addr().unwrap();
+    let replies = Vec::from_iter(
+        ["codes", "status table=1"]
+            .iter()
+            .chain(replies)
+            .map(|reply| format!("{reply}\n")),
+    );
+    let server = thread::spawn(move || {
+        let (stream, _) = listener.accept().unwrap();
+        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        let mut versions = Vec::new();
+        for (line, reply) in lines
+            .filter(|line| !line.starts_with("@grid want"))
+            .zip(replies)
+        {
+            versions.extend(line.strip_prefix("@grid apply ").map(String::from));
+            (&stream).write_all(reply.as_bytes()).unwrap();
+        }
+        versions
+    });
+    let output = run(&format!("grid apply {file} --server {address} {options}"));
+    assert_ne!(output.status.code(), Some(2), "{output:?}");
+    (output.status.code(), server.join().unwrap())
+}
+
+#[test]
+fn apply_tries_again_only_if_the_steps_are_the_same() {
+    let mut replies = [
+        "plan 1\tmove a: copies about 200 kB",
+        "outdated",
+        "plan 2\tmove a: copies about 300 kB",
+        "applied 3",
+        "table 5 5",
+        "plan 5",
+    ];
+    assert_eq!(
+        apply_with_replies("", &replies),
+        (Some(0), vec!["1".into(), "2".into()])
+    );
+    assert_eq!(
+        apply_with_replies("--from 1", &replies),
+        (Some(1), vec!["1".into()])
+    );
+    replies[2] = "plan 2\tmove a\tdelete b with its state";
+    assert_eq!(
+        apply_with_replies("", &replies),
+        (Some(1), vec!["1".into()])
+    );
 }

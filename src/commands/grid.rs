@@ -140,8 +140,11 @@ impl Change {
                 "use --delete, or keep them in the file",
             ));
         }
-        let applied = grid.apply(from.unwrap_or(version))?;
-        grid.wait_for(applied)?;
+        let applied = match from {
+            Some(from) => grid.apply(*from)?,
+            None => grid.apply_steps(version, &steps)?,
+        };
+        grid.wait_for(applied.ok_or_else(came_between)?)?;
         match grid.plan()? {
             (version, steps) if steps.is_empty() => {
                 print_line(format_args!("done: version {version}"))
@@ -259,15 +262,35 @@ impl Operator {
         Ok((version, answer.split_off(1)))
     }
 
-    /// Begins the change from a version, and returns the next one.
-    fn apply(&mut self, from: u64) -> Result<u64, Failure> {
-        let orders = self.file.orders() + &std::mem::take(&mut self.resets);
+    /// Begins the change from a version, and returns the next one, or `None` if the table has moved on.
+    fn apply(&mut self, from: u64) -> Result<Option<u64>, Failure> {
+        let orders = self.file.orders() + &self.resets;
         let answer = self.ask(&format!("{orders}@grid apply {from}\n"));
-        let answer = answer.map_err(|(Problem::Passing(it) | Problem::Lasting(it))| it)?;
-        numbers(&answer, "applied")
-            .first()
-            .copied()
-            .ok_or_else(came_between)
+        let answer =
+            answer.map_err(|(Problem::Passing(failure) | Problem::Lasting(failure))| failure)?;
+        let applied = numbers(&answer, "applied").first().copied();
+        if applied.is_some() {
+            self.resets.clear();
+        }
+        Ok(applied)
+    }
+
+    /// Like [`apply`](Self::apply), but also from later versions while they need the same steps: the table gets
+    /// a version whenever a chain is repaired.
+    fn apply_steps(&mut self, mut from: u64, steps: &[String]) -> Result<Option<u64>, Failure> {
+        let end = Instant::now() + START;
+        loop {
+            let applied = self.apply(from)?;
+            if applied.is_some() || Instant::now() >= end {
+                return Ok(applied);
+            }
+            sleep(AGAIN);
+            let (version, later_steps) = self.plan()?;
+            if !actions(&later_steps).eq(actions(steps)) {
+                return Ok(None);
+            }
+            from = version;
+        }
     }
 
     /// Waits until the change that began with a version has ended.
@@ -289,6 +312,13 @@ impl Operator {
             sleep(AGAIN);
         }
     }
+}
+
+/// Returns steps without their estimates of sizes, which change under load.
+fn actions(steps: &[String]) -> impl Iterator<Item = &str> {
+    steps
+        .iter()
+        .filter_map(|step| step.split(':').next()?.split(" with its state").next())
 }
 
 /// Returns the numbers after the first word of an answer, if that is this one.
