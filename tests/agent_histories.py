@@ -112,11 +112,12 @@ def tokens_increase_across_histories(program: Path) -> None:
             apply(grid, volatile)
             apply(grid, both)
             tokens.append(token(grid, "durable"))
-        for agent, options in [("volatile", OPTIONS)] * 2 + [("durable", ("--durability", "memory"))] * 2:
+        starts: list[tuple[str, tuple[str, ...]]] = [("volatile", OPTIONS), ("durable", ("--durability", "memory"))]
+        for agent, options in [*starts, *starts, ("durable", ("--state", "new-disk", "--log", "error"))]:
             grid.kill(0)
             grid.start(0, *options)
             tokens.append(token(grid, agent))
-        assert tokens[0] == 0 and tokens == sorted(set(tokens)), tokens
+        assert tokens[-1] < 2 ** 53 and tokens == sorted(set(tokens)), tokens
 
 
 def main() -> None:

@@ -90,7 +90,7 @@ class Load:
         # A lease of no time is always granted, and its token counts the messages of its bucket.
         names = [f"lock name{key} 0" for key in range(200)]
         tokens = grid.answers(["agent locks", *names])
-        self.locks = [line for line, token in zip(names, tokens) if token == "token 0"]
+        self.locks = [line for line, token in zip(names, tokens) if token == tokens[0]]
         tokens = grid.answers(["agent locks", *self.locks])
         self.first = [int(token.split()[1]) + 1 for token in tokens]
         self.client, self.rate = grid.connect(STAYS), rate

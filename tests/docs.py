@@ -36,7 +36,8 @@ ANY = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
 MARK = "-- the output of a command ends --"
 # How long a sweep or an exploration takes differs from run to run, and so may how often a command is sent.
-SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)")
+# Lock tokens count from the time of day.
+SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)|(?<=token )\d{16}")
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)")
 # Shorter sentences, such as "The server ends.", may be needed twice.
 SHORTEST_SENTENCE = 6

@@ -4,7 +4,7 @@ use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::probe::Probe;
 use crate::supervisor::Supervisor;
-use crate::types::Store;
+use crate::types::{Locks, Store};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -245,6 +245,8 @@ pub struct Turn<'a> {
     pub(crate) port: &'a str,
     pub(crate) sender: &'a Address,
     pub(crate) attributes: &'a BTreeMap<Arc<str>, Arc<str>>,
+    /// The only attributes that the agent may ask for, if the harness checks that.
+    pub(crate) declared: Option<&'a [&'a str]>,
     pub(crate) outputs: &'a mut Vec<Output>,
     /// Whether this replica does anything with a reply: another one's client gets it from that one.
     pub(crate) is_heard: bool,
@@ -335,6 +337,12 @@ impl Turn<'_> {
     /// Returns an attribute, if the grid's file sets it.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&str> {
+        if let Some(declared) = self.declared {
+            assert!(
+                declared.contains(&name),
+                "it reads the attribute {name:?}, which is not among its ATTRIBUTES {declared:?}"
+            );
+        }
         self.attributes.get(name).map(|value| &**value)
     }
 
@@ -442,6 +450,7 @@ pub struct AgentType {
     pub attributes: &'static [&'static str],
     /// Whether its code is ours: deterministic, and changed only with the [`Format`].
     pub(crate) is_built_in: bool,
+    pub(crate) counts_ids_from_zero: bool,
     pub(crate) guard: Option<Guard>,
     pub(crate) supervisor: Option<&'static dyn Supervisor>,
     /// Adds the service of a group agent with a name.
@@ -464,6 +473,7 @@ impl AgentType {
             routes: A::ROUTES,
             attributes: A::ATTRIBUTES,
             is_built_in: false,
+            counts_ids_from_zero: false,
             guard: None,
             supervisor: None,
             service: None,
@@ -511,8 +521,27 @@ impl AgentType {
         }
     }
 
+    /// Makes tokens, leases and revisions the same in every run, for `grid what-if`. Servers would reuse them.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn counting_ids_from_zero(self) -> Self {
+        Self {
+            counts_ids_from_zero: true,
+            ..self
+        }
+    }
+
     pub(crate) fn is_store(&self) -> bool {
         (self.type_id)() == TypeId::of::<Store>()
+    }
+
+    /// Returns whether the reply to a message is known to be a few words, whatever the state is.
+    pub(crate) fn has_short_reply(&self, message: &[u8]) -> bool {
+        if self.is_store() {
+            message.starts_with(b"put ") || message.starts_with(b"delete ")
+        } else {
+            (self.type_id)() == TypeId::of::<Locks>()
+        }
     }
 
     /// Returns whether it is that of [group agents](Self::group).
@@ -605,10 +634,11 @@ impl AgentType {
         (self.convert)(old)
     }
 
-    pub(crate) fn can_upgrade(&self, old: &Self) -> bool {
+    /// Tries the upgrade on a default state. Returns `None` if that panics.
+    pub(crate) fn can_upgrade(&self, old: &Self) -> Option<bool> {
         self.call(self.name, "upgrade", || {
             self.upgrade(&*(old.new)()).is_some()
-        }) == Some(true)
+        })
     }
 
     /// Returns the examples among its messages that concern the whole state, so that a shard has no

@@ -89,20 +89,13 @@ impl Directory {
         }
         for (listed, settings) in table.agents.iter().zip(table.settings()) {
             let (index, spec) = (directory.agents.len(), &listed.spec);
-            let kind = |kind: &String| {
-                directory.kind(kind).copied().ok_or_else(|| {
-                    format!(
-                        "the grid's agent {} needs the type {kind}, which this program lacks: start \
-                         one that has it",
-                        spec.name
-                    )
-                })
-            };
-            // Once an upgrade is finished, checkpoints have replaced what the old type handled.
-            if let Some(old) = listed.former.last().filter(|_| listed.is_upgrading) {
-                kind(old)?;
-            }
-            let kind = kind(&spec.kind)?;
+            // Whether an upgrade still needs the former type depends on each replica's log and peers.
+            let kind = directory.kind(&spec.kind).copied().ok_or_else(|| {
+                format!(
+                    "the grid's agent {} needs the type {}, which this program lacks: start one that has it",
+                    spec.name, spec.kind
+                )
+            })?;
             let agent = Agent {
                 name: spec.name.as_str().into(),
                 id: listed.id,

@@ -29,6 +29,9 @@ use relay::Relays;
 
 /// What is counted for a waiting message in addition to its payload.
 const OVERHEAD: usize = 128;
+/// How many requests with replies of unknown size a client may have in flight, however small its replies have
+/// been. The next ones may be large, and the server keeps them until the client reads.
+const MAX_IN_FLIGHT: usize = 2_048;
 /// How many requests that ended without their answer are remembered. Beyond that, a further answer to an older
 /// request causes no warning.
 const MAX_GIVEN_UP: usize = 4_096;
@@ -43,7 +46,7 @@ const CROWD: usize = 8;
 const WORTH: usize = 64;
 /// How many times longer a message may wait while its agent has a leader or elects one: the disks or
 /// links are just slow.
-const WITH_LEADER: u64 = 16;
+pub(crate) const WITH_LEADER: u64 = 16;
 
 /// What clients may be sent now, each after the number of its request.
 pub(crate) type Replies = Vec<(Conn, u64, Reply)>;
@@ -366,8 +369,14 @@ impl Gateway {
         now: Instant,
         (conn, message): (Option<Conn>, &[u8]),
         place: Place,
+        has_short_reply: bool,
     ) -> u64 {
-        let request = self.begin(conn, Some(place), message.len());
+        let reserved = if has_short_reply {
+            0
+        } else {
+            self.budget / MAX_IN_FLIGHT
+        };
+        let request = self.begin(conn, Some(place), message.len().max(reserved));
         let backlog = self.backlogs.entry(place.agent).or_default();
         *backlog += message.len() + OVERHEAD;
         if let Some(conn) = conn.filter(|_| *backlog > self.budget) {
@@ -730,7 +739,7 @@ mod tests {
 
     fn submit(gateway: &mut Gateway, agent: usize, text: &[u8]) -> u64 {
         let (agent, bucket) = (agent as u64, 0);
-        gateway.submit(Instant::ZERO, (None, text), Place { agent, bucket })
+        gateway.submit(Instant::ZERO, (None, text), Place { agent, bucket }, false)
     }
 
     #[test]

@@ -43,6 +43,8 @@ pub struct Alone<A> {
     timers: BTreeMap<TimerId, Vec<u8>>,
     /// The requests of clients that have their reply.
     answered: BTreeSet<u64>,
+    /// Whether to panic if the agent reads an attribute that no grid's file could set.
+    checks_attributes: bool,
 }
 
 /// Identifies a timer. Timers fire in this order.
@@ -119,6 +121,7 @@ impl<A: Agent> Alone<A> {
             sender: &sender,
             attributes: &self.attributes,
             outputs: &mut outputs,
+            declared: self.checks_attributes.then_some(A::ATTRIBUTES),
             is_heard: true,
         };
         self.agent.handle(&mut turn, message);

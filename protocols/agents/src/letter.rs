@@ -9,8 +9,11 @@ use crate::format::Format;
 use crate::keys::GroupId;
 use crate::reply::Reply;
 use crate::settings::{Orders, Settings};
+use crate::state::Bounds;
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
 use chatroom_machine::Duration;
 
 /// How long a letter may wait for its effect before everything that waits is sent again. The pause
@@ -116,6 +119,10 @@ pub(crate) enum Entry<'a> {
     /// Proposed only once no bucket is unchecked. It ends the migration of keys.
     Probe(Probe),
     Confirmation(Confirmation),
+    /// The limits of the group's backlog from here on.
+    Bounds(Bounds),
+    /// The confirmation of this value gets a checksum of the state: see `replica/comparison.rs`.
+    CompareStates,
 }
 
 /// The checksums of what a replica computed for the value of a slot.
@@ -279,6 +286,11 @@ impl Entry<'_> {
                 out.push(17);
                 confirmation.write(out);
             }
+            Self::Bounds(bounds) => {
+                out.push(20);
+                bounds.write(out);
+            }
+            Self::CompareStates => out.push(21),
             Self::Format(format) => {
                 out.push(7);
                 format.write(out);
@@ -333,6 +345,8 @@ impl<'a> Entry<'a> {
                 unchecked: from.numbers()?,
             }),
             17 => Self::Confirmation(Confirmation::read(from)?),
+            20 => Self::Bounds(Bounds::read(from)?),
+            21 => Self::CompareStates,
             _ => return None,
         })
     }
@@ -348,6 +362,12 @@ pub(crate) enum Mail {
     Answer(u64, u64, Option<Vec<u8>>),
     /// A client's message was handled, and can never be answered.
     OneWay { incarnation: u64, request: u64 },
+    /// A client's request had no effect, because the group is at a bound.
+    Full {
+        incarnation: u64,
+        request: u64,
+        reason: String,
+    },
 }
 
 impl Mail {
@@ -361,6 +381,11 @@ impl Mail {
                 incarnation,
                 request,
             } => Some((incarnation, request, Reply::OneWay)),
+            Self::Full {
+                incarnation,
+                request,
+                reason,
+            } => Some((incarnation, request, Reply::Error(ErrorCode::Full, reason))),
             Self::Message(..) => None,
         }
     }
@@ -380,6 +405,16 @@ impl Mail {
                 out.push(3);
                 out.number(*incarnation);
                 out.number(*request);
+            }
+            Self::Full {
+                incarnation,
+                request,
+                reason,
+            } => {
+                out.push(4);
+                out.number(*incarnation);
+                out.number(*request);
+                out.bytes(reason.as_bytes());
             }
             Self::Answer(incarnation, request, text) => {
                 out.push(if text.is_some() { 2 } else { 1 });
@@ -404,6 +439,11 @@ impl Mail {
             3 => Self::OneWay {
                 incarnation: from.number()?,
                 request: from.number()?,
+            },
+            4 => Self::Full {
+                incarnation: from.number()?,
+                request: from.number()?,
+                reason: from.text()?.into(),
             },
             _ => return None,
         })

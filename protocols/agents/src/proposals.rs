@@ -4,7 +4,7 @@ use crate::clock::LogClock;
 use crate::codec::Write;
 use crate::format::Format;
 use crate::letter::{Confirmation, Entry, Party, Position};
-use crate::state::{Audit, Scope, State};
+use crate::state::{Audit, Bounds, Scope, State};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use chatroom_consensus::{Bytes, checksum};
@@ -40,6 +40,10 @@ pub(crate) struct Proposals {
     /// The format that all servers support, and the one that this leader has proposed.
     pub(crate) format: Format,
     proposed_format: Format,
+    /// The bounds that follow from this server's options.
+    pub(crate) bounds: Option<Bounds>,
+    /// When to have the replicas compare their states.
+    pub(crate) compare_at: Option<Instant>,
     pub(crate) clock: LogClock,
     /// The time of the last value.
     last: u64,
@@ -62,6 +66,8 @@ impl Proposals {
         *self = Self {
             clock: self.clock,
             format: self.format,
+            bounds: self.bounds,
+            compare_at: self.compare_at,
             is_draining: self.is_draining,
             ..Self::default()
         };
@@ -147,12 +153,17 @@ impl Proposals {
         let step = |at: u64| ((at - self.last) / TIME_STEPS).max(MIN_TIME_STEP.as_micros());
         let timer =
             timer.and_then(|at| self.clock.when(at.min(self.last.saturating_add(step(at)))));
-        took.into_iter().chain(timer).min()
+        let comparison = self.compare_at.filter(|_| !self.is_draining);
+        took.into_iter().chain(timer).chain(comparison).min()
     }
 
     /// Returns whether there is anything to propose.
     pub(crate) fn wait(&self, now: Instant, state: &State, scope: Scope<'_>) -> bool {
-        !self.queue.is_empty() && !self.is_draining
+        // One value at a time lets the server send the replies of each before it computes more.
+        let frees_turns = self.in_flight.is_empty()
+            && (state.has_pending_turns()
+                || state.has_postponed_messages() && !self.took.is_empty());
+        (!self.queue.is_empty() || frees_turns) && !self.is_draining
             || self.wants_time
             || self.confirmations(state).next().is_some()
             || self.needs_format(state)
@@ -213,6 +224,19 @@ impl Proposals {
             self.settings = Some(scope.group.version);
             let (settings, orders) = (&*scope.agent.settings, scope.listed.orders(scope.group));
             Entry::Settings(epoch, settings.clone(), orders).write(&mut value);
+        }
+        if let Some(bounds) = self
+            .bounds
+            .filter(|_| is_audited && self.bounds != state.bounds)
+        {
+            Entry::Bounds(bounds).write(&mut value);
+        }
+        if self
+            .compare_at
+            .take_if(|at| *at <= now && !self.is_draining)
+            .is_some()
+        {
+            Entry::CompareStates.write(&mut value);
         }
         while let Some(((bucket, by), at)) = self.took.pop_first() {
             Entry::Took(bucket, by, at).write(&mut value);

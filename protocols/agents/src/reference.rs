@@ -840,6 +840,7 @@ impl Reference {
             sender,
             attributes: &settings.attributes,
             outputs: &mut outputs,
+            declared: None,
             is_heard: true,
         };
         spec.kind

@@ -2,6 +2,7 @@
 
 mod apply;
 mod changes;
+mod comparison;
 mod flight;
 mod message;
 mod readiness;
@@ -25,7 +26,7 @@ use crate::letter::{Entry, Letter, Mail, Party, Position, RESEND};
 use crate::parcel::{Content, Parcel};
 use crate::proposals::Proposals;
 use crate::reply::Reply;
-use crate::state::{ALL, Backpressure, Scope, State, Stop, new_epoch, place};
+use crate::state::{ALL, Backpressure, Bounds, Scope, State, Stop, new_epoch, place};
 use crate::table::Chain;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -98,6 +99,8 @@ pub(crate) struct Replica {
     user_code_end: u64,
     /// Slots below this one should not be replayed again, so a checkpoint must cover them soon.
     checkpoint_due: u64,
+    /// The earliest time for the next comparison of states. `None` while the state is too large for one.
+    may_compare_at: Option<Instant>,
     pub(crate) pressure: Backpressure,
 }
 
@@ -164,8 +167,8 @@ pub(crate) struct Here<'a> {
     /// The size in bytes of the decided slots that are kept in memory for replicas that are slightly
     /// behind. There may be twice as many.
     pub(crate) kept: usize,
-    /// The configured limit from which the bounds of a group's backlog follow.
-    pub(crate) high_water: usize,
+    /// The bounds of the group's backlog, by this server's options.
+    pub(crate) bounds: Bounds,
     /// How many bytes of a snapshot are written or stored at a time.
     pub(crate) piece: usize,
     /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
@@ -220,6 +223,7 @@ impl Replica {
             checkpointed: 0,
             user_code_end: 0,
             checkpoint_due: 0,
+            may_compare_at: Some(Instant::ZERO),
             pressure: Backpressure::None,
         }
     }
@@ -261,13 +265,9 @@ impl Replica {
         here: Here<'_>,
         checkpoint: &[u8],
         records: &[&[u8]],
+        wishes: &mut Wishes,
     ) -> Result<bool, Stop> {
-        if !checkpoint.is_empty()
-            && here
-                .scope
-                .require("restore", || self.restore(here, checkpoint))?
-                .is_none()
-        {
+        if !checkpoint.is_empty() && !self.restore(here, checkpoint, wishes)? {
             return Ok(false);
         }
         Ok(records.iter().copied().all(|mut record| {
@@ -327,13 +327,6 @@ impl Replica {
         self.checkpoint_due > before
     }
 
-    pub(crate) fn describe_backlog(&self) -> String {
-        let (outboxes, timers) = (self.state.backlog.outboxes, self.state.backlog.timers);
-        format!(
-            "{outboxes} bytes of its messages wait for other agents, and it has {timers} bytes of timers"
-        )
-    }
-
     pub(crate) fn handle_peer(&mut self, peer: u32, is_up: bool) {
         if is_up {
             self.retry_repair(peer);
@@ -378,7 +371,7 @@ impl Replica {
                 }
             }
             ToReplica::Repair { from_slot } => self.handle_repair(from, from_slot),
-            ToReplica::Stopped => self.handle_stopped(from),
+            ToReplica::Stopped => self.handle_stopped(here, from),
             ToReplica::Resumed => self.retry_repair(from),
             ToReplica::Fetch(slot, at) => self.send_snapshot(here, from, (slot, at), wishes),
             ToReplica::Piece(slot, length, at, bytes) => {
@@ -423,14 +416,15 @@ impl Replica {
         };
         let (bucket, from, at, after) = (letter.bucket, letter.from, letter.last(), letter.after);
         let taken = self.state.taken(bucket, from, at.epoch);
-        let held_off_at = if from.is_agent() {
-            Backpressure::Agents
+        let is_held_off = if from.is_agent() {
+            self.pressure >= Backpressure::Agents
         } else {
-            Backpressure::Clients
-        };
+            // A log with bounds refuses the request, which also tells a server without a replica.
+            self.pressure >= Backpressure::Clients && self.state.bounds.is_none()
+        } || self.state.mailboxes.is_full(from);
         if at > taken {
             // The shards of a store that migrates would otherwise wait for each other.
-            if self.pressure < held_off_at || here.scope.is_sibling(from) {
+            if !is_held_off || here.scope.is_sibling(from) {
                 self.proposals
                     .admit((bucket, from), (at, after), taken, entry);
             }
@@ -512,6 +506,7 @@ impl Replica {
             Log::Decided(consensus) => {
                 consensus.needs_ticks()
                     || self.repair.is_some()
+                    || self.proposals.is_draining
                     || self.disk_is_full
                     || self.is_stored && self.recorded < self.next
                     || consensus.leads().is_some()
@@ -547,6 +542,9 @@ impl Replica {
             if flight.time_out(here.now) {
                 self.touched.insert(*stream);
             }
+        }
+        if self.proposals.is_draining && self.leads() && !self.has_values_in_flight() {
+            self.offer_repairs(here, wishes);
         }
         self.run(here, wishes);
     }
@@ -595,9 +593,9 @@ impl Replica {
         let epoch = if self.state.has_begun() {
             self.state.epoch
         } else {
-            new_epoch(&here, self.is_stored)
+            new_epoch(&here)
         };
-        self.proposals.format = here.format;
+        (self.proposals.format, self.proposals.bounds) = (here.format, Some(here.bounds));
         // A new leader must know that it is one, and have applied all decisions, before it makes a value.
         self.drain(here, wishes);
         loop {
@@ -637,9 +635,9 @@ impl Replica {
 
     /// Updates the backpressure, and pauses the log's clock while the agent can't or must not do anything.
     fn throttle(&mut self, here: Here<'_>, wishes: &mut Wishes) {
-        let pressure = self.state.backlog.pressure(here.high_water);
+        let pressure = self.state.backlog.pressure(here.bounds.high_water);
         if core::mem::replace(&mut self.pressure, pressure) < pressure {
-            let backlog = self.describe_backlog();
+            let backlog = self.state.backlog.describe();
             here.warn(format!("it is full, and holds off new work: {backlog}. --max-high-water scales the bounds"), wishes);
         }
         let can_decide = self

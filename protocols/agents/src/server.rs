@@ -35,7 +35,7 @@ use crate::letter::Party;
 use crate::parcel::{Content, Parcel};
 use crate::replica::{DIVERGED, Here, NO_QUORUM, Replica, STOPPED, ToReplica, Wishes};
 use crate::reply::Reply;
-use crate::state::Scope;
+use crate::state::{Bounds, Scope};
 use crate::table::Table;
 use crate::trace;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -196,7 +196,12 @@ impl Agents {
             generation: self.replicas[group].as_ref().map_or(0, |it| it.generation),
             window: self.window(),
             kept: self.high_water / 4,
-            high_water: self.high_water,
+            bounds: Bounds {
+                high_water: self.high_water,
+                // Enough to keep a stream's window full while acknowledgements pass through the log.
+                replies: 4 * self.window(),
+                request_timeout: self.longest_request_timeout(),
+            },
             piece: match cx.storing_time() < SLOW_DISK {
                 true if self.shutdown.is_some() => shutdown::PIECE.max(self.high_water / 2),
                 true => self.high_water / 2,
@@ -238,7 +243,12 @@ impl Agents {
     /// Sends a message to a place: a client's, or the server's own. Returns the number of the request.
     fn submit(&mut self, cx: &mut Cx<'_>, message: (Option<Conn>, &[u8]), place: Place) -> u64 {
         self.ticks_at.get_or_insert(cx.now() + TICK);
-        let request = self.gateway.submit(cx.now(), message, place);
+        let agent = self.directory.agent(place.agent);
+        let has_short_reply =
+            agent.is_some_and(|agent| self.directory.agents[agent].kind.has_short_reply(message.1));
+        let request = self
+            .gateway
+            .submit(cx.now(), message, place, has_short_reply);
         self.throttle(cx);
         request
     }

@@ -5,6 +5,7 @@ mod audit;
 mod backlog;
 mod epoch;
 mod expiry;
+mod mailbox;
 mod moves;
 mod reader;
 mod rehash;
@@ -13,7 +14,7 @@ mod turn;
 mod writer;
 
 pub(crate) use audit::Audit;
-pub(crate) use backlog::Backpressure;
+pub(crate) use backlog::{Backpressure, Bounds};
 pub(crate) use epoch::{first_id, new_epoch};
 pub(crate) use moves::{ALL, Moves, Packed};
 pub(crate) use reader::Reader;
@@ -22,14 +23,14 @@ pub(crate) use stop::Stop;
 pub(crate) use turn::{read, unroutable};
 pub(crate) use writer::Writer;
 
-use crate::agent::{Address, AgentType, AnyAgent, Origin, Output, Place, Turn};
+use crate::agent::{Address, AgentType, AnyAgent, Output, Place};
 use crate::codec::{Read, Write};
 use crate::directory::{Agent, Directory};
 use crate::format::Format;
 use crate::keys::{BUCKETS, GroupId};
 use crate::letter::{Entry, Letter, Mail, Party, Position};
 use crate::reply::Reply;
-use crate::settings::{Orders, Settings};
+use crate::settings::{Orders, Settings, Target};
 use crate::table::{Group, Listed};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
@@ -37,10 +38,10 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use audit::Batch;
-use backlog::{Backlog, mail_size, timer_size};
+use backlog::{Backlog, ReplySizes};
 use chatroom_machine::Duration;
 use core::any::Any;
-use turn::Envelope;
+use mailbox::Mailboxes;
 
 /// Of how many epochs of one agent a bucket knows what took effect. What the agent sent in an earlier one
 /// could take effect again, if it were still on its way.
@@ -84,6 +85,12 @@ impl<'a> Scope<'a> {
         self.call(function, code).ok_or(Stop::Panicked { function })
     }
 
+    /// Returns the bucket that gets a message by a route. That may run the receiver's `key`, within a call of
+    /// the sender: if it hangs, it is the sender's log that repeats the hang after a restart.
+    pub(crate) fn receiver(self, format: Format, target: &Target, message: &[u8]) -> Option<Place> {
+        self.call("send", || self.directory.target_in(format, target, message))?
+    }
+
     /// Returns the type with a name, or else the one that the table gives the agent.
     fn kind(self, name: &str) -> &'a AgentType {
         self.directory.kind(name).unwrap_or(&self.agent.kind)
@@ -114,6 +121,9 @@ pub(crate) struct State {
     /// How many messages wait for others.
     pub(crate) waiting: usize,
     pub(crate) backlog: Backlog,
+    /// `None` until a leader has logged them, which needs [`Format::V1`].
+    pub(crate) bounds: Option<Bounds>,
+    pub(crate) mailboxes: Mailboxes,
     pub(crate) audit: Audit,
 }
 
@@ -168,6 +178,10 @@ pub(crate) struct Effects {
     pub(crate) outputs: Vec<Output>,
     /// Every message that took effect, and what it caused, for checkers.
     pub(crate) observed: Option<Vec<Observed>>,
+    /// The replies that the value has caused.
+    pub(crate) replied: ReplySizes,
+    /// Whether the leader wants the states after this value to be compared.
+    pub(crate) compares_state: bool,
     /// Whether the value may be applied again, by another replica or after a restart.
     pub(crate) is_replayable: bool,
     /// See [`Supervisor::accepts_replay`](crate::Supervisor::accepts_replay).
@@ -391,7 +405,7 @@ impl State {
                     }
                 }
                 Entry::Part(part) => {
-                    let arrived = scope.require("restore", || self.take(scope, &part, effects))?;
+                    let arrived = self.take(scope, &part, effects)?;
                     let news = arrived.map(|it| (part.from, (part.bucket, part.count), it));
                     effects.arrived.extend(news);
                 }
@@ -404,12 +418,15 @@ impl State {
                 }
                 Entry::Probe(_) => self.finish_rehash(effects),
                 Entry::Gave(bucket, count) => self.gave(bucket, count),
+                Entry::Bounds(bounds) => self.bounds = Some(bounds),
+                Entry::CompareStates => effects.request_comparison(),
             }
         }
+        self.drain_mailboxes(scope, effects)?;
         self.free_expired_locks();
         self.continue_rehash(scope, effects);
         if may_give && !self.rehash.is_migrating() {
-            scope.require("snapshot", || self.give(scope, effects))?;
+            self.give(scope, effects)?;
         }
         self.close_batch(scope, slot, effects);
         Ok(true)
@@ -432,27 +449,6 @@ impl State {
         for bucket in self.buckets.values_mut().filter(|_| upgrades) {
             let upgraded = scope.require("upgrade", || kind.upgrade(&*bucket.agent))?;
             bucket.agent = upgraded.ok_or_else(missing)?.into();
-        }
-        Ok(())
-    }
-
-    /// Hands over the timers that are due. Those that are set meanwhile wait for the next value.
-    fn fire_timers(&mut self, scope: Scope<'_>, effects: &mut Effects) -> Result<(), Stop> {
-        if self.next_timer().is_none_or(|at| at > self.now) {
-            return Ok(());
-        }
-        let later = self.timers.split_off(&(self.now + 1, 0));
-        for (bucket, message) in core::mem::replace(&mut self.timers, later).into_values() {
-            let timer = Address::new(Origin::Timer);
-            self.backlog.timers -= timer_size(&message);
-            self.handle(
-                scope,
-                bucket,
-                Turn::TIMER,
-                Envelope::new(&timer, 0),
-                &message,
-                effects,
-            )?;
         }
         Ok(())
     }
@@ -482,23 +478,16 @@ impl State {
         if from.is_agent() {
             effects.took.insert((id, from, known.epoch));
         }
-        loop {
-            // A run that is sent again may begin earlier.
-            if letter.at > before && !self.intercept(scope, &letter, effects)? {
-                let envelope = Envelope {
-                    wants_mail: letter.wants_mail,
-                    ..Envelope::new(&letter.sender, known.epoch)
-                };
-                self.handle(scope, id, letter.port, envelope, letter.body, effects)?;
-            }
+        // A run that is sent again may begin earlier.
+        while letter.at <= before {
             if letter.advance().is_none() {
-                self.note_expiry(id);
                 return Ok(());
             }
         }
+        self.deliver(scope, letter, effects)
     }
 
-    /// Adds a message to a bucket's outbox.
+    /// Adds a message to a bucket's outbox. The backlog must count it already.
     fn enqueue(&mut self, from: u16, to: Party, mail: Mail) {
         let Some(bucket) = self.buckets.get_mut(&from) else {
             return;
@@ -506,7 +495,6 @@ impl State {
         let stream = bucket.outbox.entry(to).or_default();
         stream.last.epoch = bucket.epoch;
         stream.last.number += 1;
-        self.backlog.outboxes += mail_size(&mail);
         stream.waiting.push_back(mail);
         self.waiting += 1;
     }
@@ -522,7 +510,7 @@ impl State {
             let count = (at.number + 1).saturating_sub(first) as usize;
             let count = count.min(stream.waiting.len());
             for mail in stream.waiting.drain(..count) {
-                self.backlog.outboxes -= mail_size(&mail);
+                self.backlog.remove(to, &mail);
             }
             self.waiting -= count;
         }
@@ -554,23 +542,32 @@ impl State {
             self.format.write(&mut writer.frame);
             self.audit.write(&mut writer.frame);
             self.rehash.write(&mut writer.frame);
+            writer
+                .frame
+                .list(&self.bounds, |out, bounds| bounds.write(out));
+            self.mailboxes.write(&mut writer.frame);
         }
         writer
     }
 
-    /// Begins to read the state that is all of the end of a snapshot.
-    pub(crate) fn reader(scope: Scope<'_>, mut end: &[u8]) -> Option<Reader> {
-        let (from, mut agents) = (&mut end, VecDeque::new());
-        let mut state = Self {
+    /// Reads the start of a snapshot's state, which needs none of the agent's code.
+    pub(crate) fn read_header(from: &mut &[u8]) -> Option<Self> {
+        Some(Self {
             now: from.number()?,
             epoch: from.number()?,
             timers_set: from.number()?,
             ordered_at: from.number()?,
             settings: Arc::new(Settings::read(from)?),
             orders: Orders::read(from)?,
-            moves: Moves::read(from)?,
             ..Self::default()
-        };
+        })
+    }
+
+    /// Begins to read the state that is all of the end of a snapshot.
+    pub(crate) fn reader(scope: Scope<'_>, mut end: &[u8]) -> Option<Reader> {
+        let (from, mut agents) = (&mut end, VecDeque::new());
+        let mut state = Self::read_header(from)?;
+        state.moves = Moves::read(from)?;
         for _ in 0..from.number()? {
             let key = (from.number()?, from.number()?);
             let message = (from.small()?, from.bytes()?.to_vec());
@@ -588,8 +585,10 @@ impl State {
             state.format = Format::read(from)?;
             state.audit = Audit::read(from)?;
             state.rehash = Rehash::read(from)?;
+            state.bounds = from.list(Bounds::read)?.pop();
+            state.mailboxes = Mailboxes::read(from)?;
         }
-        state.recount_backlog();
+        state.count_backlog();
         from.is_empty().then(|| Reader::new(state, agents))
     }
 }

@@ -8,6 +8,7 @@ use core::panic::RefUnwindSafe;
 /// [`AgentType::supervised`](crate::AgentType::supervised).
 pub trait Supervisor: Sync + RefUnwindSafe {
     /// Runs `code`, which calls `function` of the agent named `agent`. Returns `false` if it panicked.
+    /// Calls can nest: a receiver's `key` runs within its sender's `send`.
     fn call(&self, agent: &str, function: &'static str, code: &mut dyn FnMut()) -> bool;
 
     /// Returns whether this server must keep the agent's data without running its handler.

@@ -7,6 +7,7 @@
 use crate::agent::{Address, Origin, Output, Place};
 use crate::codec::{Read, Write};
 use crate::event::AgentsEvent;
+use crate::format::Format;
 use crate::keys::hash;
 use crate::settings::Settings;
 use crate::state::{Observed, Scope, place};
@@ -97,7 +98,8 @@ pub(crate) fn marks(
             Output::Answer(..) => {}
             Output::Send(route, body) => {
                 let targets = settings.routes.get(&**route).into_iter().flatten();
-                let places = targets.filter_map(|it| scope.directory.target(it, body));
+                let places =
+                    targets.filter_map(|target| scope.receiver(Format::LATEST, target, body));
                 marks.extend(places.map(|to| mark(own, to, body)));
             }
             Output::Wake(_, body) => marks.push(mark(own, own, body)),

@@ -51,6 +51,8 @@ impl<const BUILD: u8> Agent for Wallet<BUILD> {
             "pass" => turn.send("out", rest),
             "typo" => turn.send("uot", rest),
             "wake" => turn.wake(Duration::from_millis(20_000), format!("ok {rest}")),
+            "timer" => turn.wake(Duration::from_millis(20_000), format!("ok {:050000}", 0)),
+            "send" => turn.send("out", format!("put key {:050000}", 0)),
             "panic" => panic!("as requested"),
             "ok" => return,
             _ => {
@@ -168,6 +170,8 @@ impl World for Program {
 #[derive(Default)]
 struct Seen {
     replies: String,
+    /// What the clients of [`Grid::load`] have read.
+    load_replies: String,
     log: String,
     up: BTreeSet<Host>,
 }
@@ -178,8 +182,13 @@ impl Observer<Server> for Seen {
         _: &Context<'_, Server>,
         event: &Event<'_, NodeEvent<AgentsEvent>>,
     ) -> Result<(), Violation> {
-        if let Event::ClientReceived { bytes, .. } = event {
-            self.replies += &String::from_utf8_lossy(bytes);
+        if let Event::ClientReceived { client, bytes, .. } = event {
+            let replies = if client.number == 0 {
+                &mut self.replies
+            } else {
+                &mut self.load_replies
+            };
+            *replies += &String::from_utf8_lossy(bytes);
         } else if let Event::Emitted {
             event: NodeEvent::Protocol(event),
             who,
@@ -238,11 +247,15 @@ impl Grid<'_> {
         assert_eq!(self.engine.violation(), None);
     }
 
-    fn start(&mut self, hosts: &[u16], own: &[AgentType]) {
+    fn spawn(&mut self, hosts: &[u16], own: &[AgentType]) {
         self.program.0.lock().unwrap().types = [&types(), own].concat();
         for &host in hosts {
             self.engine.apply(&Change::Start(Host(host)));
         }
+    }
+
+    fn start(&mut self, hosts: &[u16], own: &[AgentType]) {
+        self.spawn(hosts, own);
         self.wait(3_000);
     }
 
@@ -283,6 +296,20 @@ impl Grid<'_> {
         self.engine.observer().replies.trim_end().to_owned()
     }
 
+    /// Sends a request every 5 ms for some time, without waiting for replies.
+    fn load(&mut self, host: u16, request: &str, millis: u64) {
+        let client = Client {
+            host: Host(host),
+            number: 1,
+        };
+        self.engine.apply(&Change::Open(client, MASTERS));
+        for _ in 0..millis / 5 {
+            self.engine
+                .apply(&Change::Say(client, format!("{request}\n").into_bytes()));
+            self.wait(5);
+        }
+    }
+
     fn pay(&mut self) {
         assert_eq!(
             [self.ask(0, "pay 400"), self.ask(0, "pay 30")],
@@ -308,8 +335,12 @@ impl Grid<'_> {
     }
 
     fn upgrade(&mut self) {
+        self.apply(|wanted| wanted.agents[0].kind = "next".into());
+    }
+
+    fn apply(&mut self, change: impl FnOnce(&mut Composition)) {
         let mut wanted = self.program.0.lock().unwrap().clone();
-        wanted.agents[0].kind = "next".into();
+        change(&mut wanted);
         assert!(
             self.ask(0, &(wanted.to_orders() + "@grid apply"))
                 .starts_with("applied")
@@ -403,6 +434,47 @@ fn a_deploy_under_load_keeps_servers_ready_and_answering() {
                 );
             });
         }
+    }
+}
+
+#[test]
+fn a_deploy_goes_on_although_every_request_diverges() {
+    for settings in ["voters=3", "voters=3 by=chain"] {
+        for order in [[0, 1, 2], [2, 1, 0], [1, 0, 2]] {
+            with_grid(settings, STORE, |grid| {
+                for deployed in order {
+                    let other = (deployed + 1) % 3;
+                    grid.engine.apply(&Change::Stop(Host(deployed)));
+                    grid.load(other, "pay 1", 1_500);
+                    assert_eq!((grid.up(), grid.ask(other, "pay 1")), (2, "ok".into()));
+                    grid.spawn(&[deployed], &[build::<SILENT_FEE>()]);
+                    grid.load(other, "pay 1", 3_000);
+                    for host in SERVERS {
+                        let status = grid.ask(host, "status");
+                        assert!(!status.contains("unready"), "{status}");
+                    }
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn a_silent_change_to_a_large_state_is_noticed_after_a_crash() {
+    for padding in [100_000, 3_000_000] {
+        with_grid("voters=3", STORE, |grid| {
+            grid.ask(0, &format!("pad {padding}"));
+            grid.pay();
+            grid.wait(4_000);
+            grid.restart(&SERVERS, kill, &[build::<SILENT_FEE>()]);
+            assert_eq!(grid.up(), 0);
+            grid.start(&SERVERS, &[build::<FIRST>()]);
+            for host in SERVERS {
+                grid.restart(&[host], kill, &[build::<SILENT_FEE>()]);
+                grid.wait(5_000);
+            }
+            grid.assert_the_past_stands();
+        });
     }
 }
 
@@ -513,6 +585,32 @@ fn the_old_type_can_be_dropped_after_an_upgrade() {
 }
 
 #[test]
+fn a_server_that_lagged_behind_an_upgrade_needs_no_old_type() {
+    for has_checkpoint in [false, true] {
+        with_grid("voters=3", STORE, |grid| {
+            let good = AgentType::upgrading::<Wallet<FIRST>, Wallet<HIGHER_LIMIT>>("next");
+            grid.pay();
+            let stop = if has_checkpoint { Change::Stop } else { kill };
+            grid.restart(&SERVERS, stop, &[build::<FIRST>(), good]);
+            // This server follows the table, but its replica keeps the old type.
+            grid.restart(
+                &[2],
+                stop,
+                &[build::<FIRST>(), good].map(|kind| kind.supervised(&Operator::Suspends)),
+            );
+            grid.upgrade();
+            grid.restart(
+                &SERVERS,
+                kill,
+                &[AgentType::of::<Wallet<HIGHER_LIMIT>>("next")],
+            );
+            assert_eq!(grid.up(), 3);
+            grid.assert_the_past_stands();
+        });
+    }
+}
+
+#[test]
 fn a_panic_in_an_upgrade_waits_for_a_corrected_program() {
     with_grid("voters=3", STORE, |grid| {
         let bad = AgentType::upgrading::<Wallet<FIRST>, Wallet<BAD_UPGRADE>>("next");
@@ -594,4 +692,56 @@ fn full_outboxes_and_timers_refuse_clients_until_they_drain() {
             assert_eq!(grid.ask(0, &message), "ok");
         });
     }
+}
+
+#[test]
+fn a_burst_of_small_requests_overshoots_no_bound() {
+    for (request, room) in [("send", 11), ("timer", 21)] {
+        for host in [0, 1] {
+            with_grid("servers=0", "type=kv servers=2", |grid| {
+                grid.engine.apply(&kill(Host(2)));
+                grid.load(host, &[request; 100].join("\n"), 5);
+                grid.wait(1_000);
+                let replies = grid.engine.observer().load_replies.clone();
+                let replies = Vec::from_iter(replies.lines());
+                assert_eq!(replies.len(), 100);
+                assert_eq!(replies[..room], vec!["ok"; room]);
+                for reply in &replies[room..] {
+                    assert!(reply.starts_with("error wallet is full"), "{reply}");
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn messages_to_a_full_agent_wait_across_restarts_and_splits() {
+    for shards in [1, 8] {
+        with_grid("voters=3", "type=wallet voters=3 shards=1", |grid| {
+            grid.load(0, &["pass timer\npass pay 1"; 60].join("\n"), 5);
+            grid.wait(1_000);
+            // 41 timers are the first to exceed twice the bound.
+            let timers = format!("it has {} bytes of timers", 41 * (50_003 + 64));
+            assert!(grid.ask(0, "agent other\npaid").ends_with(&timers));
+            grid.restart(&SERVERS, Change::Stop, &[build::<FIRST>()]);
+            grid.apply(|wanted| wanted.agents[1].shards = Some(shards));
+            grid.wait(45_000);
+            assert_eq!(grid.ask(0, "agent other\npaid"), "60");
+        });
+    }
+}
+
+#[test]
+fn a_grid_on_new_disks_reuses_no_id() {
+    with_grid("voters=3", STORE, |grid| {
+        let lease = grid.ask(0, "agent other\nlease 60000");
+        grid.restart(
+            &SERVERS,
+            |host| Change::Disk(host, DiskFault::Lose),
+            &[build::<FIRST>()],
+        );
+        assert_ne!(grid.ask(0, "agent other\nlease 60000"), lease);
+        let renewal = lease.replace("lease", "agent other\nrenew");
+        assert!(grid.ask(0, &renewal).starts_with("error no lease"));
+    });
 }

@@ -103,7 +103,7 @@ impl Pipeline {
         self.ready > 0
     }
 
-    /// Adds a request with a message of `length` bytes.
+    /// Adds a request that counts as at least `length` bytes.
     pub(super) fn push(&mut self, request: u64, length: usize) {
         let size = length.max(self.expected_size);
         self.bytes += size;

@@ -20,7 +20,8 @@ const PART: usize = 16;
 /// - The same messages and timers always have the same effects, and its snapshots contain everything.
 /// - Its [`key`](Agent::key) tells what a message concerns, and only messages that
 ///   [change](Agent::changes) something do. Neither function panics on a truncated message.
-/// - It sends only by its [routes](Agent::ROUTES), and gives a request at most one reply.
+/// - It sends only by its [routes](Agent::ROUTES), reads only its [attributes](Agent::ATTRIBUTES), and gives
+///   a request at most one reply.
 /// - It does not refuse every message with an `error`, which would leave nothing to check.
 ///
 /// Then the messages that it has sent are answered with an error, as when their receiver panics. Other
@@ -39,7 +40,10 @@ pub fn check<A: Agent>(messages: u64) {
         (state >> 11) % limit
     };
     let mut checker = Checker::<A> {
-        original: Alone::default(),
+        original: Alone {
+            checks_attributes: true,
+            ..Alone::default()
+        },
         restored: Alone::default(),
         shards: Some(BTreeMap::new()),
         has_accepted: false,

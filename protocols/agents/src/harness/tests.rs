@@ -24,6 +24,7 @@ impl<const FAULT: u8> Agent for Faulty<FAULT> {
             4 => turn.reply(format!("{:p}", &raw const self.1)),
             5 => turn.wake(Duration::from_millis(5), format!("{:p}", &raw const self.1)),
             6 => turn.send("nowhere", message),
+            8 => turn.reply(turn.attribute("limit").unwrap_or("none").to_string()),
             _ => turn.reply(format!("{sum}")),
         }
     }
@@ -99,6 +100,12 @@ fn timer_that_depends_on_the_process_is_found() {
 #[should_panic(expected = "route \"nowhere\", which is not among its ROUTES []")]
 fn unknown_route_is_found() {
     check::<Faulty<6>>(1);
+}
+
+#[test]
+#[should_panic(expected = "attribute \"limit\", which is not among its ATTRIBUTES []")]
+fn undeclared_attribute_is_found() {
+    check::<Faulty<8>>(1);
 }
 
 #[test]

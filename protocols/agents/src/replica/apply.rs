@@ -47,6 +47,9 @@ impl Replica {
             Ok(false) => {}
             Err(reason) => self.stop(here, slot, reason, wishes),
         }
+        if effects.ran_user_code {
+            self.compare_states(here, slot, &effects, wishes);
+        }
         if effects.ran_user_code || is_unaudited {
             self.user_code_end = slot + 1;
         }

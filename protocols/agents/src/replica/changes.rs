@@ -121,7 +121,8 @@ impl Replica {
         // The head proposes orders of this version after everything that earlier members may have decided.
         self.state.has_begun()
             && self.state.orders.version >= here.scope.group.version
-            && self.has_absorbed_orders()
+            // Under load a changed handler diverges again at once. Its replica still stores every value.
+            && (self.has_absorbed_orders() || self.awaits_deploy(here.scope.group))
     }
 
     /// Returns whether nothing depends any more on what preceded its orders: those clients are answered, and

@@ -83,6 +83,7 @@ fn payload(mail: &Mail) -> usize {
     match mail {
         Mail::Message(.., body) | Mail::Answer(.., Some(body)) => body.len(),
         Mail::Answer(.., None) | Mail::OneWay { .. } => 0,
+        Mail::Full { reason, .. } => reason.len(),
     }
 }
 

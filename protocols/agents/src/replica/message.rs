@@ -18,7 +18,7 @@ pub(crate) enum ToReplica {
     },
     /// The sender has stopped, so it can repair nobody.
     Stopped,
-    /// The sender was repaired.
+    /// The sender was repaired or is about to exit, so a stopped replica should ask it now.
     Resumed,
 }
 

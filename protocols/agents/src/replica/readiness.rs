@@ -68,7 +68,7 @@ impl Replica {
 
     /// Returns why this replica could not replace another one.
     pub(crate) fn lacks(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
-        let has_diverged = self.stops.was_repaired && self.has_diverged(scope.group);
+        let has_diverged = self.awaits_deploy(scope.group);
         if self.stopped().is_some() && !has_diverged {
             return Some(super::STOPPED);
         }

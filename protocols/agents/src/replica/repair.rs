@@ -6,7 +6,7 @@
 //! During a deploy, a changed handler diverges again after each repair for as long as the other program
 //! leads. So repairs back off, and the server relays the leader's replies meanwhile.
 
-use super::{Here, Replica, ToReplica, Wishes, send};
+use super::{Here, Log, Replica, ToReplica, Wishes, send};
 use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::letter::RESEND;
@@ -30,7 +30,7 @@ pub(super) struct Stops {
     /// The replicas that have said that they are stopped.
     peers: BTreeSet<u32>,
     /// Whether this program has shown that it can go on from a peer's snapshot.
-    pub(super) was_repaired: bool,
+    was_repaired: bool,
     /// The leader at the latest repair, and the repairs under it.
     backoff: Option<(u32, Attempt)>,
 }
@@ -150,9 +150,12 @@ impl Replica {
         }
         let is_arriving = self.snapshots.is_arriving();
         repair.is_replay &= !is_arriving;
-        let backs_off = self.stops.backoff.is_some_and(|(leader, repairs)| {
-            self.leader() == Some(leader) && !repairs.is_late(here.now, BACKOFF)
-        });
+        // The table may wait for this replica to have the group's latest orders.
+        let has_orders = self.state.orders.version >= here.scope.group.version;
+        let backs_off = has_orders
+            && self.stops.backoff.is_some_and(|(leader, repairs)| {
+                self.leader() == Some(leader) && !repairs.is_late(here.now, BACKOFF)
+            });
         if is_arriving {
             if repair.begin_request(here.now) {
                 self.fetch_more(here, wishes);
@@ -184,8 +187,37 @@ impl Replica {
         }
     }
 
-    pub(super) fn handle_stopped(&mut self, peer: u32) {
+    pub(super) fn handle_stopped(&mut self, here: Here<'_>, peer: u32) {
         self.stops.peers.insert(peer);
+        self.give_up_on(here, peer);
+    }
+
+    /// Returns whom to ask for the slots from `first` on instead of a stopped peer, which has no snapshot to give.
+    pub(super) fn substitute_for(&self, peer: u32, first: u64) -> Option<u32> {
+        let (Log::Decided(consensus), stopped) = (&self.log, &self.stops.peers) else {
+            return None;
+        };
+        let mut peers = consensus.group().up();
+        let running =
+            peers.find(|(seat, other)| !stopped.contains(seat) && other.status.frontier > first);
+        running
+            .map(|(seat, _)| seat)
+            .filter(|_| stopped.contains(&peer))
+    }
+
+    /// Returns whether it has diverged, but could go on from a peer's snapshot if the leader ran the same program.
+    pub(super) fn awaits_deploy(&self, group: &Group) -> bool {
+        self.stops.was_repaired && self.has_diverged(group)
+    }
+
+    /// Ends the backoff of stopped peers. Called by a leader that is about to exit and decides nothing more.
+    pub(super) fn offer_repairs(&self, here: Here<'_>, wishes: &mut Wishes) {
+        for peer in self
+            .peers_up(here.scope.group)
+            .filter(|peer| self.stops.peers.contains(peer))
+        {
+            send(here, peer, &ToReplica::Resumed, wishes);
+        }
     }
 
     /// Called when a peer was repaired, or a session with it begins: it may run another program now.
@@ -193,7 +225,8 @@ impl Replica {
         self.stops.peers.remove(&peer);
         self.stops.backoff.take_if(|(leader, _)| *leader == peer);
         if let Some(repair) = &mut self.repair {
-            (repair.request, repair.announced_at) = (None, None);
+            repair.request.take_if(|_| !self.snapshots.is_arriving());
+            repair.announced_at = None;
         }
     }
 

@@ -5,7 +5,7 @@ use super::{Here, Log, Replica, ToReplica, ToStore, Wishes, encode, send};
 use crate::codec::{PIECE, Read, Write};
 use crate::consensus_codec::members;
 use crate::event::AgentsEvent;
-use crate::state::{Reader, SNAPSHOT_PANICKED, State, Writer};
+use crate::state::{Reader, SNAPSHOT_PANICKED, State, Stop, Writer};
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -58,13 +58,21 @@ struct Restoring {
 
 impl Restoring {
     fn begin(here: Here<'_>, mut snapshot: &[u8]) -> Option<Self> {
-        let from = &mut snapshot;
+        let (next, memberships) = read_position(here, &mut snapshot)?;
         Some(Self {
-            next: from.number()?,
-            memberships: Memberships::read(&mut from.text()?.as_bytes(), &here.founders())?,
-            state: State::reader(here.scope, from)?,
+            next,
+            memberships,
+            state: State::reader(here.scope, snapshot)?,
         })
     }
+}
+
+/// Reads the start of a snapshot: the slot below which it covers everything, and the voters there.
+fn read_position(here: Here<'_>, from: &mut &[u8]) -> Option<(u64, Memberships)> {
+    Some((
+        from.number()?,
+        Memberships::read(&mut from.text()?.as_bytes(), &here.founders())?,
+    ))
 }
 
 impl Snapshots {
@@ -162,25 +170,57 @@ impl Replica {
         self.state.writer(head)
     }
 
-    /// Goes on with a snapshot, unless it is invalid.
-    pub(super) fn restore(&mut self, here: Here<'_>, snapshot: &[u8]) -> Option<()> {
-        self.finish(here, Restoring::begin(here, snapshot)?, snapshot)
+    /// Goes on with a stored checkpoint. Returns whether that is valid.
+    pub(super) fn restore(
+        &mut self,
+        here: Here<'_>,
+        snapshot: &[u8],
+        wishes: &mut Wishes,
+    ) -> Result<bool, Stop> {
+        let from = &mut &*snapshot;
+        let Some(((next, memberships), header)) =
+            read_position(here, from).zip(State::read_header(from))
+        else {
+            return Ok(false);
+        };
+        let name = Arc::clone(&header.settings.kind);
+        if header.has_begun() && here.scope.directory.kind(&name).is_none() {
+            // An upgrade is done once a majority has stored it, and any of those can repair this replica.
+            self.skip_to(here, next, memberships);
+            self.recovered_end = next;
+            self.stop(here, 0, Stop::MissingType { name }, wishes);
+            return Ok(true);
+        }
+        let Some(restoring) = here
+            .scope
+            .require("default", || Restoring::begin(here, snapshot))?
+        else {
+            return Ok(false);
+        };
+        here.scope.require("restore", || {
+            self.finish(here, restoring, snapshot).is_some()
+        })
     }
 
     fn finish(&mut self, here: Here<'_>, restoring: Restoring, snapshot: &[u8]) -> Option<()> {
         self.state = restoring.state.finish(snapshot)?;
-        (self.next, self.size) = (restoring.next, snapshot.len() as u64);
-        self.checkpointed = self.next;
+        self.size = snapshot.len() as u64;
         self.proposals.clock.set(here.now, self.state.now);
-        // The members of a chain may have changed since it began to be read.
+        self.skip_to(here, restoring.next, restoring.memberships);
+        Some(())
+    }
+
+    /// Continues the log at the slot of a snapshot.
+    fn skip_to(&mut self, here: Here<'_>, next: u64, memberships: Memberships) {
+        (self.next, self.checkpointed) = (next, next);
+        // The members of a chain may have changed since the snapshot began to be read.
         let memberships = match here.chain {
             Some(_) => Memberships::new(here.founders()),
-            None => restoring.memberships,
+            None => memberships,
         };
         if let Some(consensus) = self.consensus() {
-            consensus.restore(here.now, restoring.next, memberships);
+            consensus.restore(here.now, next, memberships);
         }
-        Some(())
     }
 
     /// Begins to store everything that is needed so that all earlier records may be discarded.
@@ -273,6 +313,7 @@ impl Replica {
         let end = match whole.received {
             None => {
                 (self.size, self.checkpointed) = (length as u64, whole.slot);
+                self.resume_comparisons(here.now, length);
                 ToStore::End(length)
             }
             Some(received) => match self.install(here, received, bytes, wishes) {
@@ -339,6 +380,19 @@ impl Replica {
             if self.stopped().is_some() && self.consensus().is_some_and(|log| !log.is_behind()) {
                 self.fetch_more(here, wishes);
             }
+        } else if !self.snapshots.is_arriving() {
+            self.end_answer(here);
+        }
+    }
+
+    /// Stops waiting for a snapshot from a peer that has stopped, and so sends none.
+    pub(super) fn give_up_on(&mut self, here: Here<'_>, peer: u32) {
+        self.snapshots
+            .receives
+            .take_if(|receiving| receiving.from == peer);
+        if !self.snapshots.is_arriving() {
+            self.snapshots.unanswered.get_or_insert(peer);
+            self.end_answer(here);
         }
     }
 
@@ -360,10 +414,11 @@ impl Replica {
             snapshots.unanswered = Some(to).filter(|to| *to != it.from);
             self.fetch_more(here, wishes);
         } else {
-            snapshots.unanswered = None;
+            let substitute = self.substitute_for(to, first);
+            self.snapshots.unanswered = substitute.map(|_| to);
             send(
                 here,
-                to,
+                substitute.unwrap_or(to),
                 &ToReplica::Consensus(Message::Learn(first)),
                 wishes,
             );

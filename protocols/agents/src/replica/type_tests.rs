@@ -107,7 +107,11 @@ fn here(directory: &Directory, group: usize, now: Instant, format: Format) -> He
         generation: 0,
         kept: 1 << 18,
         window: 1 << 18,
-        high_water: 1 << 20,
+        bounds: crate::state::Bounds {
+            high_water: 1 << 20,
+            replies: 1 << 20,
+            request_timeout: Duration::from_millis(32_000),
+        },
         piece: usize::MAX,
         chain: None,
     }
@@ -180,7 +184,7 @@ impl Grid {
     }
 
     fn lose_state(&mut self) {
-        self.now = self.now + TICK;
+        self.now = self.now + Duration::from_millis(1_000);
         for group in 0..self.replicas.len() {
             self.with(group, |replica, here, _| {
                 *replica = Replica::new(here, false, TICK)

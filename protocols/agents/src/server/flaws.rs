@@ -220,6 +220,8 @@ impl Flawed {
                     | Entry::Gave(..)
                     | Entry::Format(_)
                     | Entry::Probe(_)
+                    | Entry::Bounds(_)
+                    | Entry::CompareStates
                     | Entry::Confirmation(_) => {
                         return None;
                     }

@@ -118,10 +118,7 @@ impl Agents {
         } else if let Some(reason) = replica.stopped() {
             stopped(reason)
         } else if replica.pressure >= Backpressure::Clients {
-            Err((
-                ErrorCode::Full,
-                format!("{name} is full: {}", replica.describe_backlog()),
-            ))
+            Err((ErrorCode::Full, replica.state.backlog.refusal(name)))
         } else {
             Ok(place)
         }

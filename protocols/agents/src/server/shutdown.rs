@@ -69,8 +69,15 @@ impl Agents {
             .filter(|(_, replica)| replica.leader().is_none())
             .peekable();
         shutdown.has_successors = leaderless.peek().is_none();
-        let repairs_successor = leaderless
-            .any(|(group, replica)| replica.has_stopped_peer(self.directory.group(group)));
+        // The head of a chain can't retire: the table replaces it once it is gone.
+        let saving = shutdown
+            .saving
+            .iter()
+            .filter_map(|owner| self.replica_of(*owner));
+        let repairs_successor = waited < timeout
+            && leaderless
+                .chain(saving.filter(|(_, replica)| replica.leads()))
+                .any(|(group, replica)| replica.has_stopped_peer(self.directory.group(group)));
         let is_writing = self.is_busy()
             || !shutdown.unsaved.is_empty()
             || shutdown
@@ -83,9 +90,8 @@ impl Agents {
             || shutdown
                 .saved_at
                 .is_some_and(|end| end <= self.journal.durable);
-        shutdown.is_prolonged =
-            !is_saved && cx.storing_time() < timeout || repairs_successor && waited < timeout;
-        if is_saved && shutdown.has_successors && !self.gateway.is_waiting() {
+        shutdown.is_prolonged = !is_saved && cx.storing_time() < timeout || repairs_successor;
+        if is_saved && shutdown.has_successors && !repairs_successor && !self.gateway.is_waiting() {
             cx.shut_down();
         } else {
             self.ticks_at.get_or_insert(cx.now() + TICK);

@@ -362,6 +362,24 @@ fn large_answers_break_no_link_and_delay_no_other_agent() {
 }
 
 #[test]
+fn large_replies_after_small_ones_are_computed_as_the_link_carries_them() {
+    let mut grid = Grid::with_puppet();
+    let client = grid.connect(0, &"echo small\n".repeat(500));
+    assert_eq!(grid.read(client, 2_000).len(), 500);
+    grid.say(client, &"bytes 10000\n".repeat(300));
+    for _ in 0..100 {
+        let read = grid.read(client, 100).len() as u64;
+        let replicas = grid.nodes[&1].protocol().replicas.iter().flatten();
+        let handled: u64 = replicas.map(|replica| replica.state.handled()).sum();
+        assert!(
+            (handled - read) * 10_000 < LAG as u64,
+            "{handled} handled, {read} read"
+        );
+    }
+    assert_eq!(grid.read(client, 0)[500..], vec!["x".repeat(10_000); 300]);
+}
+
+#[test]
 fn messages_between_agents_break_no_link() {
     let mut source = spec("source", "puppet", &[0]);
     source.routes.insert("out".into(), vec!["sink".into()]);

@@ -2,7 +2,7 @@
 
 use super::{Agents, Cx, TICK};
 use crate::event::AgentsEvent;
-use crate::gateway::Outlook;
+use crate::gateway::{Outlook, WITH_LEADER};
 use crate::letter::Party;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -25,6 +25,10 @@ const NO_ANSWER: &str = "a client's request was handled but not answered, and he
     connection of their own";
 
 impl Agents {
+    pub(super) fn longest_request_timeout(&self) -> Duration {
+        self.times.patience(TIMEOUT).times(WITH_LEADER)
+    }
+
     /// Repeats the requests that are late, and fails those whose time is up.
     pub(super) fn tick_requests(&mut self, cx: &mut Cx<'_>) {
         self.gateway.relays.expire(cx.now());

@@ -162,7 +162,7 @@ impl Agents {
                 Some(found) => {
                     let records: Vec<_> =
                         found.records.iter().map(|(_, record)| &**record).collect();
-                    replica.recover(here, &found.snapshot, &records)
+                    replica.recover(here, &found.snapshot, &records, &mut self.wishes)
                 }
                 None => Ok(true),
             };

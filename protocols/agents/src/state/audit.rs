@@ -8,10 +8,9 @@
 //! too. A replica that computed something else, now or in a later replay, stops instead of releasing it.
 
 use super::{Effects, Scope, State, Stop};
-use crate::agent::AnyAgent;
 use crate::codec::{Read, Write};
 use crate::format::Format;
-use crate::letter::{Confirmation, Mail, Party, StateChecksum};
+use crate::letter::{Confirmation, Entry, Mail, Party, StateChecksum};
 use crate::reply::Reply;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -26,6 +25,8 @@ const EXPECTED_LOG: u8 = 16;
 const MAX_SKIPPED: u64 = 2 * ALPHA;
 /// The cost of visiting a bucket, as a number of bytes of state.
 const BUCKET_COST: usize = 16;
+const HASH_PANICKED: &str =
+    "its `Hash` panicked. It goes on, but its replicas can't compare their states";
 
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
@@ -65,8 +66,8 @@ impl Batch {
     pub(super) fn hold(&mut self, from: u16, to: Party, mail: Mail) {
         let mut bytes = Vec::new();
         to.write(&mut bytes);
-        // Whether an address is copied may depend on what a server logs.
-        if !matches!(mail, Mail::OneWay { .. } | Mail::Answer(.., None)) {
+        // Whether an address is copied may depend on what a server logs, and a refusal's wording on its release.
+        if matches!(mail, Mail::Message(..) | Mail::Answer(.., Some(_))) {
             mail.write(&mut bytes);
         }
         self.record(from.into(), &bytes);
@@ -74,7 +75,30 @@ impl Batch {
     }
 }
 
+impl Effects {
+    /// Makes the value need a confirmation, which can then carry a checksum of the state.
+    pub(super) fn request_comparison(&mut self) {
+        if let Some(batch) = &mut self.batch {
+            batch.record(0, &[]);
+            self.compares_state = true;
+        }
+    }
+}
+
 impl Audit {
+    /// Returns the last slot whose state a value confirms.
+    pub(crate) fn compared_slot(mut value: &[u8]) -> Option<u64> {
+        value.number()?;
+        let mut entries = value.strip_prefix(&[EXPECTED_LOG])?;
+        entries.checksum()?;
+        let mut last = None;
+        // Leaders put confirmations first.
+        while let Some(Entry::Confirmation(confirmation)) = Entry::read(&mut entries) {
+            last = confirmation.state.map(|_| confirmation.slot).or(last);
+        }
+        last
+    }
+
     /// Appends the checksum of the log that must precede a value.
     pub(crate) fn write_expected(log: u64, value: &mut Vec<u8>) {
         value.push(EXPECTED_LOG);
@@ -171,47 +195,56 @@ impl State {
             return;
         };
         batch.expected.slot = slot;
-        let applied = self.audit.bytes;
-        if self.audit.schedule.is_due(0, applied) {
-            let measured = scope.call("snapshot", || self.checksum());
-            if measured.is_none() {
-                effects.warn(super::SNAPSHOT_PANICKED);
-            }
-            let (size, checksum) = measured.flatten().unzip();
-            self.audit.schedule = Schedule {
-                size: size.unwrap_or(MAX_STATE + 1),
-                applied,
-            };
-            batch.expected.state = checksum;
-        }
         effects.ran_user_code = true;
         self.audit.unconfirmed.push_back(batch);
+        let applied = self.audit.bytes;
+        if self.audit.schedule.is_due(0, applied) {
+            let measured = self
+                .add_checksum(scope, MAX_STATE)
+                .map_err(|warning| effects.warn(warning));
+            self.audit.schedule = Schedule {
+                size: measured.ok().flatten().unwrap_or(MAX_STATE + 1),
+                applied,
+            };
+        }
     }
 
-    /// Returns the size and the checksum of the agent's state, unless it is too large to compare.
-    fn checksum(&self) -> Option<(usize, StateChecksum)> {
+    /// Gives the newest batch the checksum of the agent's state, and returns the size of that state in bytes.
+    /// Returns `None` instead if it exceeds `max_size`, and a warning if the agent panics.
+    pub(crate) fn add_checksum(
+        &mut self,
+        scope: Scope<'_>,
+        max_size: usize,
+    ) -> Result<Option<usize>, &'static str> {
         let (mut size, mut snapshot, mut hasher) = (0, 0, Checksum(0));
         let mut bytes = Vec::new();
         for bucket in self.buckets.values() {
-            let (agent, mut bookmark): (&dyn AnyAgent, _) = (&*bucket.agent, Vec::new());
+            let (agent, mut bookmark) = (&bucket.agent, Vec::new());
             bytes.clear();
-            while !agent.snapshot_part(&mut bookmark, MAX_STATE, &mut bytes)
-                && bytes.len() <= MAX_STATE
-            {}
+            let write = || {
+                while !agent.snapshot_part(&mut bookmark, max_size, &mut bytes)
+                    && bytes.len() <= max_size
+                {}
+            };
+            scope
+                .call("snapshot", write)
+                .ok_or(super::SNAPSHOT_PANICKED)?;
             size += bytes.len() + BUCKET_COST;
-            if size > MAX_STATE {
-                return None;
+            if size > max_size {
+                return Ok(None);
             }
             snapshot = add(snapshot, &bytes);
-            agent.hash_state(&mut hasher);
+            scope
+                .call("hash", || agent.hash_state(&mut hasher))
+                .ok_or(HASH_PANICKED)?;
         }
-        Some((
-            size,
-            StateChecksum {
+        if let Some(batch) = self.audit.unconfirmed.back_mut() {
+            batch.expected.state = Some(StateChecksum {
                 snapshot,
                 hash: hasher.finish(),
-            },
-        ))
+            });
+        }
+        Ok(Some(size))
     }
 
     /// Releases the oldest batch if the leader computed the same.

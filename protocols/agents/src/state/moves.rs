@@ -4,7 +4,8 @@
 //! the taker has decided all of it in its own. Every move of a bucket has a higher number than the one
 //! before, so one that is repeated changes nothing. Meanwhile senders keep their messages, as always.
 
-use super::{Bucket, Effects, Scope, State, Writer};
+use super::backlog::timer_size;
+use super::{Bucket, Effects, Scope, State, Stop, Writer};
 use crate::codec::{Read, Write};
 use crate::keys::{GroupId, hash};
 use crate::letter::Part;
@@ -144,19 +145,28 @@ impl State {
     }
 
     /// Gives away the next buckets that belong elsewhere, once the last ones have arrived.
-    pub(super) fn give(&mut self, scope: Scope<'_>, effects: &mut Effects) {
+    pub(super) fn give(&mut self, scope: Scope<'_>, effects: &mut Effects) -> Result<(), Stop> {
         if !self.moves.leaving.is_empty() {
-            return;
+            return Ok(());
         }
         let misplaced = self.orders.owners();
         let misplaced =
             misplaced.filter(|(id, owner)| *owner != scope.group.id && self.holds(scope, *id));
-        let (used, unused): (Vec<_>, Vec<_>) =
+        let (mut used, unused): (Vec<_>, Vec<_>) =
             misplaced.partition(|(id, _)| self.buckets.contains_key(id));
-        for (id, to) in used.into_iter().take(AT_ONCE).chain(unused) {
-            let bytes = self
-                .pack(id, effects)
-                .map_or_else(Vec::new, |it| it.to_bytes());
+        used.truncate(AT_ONCE);
+        if !used.is_empty() {
+            self.flush_mailboxes(
+                scope,
+                &Vec::from_iter(used.iter().map(|(id, _)| *id)),
+                effects,
+            )?;
+        }
+        for (id, to) in used.into_iter().chain(unused) {
+            let bytes = match self.pack(id, effects) {
+                Some(packed) => scope.require("snapshot", move || packed.to_bytes())?,
+                None => Vec::new(),
+            };
             let (version, sum) = (self.orders.version, hash(&bytes));
             let count = self.moves.count(id) + 1;
             self.moves.last.insert(id, (count, false));
@@ -170,6 +180,7 @@ impl State {
                 },
             );
         }
+        Ok(())
     }
 
     fn pack(&mut self, id: u16, effects: &mut Effects) -> Option<Packed> {
@@ -181,11 +192,14 @@ impl State {
         let mut timers = Vec::new();
         self.timers.retain(|(at, _), (of, message)| {
             if *of == id {
+                self.backlog.timers -= timer_size(message);
                 timers.push((at.saturating_sub(self.now), core::mem::take(message)));
             }
             *of != id
         });
-        self.recount_backlog();
+        for (to, mail) in bucket.outbox_entries() {
+            self.backlog.remove(to, mail);
+        }
         Some(Packed {
             kind: (*self.settings.kind).into(),
             now: self.now.wrapping_add(bucket.offset),
@@ -207,14 +221,14 @@ impl State {
         scope: Scope<'_>,
         part: &Part<'_>,
         effects: &mut Effects,
-    ) -> Option<u64> {
+    ) -> Result<Option<u64>, Stop> {
         let id = part.bucket;
         if self.moves.count(id) >= part.count {
-            return Some(ALL);
+            return Ok(Some(ALL));
         }
         // Neither the settings of a bucket nor its type may go back.
         if part.version > self.orders.version {
-            return None;
+            return Ok(None);
         }
         let (sum, bytes) = self.moves.arriving.entry(id).or_default();
         // Another replica of the giver may write the same state in another way.
@@ -225,18 +239,30 @@ impl State {
             bytes.extend_from_slice(part.bytes);
         }
         if (bytes.len() as u64) < part.length {
-            return Some(bytes.len() as u64);
+            return Ok(Some(bytes.len() as u64));
         }
-        let (_, bytes) = self.moves.arriving.remove(&id)?;
-        if !bytes.is_empty() && self.unpack(scope, id, &bytes).is_none() {
+        let bytes = core::mem::take(bytes);
+        self.moves.arriving.remove(&id);
+        // Replicas whose programs have the bucket's type go on with it, so this one can't go on without.
+        if let Some(name) = (&*bytes)
+            .text()
+            .filter(|name| scope.directory.kind(name).is_none())
+        {
+            return Err(Stop::MissingType { name: name.into() });
+        }
+        if !bytes.is_empty()
+            && scope
+                .require("restore", || self.unpack(scope, id, &bytes))?
+                .is_none()
+        {
             effects.unreadable = true;
-            return None;
+            return Ok(None);
         }
         // It may come back before this group has heard that it arrived there.
         self.moves.leaving.remove(&id);
         self.moves.last.insert(id, (part.count, true));
         effects.taken.push(id);
-        Some(ALL)
+        Ok(Some(ALL))
     }
 
     fn unpack(&mut self, scope: Scope<'_>, id: u16, bytes: &[u8]) -> Option<()> {
@@ -252,16 +278,19 @@ impl State {
         bucket.offset = now.wrapping_sub(self.now);
         for (left, message) in timers {
             self.timers_set += 1;
+            self.backlog.timers += timer_size(&message);
             self.timers.insert(
                 (self.now.saturating_add(left), self.timers_set),
                 (id, message),
             );
         }
         self.waiting += bucket.waiting();
+        for (to, mail) in bucket.outbox_entries() {
+            self.backlog.add(to, mail);
+        }
         self.buckets.insert(id, bucket);
         self.note_expiry(id);
         self.rehash_arrival(id);
-        self.recount_backlog();
         Some(())
     }
 }

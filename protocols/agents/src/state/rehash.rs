@@ -302,7 +302,7 @@ impl State {
             Mail::Message(_, route, body) if !route.is_empty() => {
                 scope.directory.agents[agent].respelled(body)
             }
-            Mail::Message(..) | Mail::Answer(..) | Mail::OneWay { .. } => None,
+            Mail::Message(..) | Mail::Answer(..) | Mail::OneWay { .. } | Mail::Full { .. } => None,
         };
         let Some(buckets) = respelled(mail).filter(|buckets| buckets.canonical == receiver.bucket)
         else {
@@ -390,7 +390,9 @@ impl State {
         body: Vec<u8>,
         effects: &mut Effects,
     ) {
-        self.enqueue(from, to, Mail::Message(port.into(), "".into(), body));
+        let mail = Mail::Message(port.into(), "".into(), body);
+        self.backlog.add(to, &mail);
+        self.enqueue(from, to, mail);
         effects.touched.insert((from, to));
     }
 }

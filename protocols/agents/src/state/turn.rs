@@ -81,6 +81,7 @@ impl State {
             sender: probed.as_ref().unwrap_or(sender),
             attributes: &self.settings.attributes,
             outputs: &mut effects.outputs,
+            declared: None,
             is_heard: effects.batch.is_some()
                 || steady.is_none_or(|(server, ..)| server == effects.server),
         };
@@ -122,6 +123,11 @@ impl State {
                 answer.is_some().into(),
                 answer.as_deref().unwrap_or_default(),
             );
+        }
+        if let Origin::Client { server, .. } = sender.0 {
+            effects
+                .replied
+                .add(server, answer.as_deref().unwrap_or_default());
         }
         let is_one_way = probed.is_some_and(|address| address.1.is_uncopied());
         match steady {
@@ -246,6 +252,34 @@ impl State {
         Some((answer, at))
     }
 
+    /// Tells a client that the group has no room for its request, which has no effect.
+    pub(super) fn refuse(
+        &mut self,
+        scope: Scope<'_>,
+        from: u16,
+        client: &Address,
+        effects: &mut Effects,
+    ) {
+        if let Origin::Client {
+            server,
+            incarnation,
+            request,
+        } = client.0
+        {
+            let reason = self.backlog.refusal(&scope.agent.name);
+            self.post(
+                from,
+                Party::Server(server),
+                Mail::Full {
+                    incarnation,
+                    request,
+                    reason,
+                },
+                effects,
+            );
+        }
+    }
+
     /// Sends an answer, and keeps it until it arrived.
     fn answer(&mut self, from: u16, to: &Address, text: Option<Vec<u8>>, effects: &mut Effects) {
         match &to.0 {
@@ -272,7 +306,7 @@ impl State {
             return effects.warn(format!("a message by the route {route:?} is dropped: the grid's file gives it the routes {known:?}"));
         };
         for target in targets {
-            if let Some(place) = scope.directory.target_in(self.format, target, body) {
+            if let Some(place) = scope.receiver(self.format, target, body) {
                 let mail = Mail::Message((*target.port).into(), route.into(), body.into());
                 self.post(id, Party::Agent(place), mail, effects);
             } else {
@@ -287,6 +321,7 @@ impl State {
     }
 
     fn post(&mut self, from: u16, to: Party, mail: Mail, effects: &mut Effects) {
+        self.backlog.add(to, &mail);
         if let Some(batch) = &mut effects.batch {
             return batch.hold(from, to, mail);
         }
@@ -331,6 +366,7 @@ pub(crate) fn read(
         sender: &Address::new(Origin::Timer),
         attributes: &settings.attributes,
         outputs: &mut outputs,
+        declared: None,
         is_heard: true,
     };
     if spec.kind.handle(&spec.name, agent, &mut turn, message) == Outcome::Panicked {

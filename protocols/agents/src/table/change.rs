@@ -83,9 +83,17 @@ impl Listed {
             return None;
         }
         let (from, to) = (goal.kind(&was.kind), goal.kind(&spec.kind));
+        let can_upgrade = from
+            .zip(to)
+            .map_or(Some(false), |(from, to)| to.can_upgrade(from));
         let why = if !spec.durable {
             format!("the type of an agent that is not durable can't change: {ANEW}")
-        } else if !from.zip(to).is_some_and(|(from, to)| to.can_upgrade(from)) {
+        } else if can_upgrade.is_none() {
+            format!(
+                "its `From` panicked on the default state of the type {}",
+                was.kind
+            )
+        } else if can_upgrade == Some(false) {
             format!(
                 "it can't take over the state of the type {}: see AgentType::upgrading",
                 was.kind
@@ -223,8 +231,6 @@ impl Table {
     /// Replaces a group by an empty one, in a version that was just [prepared](Self::prepare). The buckets of
     /// its agent must not be moving.
     pub(crate) fn reset(&mut self, id: GroupId) {
-        // Tells the new group that clients may hold ids of an earlier history.
-        self.removed.insert(id);
         for agent in &mut self.agents {
             let Some(shard) = agent.groups.iter().position(|group| group.id == id) else {
                 continue;

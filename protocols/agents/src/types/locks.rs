@@ -12,8 +12,8 @@ use chatroom_machine::Duration;
 /// has the lock; `unlock NAME N` with `ok` or `stale`. An expired lock takes no room.
 ///
 /// The tokens of a lock increase. Whoever uses what the lock protects passes the token on, so that this can
-/// refuse those whose lease ended long ago. An agent that may have lost an earlier state counts its tokens
-/// from the time of day, so they need 64 bits.
+/// refuse those whose lease ended long ago. Tokens count from the time at which the agent began, so they need
+/// 64 bits.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Locks {
     held: BTreeMap<Arc<str>, Lease>,

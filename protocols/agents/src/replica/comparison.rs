@@ -1,0 +1,63 @@
+//! Compares the states of a user's agent that are too large to compare after every value.
+//!
+//! A changed handler may give the same replies and leave another state. Only a checksum of the state shows that,
+//! to a peer or to a replay after a crash. So the leader asks for one soon after the handler has run, but no
+//! more often than the size of the state allows.
+
+use super::{Here, Log, Replica, Wishes};
+use crate::state::{Audit, Effects};
+use chatroom_consensus::Bytes;
+use chatroom_machine::{Duration, Instant};
+
+/// The size in bytes of the largest state of a group that is compared. The server pauses while it reads that.
+const MAX_STATE: usize = 8 << 20;
+/// How long after a request the comparison follows at the earliest, so that it delays no single reply.
+const DELAY: Duration = Duration::from_millis(200);
+/// The pause between two comparisons for each byte of an agent: about a hundred times what it takes to read one.
+const PAUSE_PER_BYTE: Duration = Duration::from_micros(1);
+
+impl Replica {
+    /// Called after the value of `slot` has run a user's code. Followers keep the schedule too, since they may lead next.
+    pub(super) fn compare_states(
+        &mut self,
+        here: Here<'_>,
+        slot: u64,
+        effects: &Effects,
+        wishes: &mut Wishes,
+    ) {
+        let newest = self.state.audit.unconfirmed.back();
+        if newest.is_some_and(|batch| batch.expected.state.is_some()) {
+            self.proposals.compare_at = None;
+        } else if !effects.compares_state {
+            let next = self.may_compare_at.map(|at| at.max(here.now + DELAY));
+            self.proposals.compare_at = self.proposals.compare_at.or(next);
+        } else if !self.has_later_comparison(slot) {
+            let size = self
+                .state
+                .add_checksum(here.scope, MAX_STATE)
+                .unwrap_or_else(|warning| {
+                    here.warn(warning, wishes);
+                    None
+                });
+            let pause = |size| PAUSE_PER_BYTE.times((size * here.scope.listed.groups.len()) as u64);
+            self.may_compare_at = size.map(|size| here.now + pause(size));
+            self.proposals.compare_at = None;
+        }
+    }
+
+    /// Called when a checkpoint has shown the size of the state, which may have shrunk.
+    pub(super) fn resume_comparisons(&mut self, now: Instant, size: usize) {
+        if size <= MAX_STATE {
+            self.may_compare_at.get_or_insert(now);
+        }
+    }
+
+    /// A replay or catch-up needs only the last comparison, and would take long with all of them.
+    fn has_later_comparison(&self, slot: u64) -> bool {
+        let Log::Decided(consensus) = &self.log else {
+            return false;
+        };
+        let mut later = consensus.log().range(slot + 1);
+        later.any(|(_, value)| matches!(value, Bytes::Data(value) if Audit::compared_slot(value) > Some(slot)))
+    }
+}

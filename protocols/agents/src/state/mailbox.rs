@@ -1,0 +1,298 @@
+//! When a decided message or a due timer gets its turn: as soon as the group has [room](super::backlog) for
+//! more outputs. Until then a message waits in a mailbox, which is part of the replicated state.
+//!
+//! The clients of each server have a mailbox, and all agents share one. A leader admits nothing for a mailbox that
+//! is full, so further messages stay with their senders.
+
+use super::backlog::{ReplySizes, timer_size};
+use super::turn::Envelope;
+use super::{Backpressure, Bounds, Effects, Scope, State, Stop};
+use crate::agent::{Address, Origin, Turn};
+use crate::codec::{Read, Write};
+use crate::letter::{Entry, Letter, Party};
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+/// The size in bytes at which a mailbox is full. What the leader has admitted by then still joins it.
+const MAX_MAILBOX: usize = 4 << 20;
+
+/// Whose messages a mailbox has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Senders {
+    Agents,
+    Clients { server: u32 },
+}
+
+impl From<Party> for Senders {
+    fn from(sender: Party) -> Self {
+        match sender {
+            Party::Server(server) => Self::Clients { server },
+            Party::Agent(_) | Party::Group(_) => Self::Agents,
+        }
+    }
+}
+
+/// None of them is empty.
+#[derive(Debug, Default)]
+pub(crate) struct Mailboxes(BTreeMap<Senders, Mailbox>);
+
+#[derive(Debug, Default)]
+struct Mailbox {
+    letters: VecDeque<Postponed>,
+    bytes: usize,
+}
+
+/// The messages of a letter that have not had their turn.
+#[derive(Debug)]
+struct Postponed {
+    /// The log time at which they were decided.
+    since: u64,
+    entry: Vec<u8>,
+}
+
+impl Postponed {
+    fn new(since: u64, letter: Letter<'_>) -> Self {
+        let mut entry = Vec::new();
+        Entry::Letter(letter).write(&mut entry);
+        Self { since, entry }
+    }
+
+    fn letter(&self) -> Letter<'_> {
+        let Some(Entry::Letter(letter)) = Entry::read(&mut &*self.entry) else {
+            unreachable!("it was made from a letter");
+        };
+        letter
+    }
+}
+
+impl Mailboxes {
+    pub(crate) fn is_full(&self, sender: Party) -> bool {
+        let mailbox = self.0.get(&sender.into());
+        mailbox.is_some_and(|mailbox| mailbox.bytes >= MAX_MAILBOX)
+    }
+
+    /// Adds a letter at the end of its mailbox that `push` chooses.
+    fn insert(
+        &mut self,
+        since: u64,
+        letter: Letter<'_>,
+        push: fn(&mut VecDeque<Postponed>, Postponed),
+    ) {
+        let mailbox = self.0.entry(letter.from.into()).or_default();
+        let postponed = Postponed::new(since, letter);
+        mailbox.bytes += postponed.entry.len();
+        push(&mut mailbox.letters, postponed);
+    }
+
+    fn pop(&mut self, senders: Senders) -> Option<Postponed> {
+        let mailbox = self.0.get_mut(&senders)?;
+        let postponed = mailbox.letters.pop_front()?;
+        mailbox.bytes -= postponed.entry.len();
+        if mailbox.letters.is_empty() {
+            self.0.remove(&senders);
+        }
+        Some(postponed)
+    }
+
+    fn letters(&self) -> impl Iterator<Item = &Postponed> {
+        self.0.values().flat_map(|mailbox| &mailbox.letters)
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.number(self.letters().count() as u64);
+        for postponed in self.letters() {
+            out.number(postponed.since);
+            out.extend_from_slice(&postponed.entry);
+        }
+    }
+
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        let mut mailboxes = Self::default();
+        for _ in 0..from.number()? {
+            let (since, Entry::Letter(letter)) = (from.number()?, Entry::read(from)?) else {
+                return None;
+            };
+            mailboxes.insert(since, letter, VecDeque::push_back);
+        }
+        Some(mailboxes)
+    }
+}
+
+impl State {
+    /// There are none in format 0, nor while keys migrate: the shards of a store would wait for each other.
+    fn active_bounds(&self) -> Option<Bounds> {
+        self.bounds.filter(|_| !self.rehash.is_migrating())
+    }
+
+    fn pressure(&self) -> Backpressure {
+        self.active_bounds().map_or(Backpressure::None, |bounds| {
+            self.backlog.pressure(bounds.high_water)
+        })
+    }
+
+    /// Returns whether a message may have its turn, after the current value has caused the replies in `replied`.
+    fn has_room(&self, senders: Senders, replied: &ReplySizes) -> bool {
+        match senders {
+            Senders::Agents => self.pressure() < Backpressure::Agents,
+            Senders::Clients { server } => self.active_bounds().is_none_or(|bounds| {
+                replied.of(server).max(self.backlog.replies.of(server)) <= bounds.replies
+            }),
+        }
+    }
+
+    /// Returns a mailbox for whose next message there is room.
+    fn next_mailbox(&self, replied: &ReplySizes) -> Option<Senders> {
+        self.mailboxes
+            .0
+            .keys()
+            .copied()
+            .find(|senders| self.has_room(*senders, replied))
+    }
+
+    fn can_fire_timer(&self) -> bool {
+        let next = self.timers.first_key_value();
+        next.is_some_and(|((at, _), _)| *at <= self.now) && self.pressure() < Backpressure::Timers
+    }
+
+    /// Returns whether something waits for nothing but the next value.
+    pub(crate) fn has_pending_turns(&self) -> bool {
+        self.can_fire_timer() || self.next_mailbox(&ReplySizes::default()).is_some()
+    }
+
+    /// Returns whether an acknowledgement in the log might give something its turn.
+    pub(crate) fn has_postponed_messages(&self) -> bool {
+        !self.mailboxes.0.is_empty()
+    }
+
+    /// Hands over the timers that are due. Those that are set meanwhile are due later.
+    pub(super) fn fire_timers(
+        &mut self,
+        scope: Scope<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
+        while self.can_fire_timer()
+            && let Some((_, (bucket, message))) = self.timers.pop_first()
+        {
+            let timer = Address::new(Origin::Timer);
+            self.backlog.timers -= timer_size(&message);
+            self.handle(
+                scope,
+                bucket,
+                Turn::TIMER,
+                Envelope::new(&timer, 0),
+                &message,
+                effects,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Handles the messages of a letter that was just decided, and postpones those that must wait.
+    pub(super) fn deliver(
+        &mut self,
+        scope: Scope<'_>,
+        letter: Letter<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
+        let rest = if self.mailboxes.0.contains_key(&letter.from.into()) {
+            Some(letter)
+        } else {
+            self.take_turns(scope, letter, effects)?
+        };
+        if let Some(rest) = rest {
+            self.mailboxes.insert(self.now, rest, VecDeque::push_back);
+        }
+        Ok(())
+    }
+
+    /// Handles postponed messages, as far as there is room.
+    pub(super) fn drain_mailboxes(
+        &mut self,
+        scope: Scope<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
+        while let Some(senders) = self.next_mailbox(&effects.replied)
+            && let Some(postponed) = self.mailboxes.pop(senders)
+        {
+            if !self.has_timed_out(&postponed)
+                && let Some(rest) = self.take_turns(scope, postponed.letter(), effects)?
+            {
+                self.mailboxes
+                    .insert(postponed.since, rest, VecDeque::push_front);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles the postponed messages of buckets that are about to leave, even if there is no room.
+    pub(super) fn flush_mailboxes(
+        &mut self,
+        scope: Scope<'_>,
+        buckets: &[u16],
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
+        for postponed in core::mem::take(&mut self.mailboxes).letters() {
+            let mut letter = postponed.letter();
+            if !buckets.contains(&letter.bucket) {
+                self.mailboxes
+                    .insert(postponed.since, letter, VecDeque::push_back);
+            } else if !self.has_timed_out(postponed) {
+                self.take_turn(scope, &letter, effects)?;
+                while letter.advance().is_some() {
+                    self.take_turn(scope, &letter, effects)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether these are requests whose server has given up. They must not take effect when it
+    /// returns, perhaps hours after their clients have repeated them elsewhere.
+    fn has_timed_out(&self, postponed: &Postponed) -> bool {
+        let waited = self.now.saturating_sub(postponed.since);
+        self.bounds
+            .is_some_and(|bounds| waited > bounds.request_timeout.as_micros())
+            && !postponed.letter().from.is_agent()
+    }
+
+    /// Handles the messages of a letter while there is room, and returns the rest.
+    fn take_turns<'a>(
+        &mut self,
+        scope: Scope<'_>,
+        mut letter: Letter<'a>,
+        effects: &mut Effects,
+    ) -> Result<Option<Letter<'a>>, Stop> {
+        let mut has_more = true;
+        while has_more && self.has_room(letter.from.into(), &effects.replied) {
+            self.take_turn(scope, &letter, effects)?;
+            has_more = letter.advance().is_some();
+        }
+        self.note_expiry(letter.bucket);
+        Ok(has_more.then_some(letter))
+    }
+
+    fn take_turn(
+        &mut self,
+        scope: Scope<'_>,
+        letter: &Letter<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
+        let envelope = Envelope {
+            wants_mail: letter.wants_mail,
+            ..Envelope::new(&letter.sender, letter.at.epoch)
+        };
+        if !letter.from.is_agent() && self.pressure() >= Backpressure::Clients {
+            self.refuse(scope, letter.bucket, &letter.sender, effects);
+        } else if !self.intercept(scope, letter, effects)? {
+            self.handle(
+                scope,
+                letter.bucket,
+                letter.port,
+                envelope,
+                letter.body,
+                effects,
+            )?;
+        }
+        Ok(())
+    }
+}
