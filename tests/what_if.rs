@@ -84,3 +84,39 @@ fn replies_that_would_differ_are_listed_with_reasons() {
         assert!(status == 1 && text.contains(expected), "{text}");
     }
 }
+
+#[test]
+fn recorded_tokens_and_leases_are_valid_in_the_replay() {
+    let (folder, host) = (folder(), host());
+    let agents = "[agent.doors]\ntype = \"locks\"\n[agent.store]\ntype = \"kv\"\n";
+    let port = master_port(0);
+    let server =
+        format!("[[server]]\nid = 0\nlisten = \"{host}:3000\"\nmasters = \"{host}:{port}\"\n");
+    fs::write(
+        folder.join("ids.toml"),
+        format!("name = \"ids\"\n{server}{agents}"),
+    )
+    .unwrap();
+    let serve = shop(
+        &folder,
+        "serve 0 --grid ids.toml --state state --record 0.rec --log off",
+    );
+    let mut server = Server::spawn(serve, host, port);
+    let mut client = server.master();
+    wait_for(
+        || client.ask("status"),
+        |status| !status.contains("unready"),
+    );
+    let token = client.ask("lock front 600000");
+    assert_eq!(client.ask(&token.replace("token", "unlock front")), "ok");
+    let lease = client.ask("agent store\nlease 600000");
+    assert_eq!(client.ask(&lease.replace("lease", "renew")), "ok");
+    server.end(Signal::TERM);
+    let output = shop(&folder, "grid what-if ids.toml 0.rec --faults none")
+        .output()
+        .unwrap();
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "without faults: 0 of 4 replies differ\n"
+    );
+}

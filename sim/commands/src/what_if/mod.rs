@@ -1,6 +1,7 @@
 //! `grid what-if`: what the clients in recordings would have been answered by other agents, and with faults.
 
 mod clocks;
+mod ids;
 mod input;
 mod reasons;
 mod run;
@@ -24,7 +25,11 @@ use std::process::ExitCode;
 pub fn what_if(given: &WhatIf, (agents, size): (Composition, u32)) -> Result<ExitCode, Failure> {
     let hosts = hosts(&given.file, &agents, size)?;
     let requests = input::read(&given.recordings)?;
-    let servers = AgentServers::new(agents.clone(), hosts, String::new());
+    let mut replayed = agents.clone();
+    for kind in &mut replayed.types {
+        *kind = kind.counting_ids_from_zero();
+    }
+    let servers = AgentServers::new(replayed, hosts, String::new());
     let replay = |fault| run::replay(&servers, hosts, &requests, fault);
     let recorded = |index: usize| requests[index].reply.as_ref().map(|(_, text)| &**text);
     let compared: Vec<_> = (0..requests.len())

@@ -3,6 +3,7 @@
 //! A request is sent as long after the one before it as in the recording, but only once all have been
 //! answered that had been answered before it there. So a slower grid changes no order that clients saw.
 
+use super::ids::Ids;
 use super::input::{Dialogue, Request, extend};
 use chatroom_agents::AgentsEvent;
 use chatroom_cli::failure::Failure;
@@ -84,6 +85,7 @@ pub(super) struct Replies {
     /// The requests that may still be answered.
     open: BTreeSet<usize>,
     up: BTreeSet<Host>,
+    ids: Ids,
 }
 
 impl Replies {
@@ -101,6 +103,16 @@ impl Replies {
         let end = self.before(request).len();
         let lost = self.lost.iter().take_while(move |(at, _)| *at < end);
         lost.map(|(_, agent)| &**agent)
+    }
+
+    /// Stops waiting for a request, and gives its reply the ids of the recording.
+    fn close(&mut self, index: usize, request: &Request) {
+        self.open.remove(&index);
+        if let (Some((_, replayed)), Some((_, recorded))) =
+            (&mut self.replies[index], &request.reply)
+        {
+            *replayed = self.ids.learn(replayed, recorded);
+        }
     }
 
     /// Gives up the requests of some clients, and forgets these.
@@ -202,9 +214,9 @@ impl Clients<'_> {
         true
     }
 
-    fn wait_for(&mut self, request: usize) {
-        self.wait_while(|it| it.open.contains(&request));
-        self.with(|it| it.open.remove(&request));
+    fn wait_for(&mut self, index: usize, request: &Request) {
+        self.wait_while(|replies| replies.open.contains(&index));
+        self.with(|replies| replies.close(index, request));
     }
 
     /// Returns the client for a request. Like our own clients, one whose server is down uses the next.
@@ -296,7 +308,7 @@ pub(super) fn replay(
     for (index, request) in requests.iter().enumerate() {
         while let Some((_, earlier)) = awaited.first().copied().filter(|it| it.0 < request.at) {
             awaited.pop_first();
-            clients.wait_for(earlier);
+            clients.wait_for(earlier, &requests[earlier]);
         }
         let due = last.1 + Duration::from_micros(request.at - last.0);
         clients.run_until(due.max(clients.engine.now()));
@@ -305,12 +317,15 @@ pub(super) fn replay(
         }
         let client = clients.connect(request);
         let choice = request.agent.as_ref().map(|it| format!("agent {it}\n"));
-        let lines = format!("{}{}\n", choice.unwrap_or_default(), request.message);
+        let message = clients.with(|replies| replies.ids.to_replayed(&request.message));
+        let lines = format!("{}{message}\n", choice.unwrap_or_default());
         clients.say(client, Some(index), lines);
         awaited.extend(request.reply.as_ref().map(|(at, _)| (*at, index)));
         last = (request.at, clients.engine.now());
     }
-    awaited.into_iter().for_each(|(_, it)| clients.wait_for(it));
+    for (_, index) in awaited {
+        clients.wait_for(index, &requests[index]);
+    }
     let mut outcome = clients.engine.finish();
     match outcome.violation {
         Some(violation) => Err(failure(violation.text)),
