@@ -4,7 +4,7 @@ use crate::server::{
     GridFile, INSIDE, Lines, RUNTIMES, Server, Signal, host, on, program, run, text, until,
     wait_for,
 };
-use chatroom_agents::{Agent, AgentType, Turn};
+use chatroom_agents::{Agent, AgentType, Key, Turn};
 use chatroom_serve::Serve;
 use clap::{Args, Command, FromArgMatches};
 use std::net::Ipv4Addr;
@@ -14,12 +14,13 @@ const STORE: &str = "[agent.store]\ntype = \"kv\"\nvoters = 3\n";
 const TALLY: &str = "[agent.tally]\ntype = \"tally\"\nvoters = 3\n";
 const HANG: [&str; 2] = ["agent tally hangs in `handle`", "--suspend-agent tally"];
 
-/// Counts `add`. Unless it is `FIXED`, it never returns from `block`, and ignores `double`.
+/// Counts `add`. Unless it is `FIXED`, it never returns from `block` or the key of `lost`, and ignores `double`.
 #[derive(Clone, Debug, Default, Hash)]
 struct Tally<const FIXED: bool>(u8);
 
 impl<const FIXED: bool> Agent for Tally<FIXED> {
     const MESSAGES: &'static [&'static str] = &["add", "get"];
+    const ROUTES: &'static [&'static str] = &["*"];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
         match message {
@@ -28,6 +29,8 @@ impl<const FIXED: bool> Agent for Tally<FIXED> {
             b"block" if !FIXED => loop {
                 thread::park();
             },
+            b"pass" => turn.send("out", "lost"),
+            b"lost" => return self.0 += 1,
             _ => {}
         }
         turn.reply(self.0.to_string());
@@ -39,6 +42,15 @@ impl<const FIXED: bool> Agent for Tally<FIXED> {
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
         snapshot.first().copied().map(Self)
+    }
+
+    fn key(message: &[u8]) -> Key<'_> {
+        match message {
+            b"lost" if !FIXED => loop {
+                thread::park();
+            },
+            _ => Key::One(b""),
+        }
     }
 }
 
@@ -165,6 +177,30 @@ fn a_suspended_agent_keeps_its_data_until_it_is_fixed() {
     for (server, _) in &grid.start_ready("fixed", "") {
         assert_eq!(server.master().ask("agent tally\nget"), "1");
     }
+}
+
+#[test]
+fn the_remedy_for_a_hung_key_includes_the_sender() {
+    const REMEDY: &str = "--suspend-agent tally,front";
+    let grid = Grid::new();
+    let front =
+        "shards = 2\n[agent.front]\ntype = \"tally\"\nvoters = 3\nroutes = { out = \"tally\" }\n";
+    grid.file.write(&(on(&grid.hosts) + STORE + TALLY + front));
+    let servers = grid.start_ready("faulty", "");
+    let mut client = servers[0].0.master();
+    client.send("agent front\npass");
+    let hangs =
+        |(_, log): &(Server, Lines)| !log.with(&["agent tally hangs in `key`", REMEDY]).is_empty();
+    until("the remedy", || servers.iter().any(hangs));
+    drop(servers);
+    for (server, _) in &grid.start_ready("faulty", REMEDY) {
+        assert_eq!(server.master().ask("agent store\nput a 1"), "ok");
+    }
+    let servers = grid.start_ready("fixed", "");
+    wait_for(
+        || servers[0].0.master().ask("agent tally\nget"),
+        |count| count == "1",
+    );
 }
 
 #[test]

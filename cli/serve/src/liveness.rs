@@ -34,6 +34,14 @@ impl Hang {
     /// Returns what an operator can do.
     pub(crate) fn remedy(&self) -> String {
         match self {
+            Self::Agent(Call {
+                agent,
+                sender: Some(sender),
+                ..
+            }) => format!(
+                "restart all servers with --suspend-agent {agent},{sender}, since the log of {sender} has the \
+                 message, then fix {agent}: see docs/OPERATIONS.md"
+            ),
             Self::Agent(Call { agent, .. }) => format!(
                 "restart all servers with --suspend-agent {agent}, then fix or delete the agent: see \
                  docs/OPERATIONS.md"

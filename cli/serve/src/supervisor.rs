@@ -121,6 +121,8 @@ pub(crate) struct Call {
     number: u64,
     pub(crate) agent: String,
     pub(crate) function: &'static str,
+    /// The agent whose message it concerns, if the call is made for another agent.
+    pub(crate) sender: Option<String>,
 }
 
 /// The latest call of a server into an agent's code, for the watchdog to sample. Recording one takes an
@@ -146,11 +148,12 @@ impl Calls {
         let mut latest = self.latest();
         latest.number += 1;
         latest.function = function;
+        let is_nested = self.is_running.swap(true, Relaxed);
+        latest.sender = (is_nested && latest.agent != agent).then(|| latest.agent.clone());
         agent.clone_into(&mut latest.agent);
         drop(latest);
-        self.is_running.store(true, Relaxed);
         let result = code();
-        self.is_running.store(false, Relaxed);
+        self.is_running.store(is_nested, Relaxed);
         result
     }
 
