@@ -39,7 +39,7 @@ impl Hang {
                 sender: Some(sender),
                 ..
             }) => format!(
-                "restart all servers with --suspend-agent {agent},{sender}, since the log of {sender} has the \
+                "restart all servers with --suspend-agent {agent},{sender} because the log of {sender} has the \
                  message, then fix {agent}: see docs/OPERATIONS.md"
             ),
             Self::Agent(Call { agent, .. }) => format!(

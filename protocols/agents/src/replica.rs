@@ -627,6 +627,11 @@ impl Replica {
         if let Some(consensus) = self.consensus() {
             consensus.shrink();
         }
+        // Stopped peers keep little of the log and give no snapshot, so after a crash they could not teach
+        // this replica the decisions of a whole tick.
+        if self.has_stopped_peer(scope.group) {
+            self.record(here, wishes);
+        }
         if self.checkpoint_due > self.snapshots.last_begun.max(self.checkpointed) {
             self.checkpoint(here, wishes);
         }

@@ -460,6 +460,30 @@ fn a_deploy_goes_on_although_every_request_diverges() {
 }
 
 #[test]
+fn the_last_old_server_comes_back_from_a_crash_during_a_deploy() {
+    for settings in ["voters=3", "voters=3 by=chain"] {
+        for millis in (500..600).step_by(25) {
+            with_grid(settings, STORE, |grid| {
+                let leads = |host: &u16| grid.ask(*host, "status").contains("leads=[wallet");
+                let old = SERVERS.into_iter().find(leads).unwrap();
+                for host in [(old + 1) % 3, (old + 2) % 3] {
+                    grid.restart(&[host], Change::Stop, &[build::<SILENT_FEE>()]);
+                }
+                grid.load(old, "pay 1", millis);
+                let acknowledged = grid.engine.observer().load_replies.matches("ok").count();
+                grid.restart(&[old], kill, &[build::<FIRST>()]);
+                grid.wait(5_000);
+                let paid = grid.ask(old, "paid");
+                assert!(
+                    paid.parse().is_ok_and(|paid: usize| paid >= acknowledged),
+                    "{paid}"
+                );
+            });
+        }
+    }
+}
+
+#[test]
 fn a_silent_change_to_a_large_state_is_noticed_after_a_crash() {
     for padding in [100_000, 3_000_000] {
         with_grid("voters=3", STORE, |grid| {

@@ -76,8 +76,8 @@ impl Replica {
 
     /// Returns whether a peer that is up waits for a repair.
     pub(crate) fn has_stopped_peer(&self, group: &Group) -> bool {
-        self.peers_up(group)
-            .any(|peer| self.stops.peers.contains(&peer))
+        let mut stopped = self.stops.peers.iter();
+        stopped.any(|seat| self.peers_up(group).any(|peer| peer == *seat))
     }
 
     fn running_peers(&self, group: &Group) -> impl Iterator<Item = u32> {

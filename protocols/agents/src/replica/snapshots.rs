@@ -9,7 +9,7 @@ use crate::state::{Reader, SNAPSHOT_PANICKED, State, Stop, Writer};
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_consensus::{MAX_ANSWER, Memberships, Message};
+use chatroom_consensus::{MAX_ANSWER, Memberships, Message, Record};
 
 const UNREADABLE: &str = "its `restore` can't read a peer's snapshot, so this replica can't catch up: run the same \
      program on all servers, with a `restore` that reads whatever its `snapshot` writes";
@@ -122,8 +122,18 @@ impl Replica {
     /// Goes on with snapshots by a piece.
     pub(crate) fn work(&mut self, here: Here<'_>, wishes: &mut Wishes) {
         self.store_piece(here, wishes);
-        if !self.snapshots.awaited_by.is_empty() && self.write_for_peers(here, wishes) == Some(true)
+        if self.snapshots.awaited_by.is_empty() {
+            return;
+        }
+        let is_new = self.snapshots.sends.is_none();
+        let is_whole = self.write_for_peers(here, wishes);
+        if is_new && is_whole.is_some() && self.is_stored && self.has_stopped_peer(here.scope.group)
         {
+            // The peer will drop the log below the snapshot, and may stop again. So no crash may take this
+            // replica back below it: the next call waits until this record is durable.
+            let note = ToStore::Note(encode(&Record::Decided(self.next)));
+            wishes.records.push((here.group, note));
+        } else if is_whole == Some(true) {
             for to in core::mem::take(&mut self.snapshots.awaited_by) {
                 // Many groups may finish their snapshots at once.
                 let mut fetch = Vec::new();
