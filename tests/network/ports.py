@@ -25,6 +25,10 @@ HOST = '127.0.0.1'
 INSIDE = 'CHATROOM_TEST_INSIDE'
 # The time limit in seconds for a server to answer, and for all servers to connect.
 TIMEOUT = 3.0
+# In milliseconds. Larger grids get a longer one, so that they send at most MAX_PINGS a second: 199 servers would
+# send 88,000, which takes two processors and leaves none for connecting.
+DEFAULT_HEARTBEAT = 450
+MAX_PINGS = 5000
 # The ports at which a connection of ours was connected to itself.
 SELF_CONNECTIONS = []
 
@@ -58,8 +62,10 @@ class Grid(Servers):
 
     def command(self, number):
         options = self.options
+        heartbeat = max(DEFAULT_HEARTBEAT, 1000 * self.count * (self.count - 1) // MAX_PINGS)
+        times = ['--heartbeat', str(heartbeat), '--suspicion', str(2 * heartbeat)]
         return [self.program, 'serve', str(number), str(self.count), str(options.master_ports + number),
-                '--base-port', str(options.base_port), '--runtime', options.runtime]
+                '--base-port', str(options.base_port), '--runtime', options.runtime, *times]
 
     def has_answered_or_ended(self, number):
         server = self.processes[number]
