@@ -148,7 +148,7 @@ class Signals(object):
     """
 
     def __init__(self):
-        self.deferred = False       # inside a `with` block
+        self.deferred = 0           # the number of open `with` blocks
         self.ignoring = False       # the run is ending: signals have no effect
         self.ending = None          # the number of the signal that ends the run
         self.raised = None          # when Signalled was last raised
@@ -183,7 +183,7 @@ class Signals(object):
             return
         if which == signal.SIGINT and self.user:
             if self.interruptible:
-                self.interrupted = self.deferred
+                self.interrupted = self.deferred > 0
                 if not self.deferred:
                     self.interrupt()
             return
@@ -201,10 +201,12 @@ class Signals(object):
         raise KeyboardInterrupt()
 
     def __enter__(self):
-        self.deferred = True
+        self.deferred += 1
 
     def __exit__(self, *_):
-        self.deferred = False
+        self.deferred -= 1
+        if self.deferred or self.ignoring:
+            return
         if self.ending is not None:
             self.end()
         if self.interrupted:
@@ -474,6 +476,22 @@ class SharedNetwork(object):
 
     def __exit__(self, *_):
         pass
+
+
+class Process(subprocess.Popen):
+    """A process that is polled while signals wait.
+
+    An exception from a signal handler can make `Popen.poll` keep its lock. The process would then never
+    be seen to end, and `wait` would block for ever.
+    """
+
+    def __init__(self, signals, *arguments, **options):
+        self.signals = signals
+        subprocess.Popen.__init__(self, *arguments, **options)
+
+    def poll(self):
+        with self.signals:
+            return subprocess.Popen.poll(self)
 
 
 class Server(object):
@@ -921,7 +939,8 @@ class Master(object):
         try:
             with open(os.devnull, "r+b") as null, alone, network:
                 # Our sockets close on exec, so the child need not look for descriptors to close.
-                process = subprocess.Popen(
+                process = Process(
+                    self.signals,
                     [program] + self.arguments(command),
                     stdin=null, stdout=2 if self.options.debug or self.options.server_output else null,
                     cwd=self.folder(), env=self.environment(), close_fds=False, **own_session)

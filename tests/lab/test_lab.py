@@ -23,6 +23,18 @@ import grading
 import master
 
 PAIR = b"0 start 2 10000\n1 start 2 10001\n"
+# A master that gets a signal just after `Popen.poll` has taken its lock. The alarm ends it if it hangs.
+INTERRUPTED_POLL = """
+import os, signal, sys, master
+
+def interrupt(frame, event, function):
+    if event == "c_return" and function.__name__ == "acquire" and frame.f_globals["__name__"] == "subprocess":
+        os.kill(os.getpid(), signal.SIGTERM)
+
+signal.alarm(20)
+sys.setprofile(interrupt)
+sys.exit(master.main([]))
+"""
 
 
 def children(parent):
@@ -236,6 +248,12 @@ class Commands(Bench):
         for _ in range(10):
             self.assertEqual(self.master(PAIR)[0], 128 + signal.SIGINT)
             self.assertEqual(self.living(), [])
+
+    @unittest.skipIf(sys.version_info < (3,), "Python 2 takes no lock to poll a process")
+    def test_a_signal_while_a_server_is_polled_ends_the_run(self):
+        self.write("interrupted.py", INTERRUPTED_POLL)
+        self.assertEqual(self.run_tool("interrupted.py", [], PAIR)[0], 128 + signal.SIGTERM)
+        self.assertEqual(self.living(), [])
 
     def test_a_signal_is_raised_again_if_it_was_lost(self):
         signals = master.Signals()
