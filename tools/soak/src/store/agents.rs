@@ -5,6 +5,7 @@
 use super::client::{ask, ask_once, connect};
 use super::grid::UpGrid;
 use super::locks::{self, CalmClock, Contest};
+use super::progress::{self, Probe};
 use super::{Report, Settings, TICK, inject_faults};
 use crate::incarnation::lock;
 use chatroom_agents::examples::fill;
@@ -22,28 +23,22 @@ use std::time::Duration;
 /// The time between two changes, which need not be finished by then.
 const CHANGE: Duration = Duration::from_secs(1);
 
-/// Returns whether each agent of the shop answers through a server.
-fn all_answer(address: SocketAddr) -> bool {
-    let questions = [
-        "till\nsales",
-        "stock\ncount a",
-        "ledger\npages",
-        "locks\nlock probe 0",
-        "doors\nlock probe 0",
-        "gates\nlock probe 0",
-        "leases\nput probe 0",
-    ];
-    let answers = |question| {
-        let answer = ask_once(address, &format!("agent {question}"));
-        answer.is_some_and(|answer| !answer.starts_with("error"))
-    };
-    // All at once, since each may wait for a bucket that moves.
-    thread::scope(|scope| {
-        let probes = questions.map(|question| scope.spawn(move || answers(question)));
-        probes
-            .into_iter()
-            .all(|probe| probe.join().unwrap_or(false))
-    })
+/// One for each agent that always exists.
+const PROBES: &[Probe] = &[
+    probe("agent till\nsales"),
+    probe("agent stock\ncount a"),
+    probe("agent ledger\npages"),
+    probe("agent locks\nlock probe 0"),
+    probe("agent doors\nlock probe 0"),
+    probe("agent gates\nlock probe 0"),
+    probe("agent leases\nput probe 0"),
+];
+
+const fn probe(request: &'static str) -> Probe {
+    Probe {
+        request,
+        is_success: |reply| !reply.starts_with("error"),
+    }
 }
 
 /// Asks a server to change the grid's agents. The error is its reply.
@@ -58,15 +53,11 @@ fn apply(address: SocketAddr, agents: &Composition) -> Result<(), String> {
 fn add_contested_agents(address: SocketAddr, mut shop: Composition) -> io::Result<()> {
     shop.agents.extend(locks::agents());
     let attempt = || {
-        if all_answer(address) {
-            return Ok(());
-        }
-        apply(address, &shop)?;
-        retry(TIMEOUT, || {
-            all_answer(address)
-                .then_some(())
-                .ok_or("they do not answer".to_owned())
-        })
+        // After a lost reply the change may have been made all the same.
+        let applied = apply(address, &shop);
+        let limit = if applied.is_ok() { TIMEOUT } else { CHANGE };
+        let served = progress::wait(&[address], PROBES, limit);
+        served.map(drop).map_err(|why| applied.err().unwrap_or(why))
     };
     retry(TIMEOUT, attempt)
         .map_err(|why| io::Error::other(format!("cannot add agents for locks and leases: {why}")))
@@ -136,7 +127,7 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
             scope.spawn(move || contest.run())
         };
         let contests: Vec<_> = agents.enumerate().map(start_contest).collect();
-        let result = inject_faults(settings, (&grid, all_answer), || calm.run(), &mut report);
+        let result = inject_faults(settings, (&grid, PROBES), || calm.run(), &mut report);
         is_over.store(true, Ordering::Release);
         for contest in contests {
             let found = contest.join().expect("a contest does not panic");

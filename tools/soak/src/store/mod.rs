@@ -9,6 +9,7 @@ mod client;
 mod grid;
 mod history;
 mod locks;
+mod progress;
 mod python;
 mod watcher;
 mod writes;
@@ -19,6 +20,7 @@ use crate::incarnation::lock;
 use client::{Kind, LIMIT, Shared};
 use fastrand::Rng;
 use grid::UpGrid;
+use progress::Probe;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -152,12 +154,10 @@ impl fmt::Display for Report {
     }
 }
 
-/// Returns whether a server has something decided.
-type Probe = fn(SocketAddr) -> bool;
-
-fn stores(address: SocketAddr) -> bool {
-    client::ask_once(address, "put progress 1").as_deref() == Some("ok")
-}
+const STORE_PROBES: &[Probe] = &[Probe {
+    request: "put progress 1",
+    is_success: |reply| reply == "ok",
+}];
 
 /// A later repair: its time, and the page's command for it.
 type Repair = (Instant, String);
@@ -169,7 +169,7 @@ type Repair = (Instant, String);
 pub fn run(settings: &Settings) -> io::Result<Report> {
     let grid = UpGrid::start(settings, "kv")?;
     let mut report = Report::default();
-    check_progress((&grid.addresses, stores), &mut report);
+    check_progress((&grid.addresses, STORE_PROBES), &mut report);
     if let Some(violation) = report.violations.pop() {
         let found = format!("{violation}: does `chatroom up --protocol kv` work?");
         return Err(io::Error::other(found));
@@ -179,7 +179,7 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
     let kinds = libraries.into_iter().chain([Kind::Staying, Kind::Lines]);
     let clients: Vec<_> = kinds.cycle().take(settings.clients).collect();
     let shared = Shared::new(&grid.addresses, settings.pause, settings.seed);
-    let act = |report: &mut Report| inject_faults(settings, (&grid, stores), || (), report);
+    let act = |report: &mut Report| inject_faults(settings, (&grid, STORE_PROBES), || (), report);
     with_clients(&shared, &clients, &libraries, &mut report, act)?;
     Ok(report)
 }
@@ -193,7 +193,7 @@ pub fn judge(addresses: &[SocketAddr], clients: usize, time: Duration, seed: u64
     let shared = Shared::new(addresses, Duration::ZERO, seed);
     with_clients(&shared, &clients, &[], &mut report, |report| {
         sleep(time);
-        check_progress((addresses, stores), report);
+        check_progress((addresses, STORE_PROBES), report);
     });
     report
 }
@@ -242,7 +242,7 @@ fn with_clients<T>(
 /// Injects faults until the time is over. Calls `on_recovery` whenever the grid has recovered from them.
 fn inject_faults(
     settings: &Settings,
-    (grid, decides): (&UpGrid, Probe),
+    (grid, probes): (&UpGrid, &[Probe]),
     on_recovery: impl Fn(),
     report: &mut Report,
 ) -> io::Result<()> {
@@ -255,7 +255,7 @@ fn inject_faults(
         if now >= next_checkpoint || now >= end {
             repairs.clear();
             grid.perform("heal")?;
-            check_progress((&grid.addresses, decides), report);
+            check_progress((&grid.addresses, probes), report);
             if rounds > 0 {
                 on_recovery();
             }
@@ -263,7 +263,7 @@ fn inject_faults(
                 return Ok(());
             }
             if rounds % ROLLING == 0 {
-                restart_in_turn(grid, decides, report)?;
+                restart_in_turn(grid, probes, report)?;
                 // The time is that of the other faults, however slowly servers start.
                 end += now.elapsed();
             }
@@ -284,10 +284,10 @@ fn inject_faults(
 }
 
 /// Restarts one server after the other, each once the one before serves again.
-fn restart_in_turn(grid: &UpGrid, decides: Probe, report: &mut Report) -> io::Result<()> {
+fn restart_in_turn(grid: &UpGrid, probes: &[Probe], report: &mut Report) -> io::Result<()> {
     for id in 0..grid.addresses.len() {
         grid.perform(&format!("restart {id}"))?;
-        wait_for_progress((&grid.addresses, decides), report);
+        wait_for_progress((&grid.addresses, probes), report);
     }
     report.rolling += 1;
     Ok(())
@@ -342,7 +342,7 @@ fn perform_random_action(
 }
 
 /// Passes a checkpoint.
-fn check_progress(servers: (&[SocketAddr], Probe), report: &mut Report) {
+fn check_progress(servers: (&[SocketAddr], &[Probe]), report: &mut Report) {
     if let Some(time) = wait_for_progress(servers, report) {
         report.checkpoints += 1;
         report.slowest = report.slowest.max(time);
@@ -351,26 +351,20 @@ fn check_progress(servers: (&[SocketAddr], Probe), report: &mut Report) {
 
 /// Waits until every server has decided something, and returns how long that took.
 fn wait_for_progress(
-    (addresses, decides): (&[SocketAddr], Probe),
+    (addresses, probes): (&[SocketAddr], &[Probe]),
     report: &mut Report,
 ) -> Option<Duration> {
-    let began = Instant::now();
-    for (id, address) in addresses.iter().enumerate() {
-        while !decides(*address) && began.elapsed() <= PROGRESS {
-            sleep(TICK);
-        }
-        if began.elapsed() > PROGRESS {
-            let states = addresses.iter().map(|address| {
-                let status = client::ask_once(*address, "status");
-                status.unwrap_or_else(|| format!("no answer from {address}"))
-            });
-            let text = format!(
-                "server {id} decided nothing within {PROGRESS:?} without faults: {}",
-                states.collect::<Vec<_>>().join("; ")
-            );
-            report.violations.push(text);
-            return None;
-        }
-    }
-    Some(began.elapsed())
+    let failures = match progress::wait(addresses, probes, PROGRESS) {
+        Ok(time) => return Some(time),
+        Err(failures) => failures,
+    };
+    let states = addresses.iter().map(|address| {
+        let status = client::ask_once(*address, "status");
+        status.unwrap_or_else(|| format!("no answer from {address}"))
+    });
+    let states = states.collect::<Vec<_>>().join("; ");
+    report
+        .violations
+        .push(format!("without faults, {failures}: {states}"));
+    None
 }
