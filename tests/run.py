@@ -22,6 +22,9 @@ CARGO = ["cargo", "test", "--workspace", "--locked"]
 PROCESSORS = os.cpu_count() or 1
 # The suites that take longest begin first.
 SLOWEST = ["conformance", "lab", "sim/worlds/suite", "network"]
+# These cases of `conformance` flood a server at a fixed rate, and assert a time limit. Beside other suites they
+# would measure the server's share of the processors, so they run last, one at a time.
+FLOODS, FLOOD_CASES = "conformance/floods", "clients_are_served_under"
 
 
 def suites(long):
@@ -44,6 +47,9 @@ def suites(long):
             command if waits else ["nice"] + command, folder,
             {"CARGO_MANIFEST_DIR": folder, "RUST_TEST_THREADS": threads})
     if not long:
+        command, folder, environment = found["conformance"]
+        found["conformance"] = (command + ["--skip", FLOOD_CASES], folder, environment)
+        found[FLOODS] = (command + [FLOOD_CASES, "--test-threads=1"], folder, environment)
         found["documentation"] = (["nice"] + CARGO + ["--doc"], ROOT, {})
         found["cli/python"] = ([sys.executable, "-m", "unittest", "discover", "tests"], ROOT / "cli/python", {})
         found["lab"] = ([sys.executable, "grading.py", "--jobs", str(2 * PROCESSORS)], ROOT, {})
@@ -76,9 +82,12 @@ def main():
     chosen = {name: suite for name, suite in suites(options.long).items()
               if not options.words or any(word in name for word in options.words)}
     begin, used = time.monotonic(), processor_time()
+    floods = chosen.pop(FLOODS, None)
     order = sorted(chosen, key=lambda name: SLOWEST.index(name) if name in SLOWEST else len(SLOWEST))
     with concurrent.futures.ThreadPoolExecutor(2 * PROCESSORS) as pool:
         passed = list(pool.map(lambda name: run(name, *chosen[name]), order))
+    if floods:
+        passed.append(run(FLOODS, *floods))
     print(f"{sum(passed)} of {len(passed)} suites passed in {time.monotonic() - begin:.0f} s, "
           f"with {processor_time() - used:.0f} s of processor time")
     sys.exit(not passed or not all(passed))
