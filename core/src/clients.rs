@@ -244,7 +244,7 @@ impl Clients {
     }
 
     /// Adds a client that was accepted. It has no place yet.
-    pub(crate) fn handle_accepted<E>(&mut self, out: &mut Outputs<E>, remote: Incoming) -> Conn {
+    pub(crate) fn handle_accepted(&mut self, out: &mut Outputs, remote: Incoming) -> Conn {
         let conn = out.slots.take(Owner::Clients);
         let now = out.now;
         out.gate(Owner::Clients).admit(now, conn, remote.source);
@@ -281,13 +281,7 @@ impl Clients {
         conn
     }
 
-    pub(crate) fn end<E>(
-        &mut self,
-        out: &mut Outputs<E>,
-        conn: Conn,
-        reason: CloseReason,
-        gone: bool,
-    ) {
+    pub(crate) fn end(&mut self, out: &mut Outputs, conn: Conn, reason: CloseReason, gone: bool) {
         let Some(client) = self.clients[conn.slot()].take() else {
             return;
         };
@@ -305,7 +299,7 @@ impl Clients {
     }
 
     /// Stops reading from all clients and gives no more places, for a shutdown.
-    pub(crate) fn retire<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn retire(&mut self, out: &mut Outputs) {
         for slot in 0..self.clients.len() {
             if let Some(client) = self.clients[slot].as_mut() {
                 client.place_deadline = None;
@@ -316,7 +310,7 @@ impl Clients {
     }
 
     /// Tells the driver to stop reading from a client.
-    pub(crate) fn pause<E>(&mut self, out: &mut Outputs<E>, conn: Conn) {
+    pub(crate) fn pause(&mut self, out: &mut Outputs, conn: Conn) {
         if let Some(client) = self.get_mut(conn)
             && !client.paused
             && !client.gone
@@ -331,7 +325,7 @@ impl Clients {
     }
 
     /// Tells the driver to read from a client again.
-    pub(crate) fn resume<E>(&mut self, out: &mut Outputs<E>, conn: Conn) {
+    pub(crate) fn resume(&mut self, out: &mut Outputs, conn: Conn) {
         if let Some(client) = self.get_mut(conn)
             && client.paused
         {
@@ -362,7 +356,7 @@ impl Clients {
     }
 
     /// Records that a client has sent something, even if only part of a line.
-    pub(crate) fn record_activity<E>(&mut self, out: &mut Outputs<E>, conn: Conn) {
+    pub(crate) fn record_activity(&mut self, out: &mut Outputs, conn: Conn) {
         let now = out.now;
         if let Some(client) = self.get_mut(conn) {
             client.last_active = now;
@@ -413,7 +407,7 @@ impl Clients {
         }
     }
 
-    pub(crate) fn queue<E>(&mut self, out: &mut Outputs<E>, conn: Conn, text: &[u8]) {
+    pub(crate) fn queue(&mut self, out: &mut Outputs, conn: Conn, text: &[u8]) {
         if let Some(client) = self.get_mut(conn)
             && !text.is_empty()
         {
@@ -429,7 +423,7 @@ impl Clients {
         }
     }
 
-    pub(crate) fn queue_shared<E>(&mut self, out: &mut Outputs<E>, conn: Conn, from: u64, to: u64) {
+    pub(crate) fn queue_shared(&mut self, out: &mut Outputs, conn: Conn, from: u64, to: u64) {
         if let Some(client) = self.get_mut(conn)
             && from < to
         {
@@ -439,7 +433,7 @@ impl Clients {
         }
     }
 
-    fn send<E>(out: &mut Outputs<E>, client: &mut Client) {
+    fn send(out: &mut Outputs, client: &mut Client) {
         if !client.sending && !client.gone {
             client.sending = true;
             client.last_active = out.now;
@@ -447,19 +441,13 @@ impl Clients {
         }
     }
 
-    pub(crate) fn refuse<E>(
-        &mut self,
-        out: &mut Outputs<E>,
-        conn: Conn,
-        code: ErrorCode,
-        reason: &str,
-    ) {
+    pub(crate) fn refuse(&mut self, out: &mut Outputs, conn: Conn, code: ErrorCode, reason: &str) {
         out.counters.errors += 1;
         self.queue_error(out, conn, code, reason);
     }
 
     /// Puts the code into all further errors for a client, and confirms that.
-    pub(crate) fn send_codes<E>(&mut self, out: &mut Outputs<E>, conn: Conn) {
+    pub(crate) fn send_codes(&mut self, out: &mut Outputs, conn: Conn) {
         if let Some(client) = self.get_mut(conn) {
             client.coded = true;
             self.queue_line(out, conn, b"codes\n");
@@ -480,7 +468,7 @@ impl Clients {
         self.at(conn.slot()).is_some_and(|it| it.conn == conn)
     }
 
-    fn queue_error<E>(&mut self, out: &mut Outputs<E>, conn: Conn, code: ErrorCode, reason: &str) {
+    fn queue_error(&mut self, out: &mut Outputs, conn: Conn, code: ErrorCode, reason: &str) {
         let coded = self.get_mut(conn).is_some_and(|client| client.coded);
         let (code, space) = if coded { (code.name(), " ") } else { ("", "") };
         // It may quote what the client sent.
@@ -490,7 +478,7 @@ impl Clients {
     }
 
     /// Queues a line for a client, given with its newline; as a frame if it reads frames.
-    fn queue_line<E>(&mut self, out: &mut Outputs<E>, conn: Conn, line: &[u8]) {
+    fn queue_line(&mut self, out: &mut Outputs, conn: Conn, line: &[u8]) {
         match self.frames_replies || self.is_framed(conn) {
             true => self.queue_frame(out, conn, line),
             false => self.queue(out, conn, line),
@@ -498,14 +486,14 @@ impl Clients {
     }
 
     /// Queues a line, given with its newline, as a frame.
-    fn queue_frame<E>(&mut self, out: &mut Outputs<E>, conn: Conn, line: &[u8]) {
+    fn queue_frame(&mut self, out: &mut Outputs, conn: Conn, line: &[u8]) {
         let text = line.strip_suffix(b"\n").unwrap_or(line);
         self.queue(out, conn, format!("{}-", text.len()).as_bytes());
         self.queue(out, conn, text);
     }
 
     /// Sends a line to every client.
-    pub(crate) fn announce<E>(&mut self, out: &mut Outputs<E>, bytes: &[u8]) {
+    pub(crate) fn announce(&mut self, out: &mut Outputs, bytes: &[u8]) {
         for slot in 0..self.clients.len() {
             if let Some(client) = self.at(slot).filter(|client| !client.is_dismissed()) {
                 let conn = client.conn;
@@ -518,7 +506,7 @@ impl Clients {
     ///
     /// # Panics
     /// If it is not one line, unless replies are framed.
-    pub(crate) fn publish<E>(&mut self, out: &mut Outputs<E>, line: &[&[u8]]) {
+    pub(crate) fn publish(&mut self, out: &mut Outputs, line: &[&[u8]]) {
         if self.watchers.is_empty() {
             return;
         }
@@ -538,7 +526,7 @@ impl Clients {
 
     /// Sends a client a line, given in pieces, that it did not request. Closes the client if it
     /// lags too far.
-    fn push_line<E>(&mut self, out: &mut Outputs<E>, conn: Conn, line: &[&[u8]]) {
+    fn push_line(&mut self, out: &mut Outputs, conn: Conn, line: &[&[u8]]) {
         let queued = self.at(conn.slot()).map_or(0, |client| client.queued_text);
         let length: usize = line.iter().map(|piece| piece.len()).sum();
         // A single line never closes a client that had taken everything before it.
@@ -564,9 +552,9 @@ impl Clients {
             .map_or(&[], |client| client.pending(skip, shared))
     }
 
-    pub(crate) fn handle_sent<E>(
+    pub(crate) fn handle_sent(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         count: usize,
     ) -> Result<(), ApiMisuse> {
@@ -596,7 +584,7 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
-    fn new() -> (Clients, Outputs<()>) {
+    fn new() -> (Clients, Outputs) {
         let config = Config::<()>::new(0, 1);
         (
             Clients::new(&config.limits, 100, false),

@@ -263,7 +263,7 @@ impl Link {
     }
 
     /// Tells the driver to send, unless it is already sending.
-    pub(crate) fn wake<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn wake(&mut self, out: &mut Outputs) {
         if !self.sending {
             self.restart_progress(out.now);
             out.push(Action::Send(self.conn));
@@ -328,7 +328,7 @@ impl Link {
     /// Sends a line on this link alone, after everything in the send log. Returns its length in
     /// bytes.
     #[must_use]
-    pub(crate) fn send<E>(&mut self, out: &mut Outputs<E>, line: &[&[u8]], log: &SendLog) -> usize {
+    pub(crate) fn send(&mut self, out: &mut Outputs, line: &[&[u8]], log: &SendLog) -> usize {
         let before = self.unicast.len();
         self.queue(line, log);
         self.wake(out);

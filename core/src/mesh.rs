@@ -279,11 +279,7 @@ impl Mesh {
 
     /// Adds a link that was accepted. If the dialler has already closed it, its session begins only
     /// with a message, since the peer would be up for just a moment.
-    pub(crate) fn handle_accepted<E>(
-        &mut self,
-        out: &mut Outputs<E>,
-        remote: Incoming,
-    ) -> Option<Conn> {
+    pub(crate) fn handle_accepted(&mut self, out: &mut Outputs, remote: Incoming) -> Option<Conn> {
         if self.left {
             return None;
         }
@@ -302,9 +298,9 @@ impl Mesh {
     /// Records that `bytes` arrived on a link. Returns whether they are to be read now; if not, the
     /// mesh has handled or buffered them.
     #[inline]
-    pub(crate) fn handle_bytes<E>(
+    pub(crate) fn handle_bytes(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         bytes: &[u8],
     ) -> Result<bool, ApiMisuse> {
@@ -366,12 +362,7 @@ impl Mesh {
     ///
     /// Links are ordered by when they were made, not by when they are read: otherwise messages that
     /// wait unread in an old incarnation's link would be delivered after those of the current one.
-    fn identify<E>(
-        &mut self,
-        out: &mut Outputs<E>,
-        conn: Conn,
-        peer: u32,
-    ) -> Result<(), CloseReason> {
+    fn identify(&mut self, out: &mut Outputs, conn: Conn, peer: u32) -> Result<(), CloseReason> {
         out.gate(Owner::Mesh).remove(conn, false);
         let number = self.number(conn);
         let known = &mut self.peers[peer as usize];
@@ -412,9 +403,9 @@ impl Mesh {
         Ok(())
     }
 
-    pub(crate) fn handle_disconnected<E>(
+    pub(crate) fn handle_disconnected(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         disconnect: Disconnect,
     ) -> Result<(), ApiMisuse> {
@@ -432,13 +423,7 @@ impl Mesh {
     }
 
     /// Ends a link. `gone` means that the driver has already reported its end.
-    pub(crate) fn end<E>(
-        &mut self,
-        out: &mut Outputs<E>,
-        conn: Conn,
-        reason: CloseReason,
-        gone: bool,
-    ) {
+    pub(crate) fn end(&mut self, out: &mut Outputs, conn: Conn, reason: CloseReason, gone: bool) {
         let Some(link) = self.links[conn.slot()].take() else {
             return;
         };
@@ -517,9 +502,9 @@ impl Mesh {
     }
 
     /// Ends every link for which `which` returns a reason.
-    fn end_where<E>(
+    fn end_where(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         which: impl Fn(&Self, &Link) -> Option<CloseReason>,
     ) {
         for slot in 0..self.links.len() {
@@ -531,7 +516,7 @@ impl Mesh {
         }
     }
 
-    pub(crate) fn handle_timeout<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn handle_timeout(&mut self, out: &mut Outputs) {
         let now = out.now;
         if out.timers.fired(Timer::Silence, now) {
             let suspicion = self.times.suspicion;
@@ -600,21 +585,21 @@ impl Mesh {
     }
 
     /// Sets the timer to the earliest moment at which a peer may be suspected.
-    fn set_silence_timer<E>(&self, out: &mut Outputs<E>) {
+    fn set_silence_timer(&self, out: &mut Outputs) {
         let sessions = self.links.iter().flatten().filter(|l| l.peer().is_some());
         let next = sessions.map(|l| l.suspected_at(self.times.suspicion)).min();
         out.timers.set(Timer::Silence, next);
     }
 
     /// Leaves the grid: ends every link and makes no new ones.
-    pub(crate) fn leave<E>(&mut self, out: &mut Outputs<E>, reason: CloseReason) {
+    pub(crate) fn leave(&mut self, out: &mut Outputs, reason: CloseReason) {
         self.left = true;
         self.peers.iter_mut().for_each(|peer| peer.redial = None);
         self.end_where(out, |_, _| Some(reason));
     }
 
     /// Makes no new links and ends those without a session. Sessions continue.
-    pub(crate) fn retire<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn retire(&mut self, out: &mut Outputs) {
         self.left = true;
         self.peers.iter_mut().for_each(|peer| peer.redial = None);
         self.end_where(out, |_, link| match link.peer() {

@@ -10,15 +10,15 @@ use alloc::collections::VecDeque;
 use chatroom_machine::{Action, Conn, Instant, ListenerId};
 use core::hash::{Hash, Hasher};
 
-/// The outputs of a node, and the time of the current call. `E` is the type of the protocol's
-/// events.
+/// The outputs of a node, and the time of the current call.
 #[derive(Clone, Debug)]
-pub(crate) struct Outputs<E> {
+pub(crate) struct Outputs {
     /// The latest time that the driver has passed.
     pub(crate) now: Instant,
     /// The actions for the driver. They are drained after every call, so their number is bounded by
-    /// what one call can cause.
-    pub(crate) actions: VecDeque<Action<NodeEvent<E>>>,
+    /// what one call can cause. `NodeEvent::Protocol(())` stands for the next event in the protocol's own
+    /// queue, so that no layer depends on the type of its events.
+    pub(crate) actions: VecDeque<Action<NodeEvent<()>>>,
     pub(crate) slots: Slots,
     pub(crate) timers: Timers,
     pub(crate) counters: Counters,
@@ -37,7 +37,7 @@ pub(crate) struct Outputs<E> {
 
 /// Excludes the counters: they are statistics on which no later behaviour depends. To an explorer,
 /// two nodes that differ only in them are in the same state.
-impl<E: Hash> Hash for Outputs<E> {
+impl Hash for Outputs {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {
             now,
@@ -57,7 +57,7 @@ impl<E: Hash> Hash for Outputs<E> {
     }
 }
 
-impl<E> Outputs<E> {
+impl Outputs {
     pub(crate) fn new<O>(config: &Config<O>) -> Self {
         Self {
             now: Instant::ZERO,
@@ -116,7 +116,7 @@ impl<E> Outputs<E> {
         self.timers.set(Timer::Evict, evicts.min());
     }
 
-    pub(crate) fn push(&mut self, action: Action<NodeEvent<E>>) {
+    pub(crate) fn push(&mut self, action: Action<NodeEvent<()>>) {
         self.actions.push_back(action);
     }
 
@@ -128,7 +128,7 @@ impl<E> Outputs<E> {
         );
     }
 
-    pub(crate) fn emit(&mut self, event: NodeEvent<E>) {
+    pub(crate) fn emit(&mut self, event: NodeEvent<()>) {
         self.push(Action::Event(event));
     }
 
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use std::hash::DefaultHasher;
 
-    fn hash(out: &Outputs<()>) -> u64 {
+    fn hash(out: &Outputs) -> u64 {
         let mut hasher = DefaultHasher::new();
         out.hash(&mut hasher);
         hasher.finish()

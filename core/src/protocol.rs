@@ -12,6 +12,7 @@ use crate::run::Run;
 use crate::volumes::Volumes;
 use crate::warning::Warning;
 use alloc::borrow::ToOwned;
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -458,7 +459,8 @@ pub(crate) fn unready<P: Protocol>(protocol: &P, mesh: &Mesh, volumes: &Volumes)
 /// The node's interface for a protocol while it handles one call.
 #[derive(Debug)]
 pub struct Context<'a, E> {
-    pub(crate) out: &'a mut Outputs<E>,
+    pub(crate) out: &'a mut Outputs,
+    pub(crate) events: &'a mut VecDeque<E>,
     pub(crate) mesh: &'a mut Mesh,
     pub(crate) clients: &'a mut Clients,
     pub(crate) volumes: &'a mut Volumes,
@@ -520,33 +522,7 @@ impl<E> Context<'_, E> {
     /// value.
     #[must_use]
     pub fn status(&self) -> String {
-        let up: Vec<_> = self.alive().iter().map(u32::to_string).collect();
-        let none = || vec!["-".to_owned(); self.servers() as usize];
-        let (mut linked, mut trips, mut lags) = (none(), none(), none());
-        for session in self.mesh.sessions() {
-            let peer = session.peer as usize;
-            let seconds = self.now().since(session.since).as_micros() / 1_000_000;
-            linked[peer] = seconds.to_string();
-            if let Some(trip) = session.round_trip {
-                trips[peer] = trip.as_micros().to_string();
-            }
-            lags[peer] = session.lag.to_string();
-        }
-        let clients = match &*self.mesh.clients {
-            "" => String::new(),
-            clients => format!(" clients=[{clients}]"),
-        };
-        format!(
-            "id={} servers={} version={} up=[{}] linked-s=[{}] round-trip-us=[{}] \
-             lag-bytes=[{}]{clients}",
-            self.id(),
-            self.servers(),
-            env!("CARGO_PKG_VERSION"),
-            up.join(","),
-            linked.join(","),
-            trips.join(","),
-            lags.join(",")
-        )
+        status(self.mesh, self.now())
     }
 
     /// Returns the status field ` unready=REASON` with the answer of [`Protocol::unready`], in which
@@ -768,7 +744,8 @@ impl<E> Context<'_, E> {
 
     /// Emits an event for logs, metrics and checkers.
     pub fn emit(&mut self, event: E) {
-        self.out.emit(NodeEvent::Protocol(event));
+        self.events.push_back(event);
+        self.out.emit(NodeEvent::Protocol(()));
     }
 
     /// Returns whether checkers need events for single messages: [`Config::observe`].
@@ -789,4 +766,35 @@ impl<E> Context<'_, E> {
     pub const fn crash(&mut self) {
         self.out.crashed = true;
     }
+}
+
+/// See [`Context::status`].
+fn status(mesh: &Mesh, now: Instant) -> String {
+    let up: Vec<_> = mesh.alive().iter().map(u32::to_string).collect();
+    let none = || vec!["-".to_owned(); mesh.servers() as usize];
+    let (mut linked, mut trips, mut lags) = (none(), none(), none());
+    for session in mesh.sessions() {
+        let peer = session.peer as usize;
+        let seconds = now.since(session.since).as_micros() / 1_000_000;
+        linked[peer] = seconds.to_string();
+        if let Some(trip) = session.round_trip {
+            trips[peer] = trip.as_micros().to_string();
+        }
+        lags[peer] = session.lag.to_string();
+    }
+    let clients = match &*mesh.clients {
+        "" => String::new(),
+        clients => format!(" clients=[{clients}]"),
+    };
+    format!(
+        "id={} servers={} version={} up=[{}] linked-s=[{}] round-trip-us=[{}] \
+             lag-bytes=[{}]{clients}",
+        mesh.id(),
+        mesh.servers(),
+        env!("CARGO_PKG_VERSION"),
+        up.join(","),
+        linked.join(","),
+        trips.join(","),
+        lags.join(",")
+    )
 }

@@ -1,6 +1,5 @@
 //! The records of a protocol that the driver has not reported as durable yet, by volume.
 
-use crate::event::NodeEvent;
 use crate::outputs::Outputs;
 use crate::timers::Timer;
 use alloc::collections::VecDeque;
@@ -130,9 +129,9 @@ impl Volumes {
     }
 
     /// Queues a record and returns its number.
-    pub(crate) fn store<E>(
+    pub(crate) fn store(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         volume: VolumeId,
         record: impl AsRef<[u8]> + Into<Vec<u8>>,
     ) -> u64 {
@@ -141,18 +140,18 @@ impl Volumes {
     }
 
     /// Queues a record for which nobody waits, and returns its number.
-    pub(crate) fn store_aside<E>(
+    pub(crate) fn store_aside(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         volume: VolumeId,
         record: Arc<Vec<u8>>,
     ) -> u64 {
         self.push(out, volume, record.len(), || Record::Aside(record))
     }
 
-    fn push<E>(
+    fn push(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         volume: VolumeId,
         length: usize,
         record: impl FnOnce() -> Record,
@@ -168,7 +167,7 @@ impl Volumes {
         }
         let record = record();
         if unsaved.records.is_empty() {
-            out.push(Action::<NodeEvent<E>>::Store(volume));
+            out.push(Action::Store(volume));
         }
         if self.cost == 0 && record.cost() > 0 {
             self.since = Some(out.now);
@@ -219,7 +218,7 @@ impl Volumes {
 
 impl Volumes {
     /// Returns whether nothing has been stored for too long since the last call.
-    pub(crate) fn stalls<E>(&mut self, out: &mut Outputs<E>) -> bool {
+    pub(crate) fn stalls(&mut self, out: &mut Outputs) -> bool {
         let Some(since) = self.since.filter(|_| !self.stalled) else {
             return false;
         };
@@ -261,7 +260,7 @@ mod tests {
 
     #[test]
     fn record_numbers_continue_after_recovery() {
-        let mut out = Outputs::<()>::new(&Config::<()>::new(0, 1));
+        let mut out = Outputs::new(&Config::<()>::new(0, 1));
         let mut volumes = Volumes::new(&LIST, false, SUSPICION);
         volumes.continue_at(LOG, 7);
         assert_eq!(volumes.store(&mut out, LOG, b"a"), 7);
@@ -284,7 +283,7 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_a_record_aside() {
-        let mut out = Outputs::<()>::new(&Config::<()>::new(0, 1));
+        let mut out = Outputs::new(&Config::<()>::new(0, 1));
         let mut volumes = Volumes::new(&LIST, false, SUSPICION);
         let record = Arc::new(vec![b'x'; 9_000]);
         assert_eq!(volumes.store_aside(&mut out, LOG, record), 0);
@@ -298,7 +297,7 @@ mod tests {
 
     #[test]
     fn time_to_store_is_measured() {
-        let mut out = Outputs::<()>::new(&Config::<()>::new(0, 1));
+        let mut out = Outputs::new(&Config::<()>::new(0, 1));
         let mut volumes = Volumes::new(&LIST, false, SUSPICION);
         let ms = Duration::from_millis;
         out.now = at(100);
@@ -313,7 +312,7 @@ mod tests {
 
     #[test]
     fn slow_disk_gets_twice_as_long_each_time() {
-        let mut out = Outputs::<()>::new(&Config::<()>::new(0, 1));
+        let mut out = Outputs::new(&Config::<()>::new(0, 1));
         let mut volumes = Volumes::new(&LIST, false, SUSPICION);
         let ms = Duration::from_millis;
         for (waits, reported) in [
@@ -338,7 +337,7 @@ mod tests {
 
     #[test]
     fn ephemeral_records_are_durable_at_once() {
-        let mut out = Outputs::<()>::new(&Config::<()>::new(0, 1));
+        let mut out = Outputs::new(&Config::<()>::new(0, 1));
         let mut volumes = Volumes::new(&LIST, true, SUSPICION);
         assert_eq!(volumes.next_ephemeral(), None);
         assert_eq!(volumes.store(&mut out, LOG, b"a"), 0);

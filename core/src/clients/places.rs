@@ -17,7 +17,7 @@ impl Clients {
     /// until one is free or [`PLACE_TIMEOUT`] has passed. Returns whether its commands can be
     /// executed: a client that will send no more needs no place.
     #[inline]
-    pub(crate) fn request_place<E>(&mut self, out: &mut Outputs<E>, conn: Conn) -> bool {
+    pub(crate) fn request_place(&mut self, out: &mut Outputs, conn: Conn) -> bool {
         let served = |client: &&mut Client| client.placed || client.finished;
         if let Some(client) = self.get_mut(conn).filter(served) {
             client.last_active = out.now;
@@ -26,7 +26,7 @@ impl Clients {
         self.request_new_place(out, conn)
     }
 
-    fn request_new_place<E>(&mut self, out: &mut Outputs<E>, conn: Conn) -> bool {
+    fn request_new_place(&mut self, out: &mut Outputs, conn: Conn) -> bool {
         let (now, free) = (out.now, self.has_place());
         let Some(client) = self.get_mut(conn) else {
             return false;
@@ -52,7 +52,7 @@ impl Clients {
     }
 
     /// Stores input of a client that waits. Once it has sent much, it is no longer read from.
-    pub(crate) fn defer<E>(&mut self, out: &mut Outputs<E>, conn: Conn, bytes: &[u8]) {
+    pub(crate) fn defer(&mut self, out: &mut Outputs, conn: Conn, bytes: &[u8]) {
         if let Some(client) = self.get_mut(conn) {
             client.unprocessed.extend_from_slice(bytes);
             if client.unprocessed.len() > PIECE {
@@ -63,7 +63,7 @@ impl Clients {
 
     /// Records that a client will send no more, and whether it is `gone`. Returns the input that
     /// waited for a place, which can be handled now.
-    pub(crate) fn finish<E>(&mut self, out: &mut Outputs<E>, conn: Conn, gone: bool) -> Vec<u8> {
+    pub(crate) fn finish(&mut self, out: &mut Outputs, conn: Conn, gone: bool) -> Vec<u8> {
         let now = out.now;
         let Some(client) = self.get_mut(conn) else {
             return Vec::new();
@@ -80,7 +80,7 @@ impl Clients {
         self.placed < self.limits.masters
     }
 
-    fn give_place<E>(&mut self, out: &mut Outputs<E>, conn: Conn) {
+    fn give_place(&mut self, out: &mut Outputs, conn: Conn) {
         let Some(client) = self.get_mut(conn) else {
             return;
         };
@@ -91,7 +91,7 @@ impl Clients {
         out.gate(Owner::Clients).remove(conn, false);
     }
 
-    fn refuse_place<E>(&mut self, out: &mut Outputs<E>, conn: Conn) {
+    fn refuse_place(&mut self, out: &mut Outputs, conn: Conn) {
         let places = self.limits.masters;
         let why = format!("all {places} places for masters are taken: try again later");
         self.dismiss(out, conn, CloseReason::Full, ErrorCode::Unavailable, &why);
@@ -127,9 +127,9 @@ impl Clients {
     }
 
     /// Sends a client the reason for closing it, and closes it after that.
-    pub(crate) fn dismiss<E>(
+    pub(crate) fn dismiss(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         reason: CloseReason,
         code: ErrorCode,
@@ -153,7 +153,7 @@ impl Clients {
     /// Closes dismissed clients that did not take the reason in time. Then gives the places of idle
     /// clients to those that wait, in order of arrival, and refuses those that have waited too
     /// long. Must be called only after the driver has delivered everything that had arrived.
-    pub(crate) fn handle_place_timeout<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn handle_place_timeout(&mut self, out: &mut Outputs) {
         let now = out.now;
         let late = |m: &Client| m.dismissed.filter(|&(_, by)| by <= now);
         let late: Vec<_> = (self.clients.iter().flatten())

@@ -40,9 +40,9 @@ impl Mesh {
     }
 
     /// Makes a new link wait as a contender, behind those that were made before it.
-    pub(crate) fn add_contender<E>(
+    pub(crate) fn add_contender(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         peer: u32,
         unprocessed: Vec<u8>,
@@ -68,7 +68,7 @@ impl Mesh {
     ///
     /// The time at which the contender was last heard stays the same: its peer may have failed
     /// while it waited, and must be suspected as soon as any other.
-    pub(super) fn promote_next<E>(&mut self, out: &mut Outputs<E>, peer: u32) {
+    pub(super) fn promote_next(&mut self, out: &mut Outputs, peer: u32) {
         let known = &mut self.peers[peer as usize];
         if known.link.is_some() {
             return;
@@ -102,7 +102,7 @@ impl Mesh {
         Some(given_up.min(present.heard + self.times.overdue()))
     }
 
-    pub(super) fn set_contest_timer<E>(&self, out: &mut Outputs<E>) {
+    pub(super) fn set_contest_timer(&self, out: &mut Outputs) {
         let next = self
             .peers
             .iter()
@@ -111,7 +111,7 @@ impl Mesh {
     }
 
     /// Decides on the contenders that are due.
-    pub(crate) fn resolve_contests<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn resolve_contests(&mut self, out: &mut Outputs) {
         let now = out.now;
         for id in 0..self.peers.len() {
             // Several contenders can be due at once, after a pause of this process.

@@ -43,7 +43,7 @@ fn longer_pause(pause: Duration, was_up: bool) -> Duration {
 
 impl Mesh {
     /// Starts the heartbeats, and dials all peers with lower ids.
-    pub(crate) fn start<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn start(&mut self, out: &mut Outputs) {
         out.timers
             .set_at_latest(Timer::Heartbeat, out.now + self.times.heartbeat);
         for peer in 0..self.id {
@@ -51,7 +51,7 @@ impl Mesh {
         }
     }
 
-    pub(super) fn dial<E>(&mut self, out: &mut Outputs<E>, peer: u32) {
+    pub(super) fn dial(&mut self, out: &mut Outputs, peer: u32) {
         let conn = out.slots.take(Owner::Mesh);
         out.counters.dials += 1;
         self.peers[peer as usize].redial = None;
@@ -71,9 +71,9 @@ impl Mesh {
 
     /// Schedules the next dial of a peer, if this server is the one to dial it. The last link with
     /// the peer was made at `since`. `flapping` means that a session ended before it had settled.
-    pub(super) fn redial_later<E>(
+    pub(super) fn redial_later(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         peer: u32,
         since: Instant,
         flapping: bool,
@@ -114,9 +114,9 @@ impl Mesh {
         out.timers.set_at_latest(Timer::Redial, at);
     }
 
-    pub(crate) fn handle_dialled<E>(
+    pub(crate) fn handle_dialled(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         outcome: Dialled,
     ) -> Result<(), ApiMisuse> {

@@ -12,9 +12,9 @@ impl Mesh {
     /// Handles one line. Returns the message that it carries, if any; without a body if that follows
     /// as a frame. `is_clean` returns whether the line is known to be valid UTF-8.
     #[inline]
-    pub(crate) fn handle_line<'a, E>(
+    pub(crate) fn handle_line<'a>(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         line: &'a [u8],
         is_clean: impl FnOnce() -> bool,
@@ -63,9 +63,9 @@ impl Mesh {
     }
 
     /// Handles a line that is not simply the next message of a session.
-    fn handle_other_line<'a, E>(
+    fn handle_other_line<'a>(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         line: &'a [u8],
     ) -> Result<Option<Message<'a>>, CloseReason> {
@@ -147,9 +147,9 @@ impl Mesh {
     }
 
     /// Handles the frame that follows a message without a body. Returns the message.
-    pub(crate) fn handle_frame<'a, E>(
+    pub(crate) fn handle_frame<'a>(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         frame: &'a [u8],
     ) -> Result<Option<Message<'a>>, CloseReason> {
@@ -173,9 +173,9 @@ impl Mesh {
     }
 
     /// Handles a line that is neither a `ping` nor a message.
-    fn handle_control<E>(
+    fn handle_control(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         line: &Line<'_>,
     ) -> Result<(), CloseReason> {

@@ -19,7 +19,7 @@ const fn known_peer(link: &Link) -> Option<u32> {
 impl Mesh {
     /// Changes the size of the grid to `servers`, including this server. Links with servers that
     /// are no longer part of it end, and nothing is retained for them; all other links continue.
-    pub(crate) fn resize<E>(&mut self, out: &mut Outputs<E>, servers: u32) {
+    pub(crate) fn resize(&mut self, out: &mut Outputs, servers: u32) {
         let before = core::mem::replace(&mut self.servers, servers);
         if before == servers {
             return;

@@ -65,9 +65,9 @@ impl Mesh {
 
     /// Handles a `hello` on a link that named `peer`. Returns whether its sender fits. If not, the
     /// link ends once this server's `hello` is sent, so that the peer learns of the mismatch too.
-    pub(super) fn check_hello<E>(
+    pub(super) fn check_hello(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         peer: u32,
         hello: &Hello<'_>,
@@ -92,9 +92,9 @@ impl Mesh {
 
     /// Ends a link with `peer` for `reason` once this server's `hello` is sent, from which the peer
     /// learns of the mismatch.
-    pub(super) fn refuse<E>(
+    pub(super) fn refuse(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         peer: u32,
         reason: CloseReason,
@@ -124,7 +124,7 @@ impl Mesh {
     }
 
     /// Tells the peers how old this server's files are.
-    pub(crate) fn send_age<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn send_age(&mut self, out: &mut Outputs) {
         let Some(claim) = self.witness.as_ref().map(Witness::claim) else {
             return;
         };
@@ -138,9 +138,9 @@ impl Mesh {
     }
 
     /// Continues the session on which a fitting `hello` arrived.
-    pub(super) fn accept_hello<E>(
+    pub(super) fn accept_hello(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         peer: u32,
         hello: &Hello<'_>,
@@ -186,12 +186,7 @@ impl Mesh {
     }
 
     /// Continues a session whose peer sends no `hello`, or one that does not support resuming.
-    pub(super) fn continue_without_hello<E>(
-        &mut self,
-        out: &mut Outputs<E>,
-        conn: Conn,
-        peer: u32,
-    ) {
+    pub(super) fn continue_without_hello(&mut self, out: &mut Outputs, conn: Conn, peer: u32) {
         self.settle(conn, peer, None);
         let known = &mut self.peers[peer as usize];
         (known.sends_hello, known.incompatible) = (false, false);
@@ -213,7 +208,7 @@ impl Mesh {
     /// Returns how a new session starts to send broadcasts: after the peer's second line or
     /// [`HELLO_TIMEOUT`] or [`LATE_HELLO_TIMEOUT`], or at once if this server does not resume
     /// sessions. A peer that sent a `hello` before has no time limit, because it will send one again.
-    pub(super) fn initial_stream<E>(&self, out: &mut Outputs<E>, peer: u32) -> Stream {
+    pub(super) fn initial_stream(&self, out: &mut Outputs, peer: u32) -> Stream {
         if !self.resumes {
             return Stream::Running;
         }
@@ -230,7 +225,7 @@ impl Mesh {
     }
 
     /// Starts to send broadcasts on a link, from `at`.
-    fn begin_stream<E>(&mut self, out: &mut Outputs<E>, conn: Conn, at: Position) {
+    fn begin_stream(&mut self, out: &mut Outputs, conn: Conn, at: Position) {
         let Some(link) = self.links[conn.slot()].as_mut() else {
             return;
         };
@@ -251,7 +246,7 @@ impl Mesh {
 
     /// Starts to send broadcasts to peers that sent no second line in time. These are still
     /// retained, because the `hello` may be late.
-    pub(super) fn handle_hello_timeout<E>(&mut self, out: &mut Outputs<E>) {
+    pub(super) fn handle_hello_timeout(&mut self, out: &mut Outputs) {
         for slot in 0..self.links.len() {
             if let Some(link) = &self.links[slot]
                 && link.peer().is_some()
@@ -268,9 +263,9 @@ impl Mesh {
     }
 
     /// Handles a `from` of a peer: its broadcasts continue at `at`.
-    pub(super) fn handle_from<E>(
+    pub(super) fn handle_from(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         peer: u32,
         at: Position,
@@ -316,7 +311,7 @@ impl Mesh {
 
     /// Acknowledges what was received on a link, unless the peer takes no acknowledgements.
     #[cold]
-    pub(super) fn acknowledge<E>(&mut self, out: &mut Outputs<E>, conn: Conn) {
+    pub(super) fn acknowledge(&mut self, out: &mut Outputs, conn: Conn) {
         let link = self.links[conn.slot()].as_mut();
         let Some(link) = link.filter(|link| link.unicast_left() < UNREAD_MAX) else {
             return;

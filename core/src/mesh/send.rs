@@ -19,7 +19,7 @@ use chatroom_machine::{ApiMisuse, Conn};
 
 impl Mesh {
     /// Sends `body` to every peer that is up.
-    pub(crate) fn broadcast<E>(&mut self, out: &mut Outputs<E>, body: &[u8]) {
+    pub(crate) fn broadcast(&mut self, out: &mut Outputs, body: &[u8]) {
         self.count += 1;
         if self.up == 0 && self.retaining == 0 {
             return self.log.skip(self.prefix.len() + body.len() + 1);
@@ -42,7 +42,7 @@ impl Mesh {
     }
 
     /// Sends `body` to one peer, if it is up.
-    pub(crate) fn send<E>(&mut self, out: &mut Outputs<E>, peer: u32, body: &[u8]) {
+    pub(crate) fn send(&mut self, out: &mut Outputs, peer: u32, body: &[u8]) {
         assert!(!self.resumes, "a message to one peer cannot be sent again");
         let link = self.peers.get(peer as usize).and_then(|p| p.link);
         let Some(link) = link.and_then(|conn| self.links[conn.slot()].as_mut()) else {
@@ -56,7 +56,7 @@ impl Mesh {
     /// Disconnects the peers that lag more than the limit. The last message, of `last` bytes, is no
     /// reason by itself if it is longer than that: a server with a higher limit may have sent it. If it went to
     /// one `receiver`, the others are left alone, since they may still be reading such a message.
-    fn drop_laggards<E>(&mut self, out: &mut Outputs<E>, receiver: Option<u32>, last: u64) {
+    fn drop_laggards(&mut self, out: &mut Outputs, receiver: Option<u32>, last: u64) {
         let lag = self.limits.lag as u64;
         if self.max_queued() > lag {
             self.trim();
@@ -151,9 +151,9 @@ impl Mesh {
     }
 
     #[inline]
-    pub(crate) fn handle_sent<E>(
+    pub(crate) fn handle_sent(
         &mut self,
-        out: &mut Outputs<E>,
+        out: &mut Outputs,
         conn: Conn,
         count: usize,
     ) -> Result<(), ApiMisuse> {

@@ -32,7 +32,7 @@ impl Mesh {
     /// Returns whether this server has sent nothing for so long that peers may take it for failed. Its
     /// process stood still, or it would have sent heartbeats.
     #[inline]
-    pub(crate) fn may_be_suspected<E>(&self, out: &Outputs<E>) -> bool {
+    pub(crate) fn may_be_suspected(&self, out: &Outputs) -> bool {
         let beats = self.times.heartbeat + WAKEUP_SLACK;
         let late = self
             .times
@@ -52,7 +52,7 @@ impl Mesh {
     }
 
     /// Ends all links and makes no new ones, so that peers take this server for failed.
-    pub(crate) fn isolate<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn isolate(&mut self, out: &mut Outputs) {
         self.isolated = true;
         out.gate(Owner::Mesh).held = true;
         self.peers.iter_mut().for_each(|peer| peer.redial = None);
@@ -62,7 +62,7 @@ impl Mesh {
     }
 
     /// Makes links again.
-    pub(crate) fn rejoin<E>(&mut self, out: &mut Outputs<E>) {
+    pub(crate) fn rejoin(&mut self, out: &mut Outputs) {
         self.isolated = false;
         out.gate(Owner::Mesh).held = false;
         for peer in 0..self.id {

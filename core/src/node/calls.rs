@@ -1,17 +1,18 @@
 //! The driver's calls to a node. Each goes to the layer that owns the connection; then the node
 //! resumes what was waiting.
 
-use super::{AllVolumes, LINKS, MASTERS, Node, Phase};
+use super::erased::AnyProtocol;
+use super::{AnyNode, LINKS, MASTERS, Phase};
 use crate::clients::Client;
 use crate::config::MAX_SERVERS;
 use crate::event::{CloseReason, NodeEvent};
-use crate::protocol::{ClientCall, Protocol};
+use crate::protocol::ClientCall;
 use crate::slots::Owner;
 use crate::timers::Timer;
 use alloc::format;
 use chatroom_machine::{
-    Action, ApiMisuse, Conn, Dialled, Disconnect, Halt, Incoming, Instant, ListenerId, Machine,
-    Refused, Rights, Timeout, Volume, VolumeId,
+    Action, ApiMisuse, Conn, Dialled, Disconnect, Halt, Incoming, Instant, ListenerId, Refused,
+    Rights, Timeout, VolumeId,
 };
 
 /// Returns the layer that owns the connections accepted on a listener.
@@ -23,10 +24,9 @@ const fn owner_of(listener: ListenerId) -> Option<Owner> {
     }
 }
 
-impl<P: Protocol> Machine for Node<P> {
-    type Event = NodeEvent<P::Event>;
-
-    fn handle_start(&mut self, now: Instant) {
+/// The methods of [`Machine`](chatroom_machine::Machine), which [`Node`](super::Node) forwards.
+impl AnyNode<'_> {
+    pub(super) fn handle_start(&mut self, now: Instant) {
         self.set_now(now);
         if self.started || self.phase != Phase::Running {
             return;
@@ -42,11 +42,11 @@ impl<P: Protocol> Machine for Node<P> {
             self.store_witness();
         }
         self.mesh.start(&mut self.out);
-        self.with(P::start);
+        self.with(AnyProtocol::start);
         self.finish_call();
     }
 
-    fn handle_accepted(
+    pub(super) fn handle_accepted(
         &mut self,
         now: Instant,
         listener: ListenerId,
@@ -54,7 +54,7 @@ impl<P: Protocol> Machine for Node<P> {
     ) -> Result<Conn, Refused> {
         self.set_now(now);
         let owner = owner_of(listener).ok_or(Refused)?;
-        if P::HOSTS && owner == Owner::Clients {
+        if self.features.hosts && owner == Owner::Clients {
             return self.accept_for_service(remote);
         }
         let out = &mut self.out;
@@ -70,7 +70,7 @@ impl<P: Protocol> Machine for Node<P> {
         if self.phase == Phase::Running {
             out.update_gates();
         }
-        if P::GREETS
+        if self.features.greets
             && let (Owner::Clients, Some(client)) = (owner, conn)
         {
             self.with(|protocol, cx| protocol.connected(cx, client));
@@ -79,7 +79,7 @@ impl<P: Protocol> Machine for Node<P> {
         conn.ok_or(Refused)
     }
 
-    fn handle_accept_failed(&mut self, now: Instant, listener: ListenerId) {
+    pub(super) fn handle_accept_failed(&mut self, now: Instant, listener: ListenerId) {
         self.set_now(now);
         let Some(owner) = owner_of(listener) else {
             return;
@@ -96,7 +96,7 @@ impl<P: Protocol> Machine for Node<P> {
         out.update_gates();
     }
 
-    fn handle_dialled(
+    pub(super) fn handle_dialled(
         &mut self,
         now: Instant,
         conn: Conn,
@@ -109,7 +109,12 @@ impl<P: Protocol> Machine for Node<P> {
         }
     }
 
-    fn handle_bytes(&mut self, now: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse> {
+    pub(super) fn handle_bytes(
+        &mut self,
+        now: Instant,
+        conn: Conn,
+        bytes: &[u8],
+    ) -> Result<(), ApiMisuse> {
         self.set_now(now);
         let owner = self.owner(conn)?;
         let failed = self.fails();
@@ -122,7 +127,9 @@ impl<P: Protocol> Machine for Node<P> {
                     self.mesh.end_grace_period(conn);
                 }
             }
-            Owner::Clients if P::HOSTS => self.call_service(ClientCall::Bytes(conn, bytes))?,
+            Owner::Clients if self.features.hosts => {
+                self.call_service(ClientCall::Bytes(conn, bytes))?
+            }
             Owner::Clients => match self.clients.get_mut(conn) {
                 Some(client) if client.finished => return Err(ApiMisuse::WrongState),
                 Some(client) if client.is_dismissed() => {}
@@ -142,19 +149,27 @@ impl<P: Protocol> Machine for Node<P> {
         Ok(())
     }
 
-    fn handle_sent(&mut self, now: Instant, conn: Conn, count: usize) -> Result<(), ApiMisuse> {
+    pub(super) fn handle_sent(
+        &mut self,
+        now: Instant,
+        conn: Conn,
+        count: usize,
+    ) -> Result<(), ApiMisuse> {
         self.set_now(now);
         match self.owner(conn)? {
             Owner::Mesh if self.fails() => {}
             Owner::Mesh => {
                 self.mesh.handle_sent(&mut self.out, conn, count)?;
                 // There is room for what services send.
-                self.needs_flush |= P::HOSTS;
-                self.needs_flush |= P::FLUSHES && core::mem::take(&mut self.out.flush_when_sent);
+                self.needs_flush |= self.features.hosts;
+                self.needs_flush |=
+                    self.features.flushes && core::mem::take(&mut self.out.flush_when_sent);
             }
-            Owner::Clients if P::HOSTS => self.call_service(ClientCall::Sent(conn, count))?,
+            Owner::Clients if self.features.hosts => {
+                self.call_service(ClientCall::Sent(conn, count))?
+            }
             Owner::Clients => {
-                let was_behind = P::FLUSHES && self.clients.is_behind(conn);
+                let was_behind = self.features.flushes && self.clients.is_behind(conn);
                 self.clients.handle_sent(&mut self.out, conn, count)?;
                 // The protocol may have held back answers.
                 self.needs_flush |= was_behind && !self.clients.is_behind(conn);
@@ -168,7 +183,7 @@ impl<P: Protocol> Machine for Node<P> {
         Ok(())
     }
 
-    fn handle_disconnected(
+    pub(super) fn handle_disconnected(
         &mut self,
         now: Instant,
         conn: Conn,
@@ -177,14 +192,14 @@ impl<P: Protocol> Machine for Node<P> {
         self.set_now(now);
         match self.owner(conn)? {
             Owner::Mesh => {
-                let fails = P::FAIL_STOP && self.mesh.may_be_suspected(&self.out);
+                let fails = self.features.fail_stop && self.mesh.may_be_suspected(&self.out);
                 self.mesh
                     .handle_disconnected(&mut self.out, conn, disconnect)?;
                 if fails && self.phase == Phase::Running {
                     self.fail();
                 }
             }
-            Owner::Clients if P::HOSTS => {
+            Owner::Clients if self.features.hosts => {
                 self.call_service(ClientCall::Disconnected(conn, disconnect))?;
             }
             Owner::Clients => self.handle_client_disconnected(conn, disconnect)?,
@@ -193,21 +208,20 @@ impl<P: Protocol> Machine for Node<P> {
         Ok(())
     }
 
-    fn volumes(&self) -> &'static [Volume] {
-        match self.volumes.is_ephemeral() {
-            true => &[],
-            false if self.mesh.witness.is_some() => AllVolumes::<P>::LIST,
-            false => P::VOLUMES,
-        }
-    }
-
-    fn handle_recovered(&mut self, now: Instant, volume: VolumeId, number: u64, record: &[u8]) {
+    pub(super) fn handle_recovered(
+        &mut self,
+        now: Instant,
+        volume: VolumeId,
+        number: u64,
+        record: &[u8],
+    ) {
         self.set_now(now);
+        let is_witness = volume == self.witness_volume();
         match &mut self.mesh.witness {
-            Some(witness) if volume == Self::witness_volume() => {
+            Some(witness) if is_witness => {
                 witness.recover(record);
                 let (before, servers) = (witness.servers, self.mesh.servers());
-                if !P::GROWS && before != 0 && before != servers {
+                if !self.features.grows && before != 0 && before != servers {
                     self.refusal.refuse(format!(
                         "the files are from a grid of {before} servers, and this grid has \
                          {servers}: start the server with the N that it had before"
@@ -218,16 +232,16 @@ impl<P: Protocol> Machine for Node<P> {
         }
     }
 
-    fn handle_recovery_done(&mut self, now: Instant, volume: VolumeId, next: u64) {
+    pub(super) fn handle_recovery_done(&mut self, now: Instant, volume: VolumeId, next: u64) {
         self.set_now(now);
         self.volumes.continue_at(volume, next);
     }
 
-    fn refusal(&self) -> Option<&str> {
+    pub(super) fn refusal(&self) -> Option<&str> {
         self.protocol.refusal().or(self.refusal.reason())
     }
 
-    fn handle_stored(
+    pub(super) fn handle_stored(
         &mut self,
         now: Instant,
         volume: VolumeId,
@@ -240,7 +254,7 @@ impl<P: Protocol> Machine for Node<P> {
         if self.phase == Phase::Halted {
             return Ok(());
         }
-        let is_witness = volume == Self::witness_volume();
+        let is_witness = volume == self.witness_volume();
         if let Some(witness) = &mut self.mesh.witness {
             if is_witness {
                 witness.stored();
@@ -252,20 +266,25 @@ impl<P: Protocol> Machine for Node<P> {
         if !is_witness {
             self.with(|protocol, cx| protocol.stored(cx, volume, next));
         }
-        if recovered && P::FAIL_STOP && !P::HOSTS {
+        if recovered && self.features.fail_stop && !self.features.hosts {
             self.revive();
         }
         self.finish_call();
         Ok(())
     }
 
-    fn unsaved(&self, volume: VolumeId, skip: usize) -> Option<&[u8]> {
+    pub(super) fn unsaved(&self, volume: VolumeId, skip: usize) -> Option<&[u8]> {
         self.volumes.unsaved(volume, skip)
     }
 
-    fn handle_rights(&mut self, now: Instant, conn: Conn, rights: Rights) -> Result<(), Refused> {
+    pub(super) fn handle_rights(
+        &mut self,
+        now: Instant,
+        conn: Conn,
+        rights: Rights,
+    ) -> Result<(), Refused> {
         self.set_now(now);
-        if P::HOSTS {
+        if self.features.hosts {
             let call = ClientCall::Rights(conn, rights);
             return self.call_service(call).map_err(|_| Refused);
         }
@@ -274,10 +293,10 @@ impl<P: Protocol> Machine for Node<P> {
     }
 
     /// There is one remote for each server of the grid, including this one.
-    fn handle_remotes(&mut self, now: Instant, count: u32) -> Result<(), Refused> {
+    pub(super) fn handle_remotes(&mut self, now: Instant, count: u32) -> Result<(), Refused> {
         self.set_now(now);
         let possible = self.id < count && count <= MAX_SERVERS;
-        if !P::RESIZES || !possible || self.phase != Phase::Running {
+        if !self.features.resizes || !possible || self.phase != Phase::Running {
             return Err(Refused);
         }
         self.mesh.resize(&mut self.out, count);
@@ -285,7 +304,7 @@ impl<P: Protocol> Machine for Node<P> {
         Ok(())
     }
 
-    fn handle_timeout(&mut self, now: Instant) {
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
         self.set_now(now);
         if self.phase == Phase::Halted {
             return;
@@ -325,7 +344,7 @@ impl<P: Protocol> Machine for Node<P> {
         // A link that was read above may have caused a timeout that is due already.
         let due = self.protocol.next_timeout().is_some_and(|at| at <= now);
         if due && self.phase != Phase::Halted {
-            self.with(P::timeout);
+            self.with(AnyProtocol::timeout);
         }
         if self.out.timers.fired(Timer::Shutdown, now) {
             match self.phase {
@@ -344,12 +363,12 @@ impl<P: Protocol> Machine for Node<P> {
         self.finish_call();
     }
 
-    fn handle_shutdown(&mut self, now: Instant) {
+    pub(super) fn handle_shutdown(&mut self, now: Instant) {
         self.set_now(now);
         if self.phase != Phase::Running || self.out.timers.is_set(Timer::Shutdown) {
             return;
         }
-        if P::HOSTS {
+        if self.features.hosts {
             // The node ends with the last service.
             let _ = self.call_service(ClientCall::Shutdown);
         } else if self.protocol.hand_over() {
@@ -362,7 +381,7 @@ impl<P: Protocol> Machine for Node<P> {
         self.finish_call();
     }
 
-    fn poll(&mut self) -> Option<Action<NodeEvent<P::Event>>> {
+    pub(super) fn poll(&mut self) -> Option<Action<NodeEvent<()>>> {
         let action = self.out.actions.pop_front();
         if let Some(Action::Close(conn)) = action {
             self.out.slots.free(conn);
@@ -370,10 +389,10 @@ impl<P: Protocol> Machine for Node<P> {
         action
     }
 
-    fn pending(&self, conn: Conn, skip: usize) -> &[u8] {
+    pub(super) fn pending(&self, conn: Conn, skip: usize) -> &[u8] {
         match self.owner(conn) {
             Ok(Owner::Mesh) => self.mesh.pending(conn, skip),
-            Ok(Owner::Clients) if P::HOSTS => self.protocol.pending(conn, skip),
+            Ok(Owner::Clients) if self.features.hosts => self.protocol.pending(conn, skip),
             Ok(Owner::Clients) => {
                 let shared = |from, to| self.protocol.shared(from, to);
                 self.clients.pending(conn, skip, shared)
@@ -382,7 +401,7 @@ impl<P: Protocol> Machine for Node<P> {
         }
     }
 
-    fn poll_timeout(&self) -> Option<Timeout> {
+    pub(super) fn poll_timeout(&self) -> Option<Timeout> {
         let (next, suspects_at) = self.out.timers.next_and_suspicion();
         let by_service = self.protocol.suspects_at();
         let suspects_at = suspects_at.into_iter().chain(by_service).min();
@@ -399,9 +418,7 @@ impl<P: Protocol> Machine for Node<P> {
             suspects_at,
         })
     }
-}
 
-impl<P: Protocol> Node<P> {
     fn call_service(&mut self, call: ClientCall<'_>) -> Result<(), ApiMisuse> {
         self.with(|protocol, cx| protocol.client(cx, call))
     }

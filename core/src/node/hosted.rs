@@ -51,7 +51,7 @@ where
     }
 
     fn handle_suspicion(&mut self, now: Instant) {
-        let node = self.machine_mut();
+        let node = self.machine_mut().erased_mut();
         node.set_now(now);
         if P::FAIL_STOP && node.phase == Phase::Running {
             node.fail();

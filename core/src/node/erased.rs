@@ -1,0 +1,316 @@
+//! A [`Protocol`] as a trait object, through which the node's logic calls it.
+
+use crate::clients::Clients;
+use crate::config::Limits;
+use crate::event::CloseReason;
+use crate::mesh::Mesh;
+use crate::outputs::Outputs;
+use crate::protocol::{ClientCall, Context, Protocol, Receipt};
+use crate::run::Run;
+use crate::volumes::Volumes;
+use alloc::collections::VecDeque;
+use alloc::string::String;
+use chatroom_machine::{ApiMisuse, Conn, Instant, Rights, VolumeId};
+
+/// The constants of a [`Protocol`] that have these names.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(super) struct Features {
+    pub(super) fail_stop: bool,
+    pub(super) resizes: bool,
+    pub(super) grows: bool,
+    pub(super) frames: bool,
+    pub(super) bytes: bool,
+    pub(super) flushes: bool,
+    pub(super) takes_runs: bool,
+    pub(super) greets: bool,
+    pub(super) hosts: bool,
+    /// The number of volumes.
+    pub(super) volumes: u8,
+}
+
+impl Features {
+    pub(super) const fn of<P: Protocol>() -> Self {
+        Self {
+            fail_stop: P::FAIL_STOP,
+            resizes: P::RESIZES,
+            grows: P::GROWS,
+            frames: P::FRAMES,
+            bytes: P::BYTES,
+            flushes: P::FLUSHES,
+            takes_runs: P::TAKES_RUNS,
+            greets: P::GREETS,
+            hosts: P::HOSTS,
+            volumes: P::VOLUMES.len() as u8,
+        }
+    }
+}
+
+/// The parts of a node that its protocol uses during a call.
+pub(super) struct Layers<'a> {
+    pub(super) limits: &'a Limits,
+    pub(super) out: &'a mut Outputs,
+    pub(super) mesh: &'a mut Mesh,
+    pub(super) clients: &'a mut Clients,
+    pub(super) volumes: &'a mut Volumes,
+}
+
+impl<'a> Layers<'a> {
+    const fn context<E>(self, events: &'a mut VecDeque<E>) -> Context<'a, E> {
+        Context {
+            out: self.out,
+            events,
+            mesh: self.mesh,
+            clients: self.clients,
+            volumes: self.volumes,
+        }
+    }
+}
+
+/// One line or frame from a client.
+pub(super) struct Request<'a> {
+    pub(super) client: Conn,
+    pub(super) input: &'a [u8],
+    pub(super) framed: bool,
+    /// `None` without TLS, when every client may do everything.
+    pub(super) rights: Option<Rights>,
+}
+
+/// Why a request did not reach [`Protocol::command`].
+pub(super) enum Unhandled {
+    /// It does not parse, for this reason.
+    Invalid(String),
+    /// The client's role does not allow it, for this reason.
+    Forbidden(String),
+    /// The client must wait for a connection slot. The request is then tried again.
+    NoPlace,
+}
+
+/// A protocol with its queue of events: all in a node that depends on the protocol's type.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Typed<P: Protocol> {
+    pub(super) state: P,
+    /// One event for each placeholder in [`Outputs::actions`], in the same order.
+    events: VecDeque<P::Event>,
+}
+
+impl<P: Protocol> Typed<P> {
+    pub(super) const fn new(state: P) -> Self {
+        let events = VecDeque::new();
+        Self { state, events }
+    }
+
+    /// Takes the event for the placeholder that was just polled.
+    pub(super) fn next_event(&mut self) -> P::Event {
+        let event = self.events.pop_front();
+        event.expect("each placeholder is queued with its event")
+    }
+
+    fn parse<'a>(limits: &Limits, input: &'a [u8], framed: bool) -> Result<P::Command<'a>, String> {
+        if framed {
+            return P::parse_frame(limits, input);
+        }
+        let line = core::str::from_utf8(input).map_err(|_| "the line is not UTF-8")?;
+        P::parse(limits, line)
+    }
+}
+
+/// The methods of [`Protocol`] that a running node calls, without its associated types.
+pub(super) trait AnyProtocol {
+    /// Parses a request, checks that its client may make it now, and passes it to [`Protocol::command`].
+    fn request(&mut self, cx: Layers<'_>, request: Request<'_>) -> Result<(), Unhandled>;
+
+    /// Returns whether `input` would be a valid request under these limits.
+    fn parses(&self, limits: &Limits, input: &[u8], framed: bool) -> bool;
+
+    fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]);
+    fn refusal(&self) -> Option<&str>;
+    fn start(&mut self, cx: Layers<'_>);
+    fn stored(&mut self, cx: Layers<'_>, volume: VolumeId, next: u64);
+    fn peer_up(&mut self, cx: Layers<'_>, peer: u32);
+    fn peer_version(&mut self, cx: Layers<'_>, peer: u32, version: u32);
+    fn peer_down(&mut self, cx: Layers<'_>, peer: u32);
+    fn failed(&mut self, cx: Layers<'_>);
+    fn revived(&mut self, cx: Layers<'_>);
+    fn lost(&mut self, cx: Layers<'_>, peer: u32, count: u64);
+    fn message(
+        &mut self,
+        cx: Layers<'_>,
+        peer: u32,
+        conn: Conn,
+        body: &[u8],
+    ) -> Result<Receipt, CloseReason>;
+    fn messages(&mut self, cx: Layers<'_>, peer: u32, conn: Conn, run: &mut Run<'_>);
+    fn connected(&mut self, cx: Layers<'_>, client: Conn);
+    fn refused(&mut self, cx: Layers<'_>, client: Conn, reason: &str);
+    fn status(&mut self, cx: Layers<'_>, client: Conn);
+    fn flush(&mut self, cx: Layers<'_>);
+    fn is_full(&self) -> bool;
+    fn owes(&self, client: Conn) -> bool;
+    fn timeout(&mut self, cx: Layers<'_>);
+    fn next_timeout(&self) -> Option<Instant>;
+    fn hand_over(&mut self) -> bool;
+    fn prolongs_hand_over(&self) -> bool;
+    fn ending(&mut self, cx: Layers<'_>);
+    fn shared(&self, from: u64, to: u64) -> &[u8];
+    fn client(&mut self, cx: Layers<'_>, call: ClientCall<'_>) -> Result<(), ApiMisuse>;
+    fn pending(&self, client: Conn, skip: usize) -> &[u8];
+    fn suspects_at(&self) -> Option<Instant>;
+}
+
+impl<P: Protocol> AnyProtocol for Typed<P> {
+    fn request(&mut self, cx: Layers<'_>, request: Request<'_>) -> Result<(), Unhandled> {
+        let Request {
+            client,
+            input,
+            framed,
+            rights,
+        } = request;
+        let command = Self::parse(cx.limits, input, framed).map_err(Unhandled::Invalid)?;
+        if let Some(rights) = rights
+            && let Some(reason) = rights.refusal(P::needed_role(&command), input)
+        {
+            return Err(Unhandled::Forbidden(reason));
+        }
+        if !cx.clients.request_place(cx.out, client) {
+            return Err(Unhandled::NoPlace);
+        }
+        let cx = &mut cx.context(&mut self.events);
+        self.state.command(cx, client, command);
+        Ok(())
+    }
+
+    fn parses(&self, limits: &Limits, input: &[u8], framed: bool) -> bool {
+        Self::parse(limits, input, framed).is_ok()
+    }
+
+    fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {
+        self.state.recovered(volume, number, record);
+    }
+
+    fn refusal(&self) -> Option<&str> {
+        self.state.refusal()
+    }
+
+    fn start(&mut self, cx: Layers<'_>) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.start(cx);
+    }
+
+    fn stored(&mut self, cx: Layers<'_>, volume: VolumeId, next: u64) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.stored(cx, volume, next);
+    }
+
+    fn peer_up(&mut self, cx: Layers<'_>, peer: u32) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.peer_up(cx, peer);
+    }
+
+    fn peer_version(&mut self, cx: Layers<'_>, peer: u32, version: u32) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.peer_version(cx, peer, version);
+    }
+
+    fn peer_down(&mut self, cx: Layers<'_>, peer: u32) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.peer_down(cx, peer);
+    }
+
+    fn failed(&mut self, cx: Layers<'_>) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.failed(cx);
+    }
+
+    fn revived(&mut self, cx: Layers<'_>) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.revived(cx);
+    }
+
+    fn lost(&mut self, cx: Layers<'_>, peer: u32, count: u64) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.lost(cx, peer, count);
+    }
+
+    fn message(
+        &mut self,
+        cx: Layers<'_>,
+        peer: u32,
+        conn: Conn,
+        body: &[u8],
+    ) -> Result<Receipt, CloseReason> {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.message(cx, peer, conn, body)
+    }
+
+    fn messages(&mut self, cx: Layers<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.messages(cx, peer, conn, run);
+    }
+
+    fn connected(&mut self, cx: Layers<'_>, client: Conn) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.connected(cx, client);
+    }
+
+    fn refused(&mut self, cx: Layers<'_>, client: Conn, reason: &str) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.refused(cx, client, reason);
+    }
+
+    fn status(&mut self, cx: Layers<'_>, client: Conn) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.status(cx, client);
+    }
+
+    fn flush(&mut self, cx: Layers<'_>) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.flush(cx);
+    }
+
+    fn is_full(&self) -> bool {
+        self.state.is_full()
+    }
+
+    fn owes(&self, client: Conn) -> bool {
+        self.state.owes(client)
+    }
+
+    fn timeout(&mut self, cx: Layers<'_>) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.timeout(cx);
+    }
+
+    fn next_timeout(&self) -> Option<Instant> {
+        self.state.next_timeout()
+    }
+
+    fn hand_over(&mut self) -> bool {
+        self.state.hand_over()
+    }
+
+    fn prolongs_hand_over(&self) -> bool {
+        self.state.prolongs_hand_over()
+    }
+
+    fn ending(&mut self, cx: Layers<'_>) {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.ending(cx);
+    }
+
+    fn shared(&self, from: u64, to: u64) -> &[u8] {
+        self.state.shared(from, to)
+    }
+
+    fn client(&mut self, cx: Layers<'_>, call: ClientCall<'_>) -> Result<(), ApiMisuse> {
+        let cx = &mut cx.context(&mut self.events);
+        self.state.client(cx, call)
+    }
+
+    fn pending(&self, client: Conn, skip: usize) -> &[u8] {
+        self.state.pending(client, skip)
+    }
+
+    fn suspects_at(&self) -> Option<Instant> {
+        self.state.suspects_at()
+    }
+}

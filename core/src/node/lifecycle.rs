@@ -1,0 +1,279 @@
+//! The phases of a node: the work at the end of each call, failing and reviving, shutting down and crashing.
+
+use super::erased::{AnyProtocol, Layers};
+use super::{AnyNode, Phase};
+use crate::config::SHUTDOWN;
+use crate::event::{CloseReason, NodeEvent};
+use crate::slots::{Owner, Slots};
+use crate::timers::Timer;
+use chatroom_machine::{Action, ApiMisuse, Conn, Halt, Instant, VolumeId};
+
+impl<'p> AnyNode<'p> {
+    /// Advances the clock to the time of a call. Calls are at most a heartbeat apart, unless this
+    /// process was suspended.
+    pub(super) fn set_now(&mut self, now: Instant) {
+        if now <= self.out.now {
+            return;
+        }
+        let gap = now.since(self.out.now);
+        self.out.now = now;
+        if self.started && self.mesh.was_suspended(gap) {
+            self.mesh.grant_grace_period(now);
+        }
+    }
+
+    /// Returns the volume that the node adds to those of its protocol.
+    pub(super) const fn witness_volume(&self) -> VolumeId {
+        VolumeId(self.features.volumes)
+    }
+
+    pub(super) fn store_witness(&mut self) {
+        if let Some(witness) = &self.mesh.witness {
+            let record = witness.record().into_bytes();
+            let volume = self.witness_volume();
+            self.volumes.store(&mut self.out, volume, record);
+        }
+    }
+
+    /// If the process stood still and the protocol requires it, makes this server count as failed, and
+    /// returns true: all links have ended. Must be called before anything that happened meanwhile is
+    /// handled.
+    pub(super) fn fails(&mut self) -> bool {
+        let fails = self.features.fail_stop
+            && self.phase == Phase::Running
+            && self.mesh.may_be_suspected(&self.out);
+        if fails {
+            self.fail();
+        }
+        fails
+    }
+
+    pub(super) fn fail(&mut self) {
+        self.with(AnyProtocol::failed);
+        if self.phase == Phase::Halted {
+            return;
+        }
+        self.mesh.isolate(&mut self.out);
+        self.dispatch();
+        if self.features.hosts || !self.volumes.is_stalled() {
+            self.revive();
+        }
+    }
+
+    pub(super) fn revive(&mut self) {
+        if self.phase == Phase::Running {
+            self.with(AnyProtocol::revived);
+            self.mesh.rejoin(&mut self.out);
+        }
+    }
+
+    /// Checks whether the disk has stored nothing for too long.
+    pub(super) fn check_disk(&mut self) {
+        if self.volumes.stalls(&mut self.out) {
+            self.needs_flush = true;
+            // Services notice that for themselves.
+            if self.features.fail_stop && !self.features.hosts && self.phase == Phase::Running {
+                self.fail();
+            }
+        }
+    }
+
+    pub(super) fn owner(&self, conn: Conn) -> Result<Owner, ApiMisuse> {
+        self.out.slots.owner(conn)
+    }
+
+    /// Calls the protocol.
+    pub(super) fn with<R>(
+        &mut self,
+        call: impl FnOnce(&mut (dyn AnyProtocol + 'p), Layers<'_>) -> R,
+    ) -> R {
+        let (protocol, layers) = self.split();
+        let result = call(protocol, layers);
+        self.after_protocol();
+        result
+    }
+
+    /// Returns the protocol, and what it may act on. [`Self::after_protocol`] must follow if it does.
+    pub(super) fn split(&mut self) -> (&mut (dyn AnyProtocol + 'p), Layers<'_>) {
+        let layers = Layers {
+            limits: &self.limits,
+            out: &mut self.out,
+            mesh: &mut self.mesh,
+            clients: &mut self.clients,
+            volumes: &mut self.volumes,
+        };
+        (&mut self.protocol, layers)
+    }
+
+    pub(super) fn after_protocol(&mut self) {
+        self.needs_flush = true;
+        if self.out.crashed {
+            self.crash();
+        }
+    }
+
+    /// Ends immediately, like a killed process.
+    pub(super) fn crash(&mut self) {
+        // Events from before the crash are still emitted, but nothing more is sent.
+        let out = &mut self.out;
+        out.actions.retain(|a| matches!(a, Action::Event(_)));
+        out.timers.clear();
+        out.slots = Slots::default();
+        out.push(Action::Halt(Halt::Crash));
+        out.crashed = false;
+        self.phase = Phase::Halted;
+    }
+
+    /// Ends a call of the driver: resumes what was waiting, and sets the protocol's timer.
+    pub(super) fn finish_call(&mut self) {
+        if !self.is_settled() {
+            self.settle();
+        } else if core::mem::take(&mut self.needs_flush) {
+            self.set_protocol_timer();
+        }
+    }
+
+    fn settle(&mut self) {
+        self.advance();
+        if self.phase != Phase::Halted {
+            self.set_protocol_timer();
+        }
+    }
+
+    fn set_protocol_timer(&mut self) {
+        let timeout = self.protocol.next_timeout();
+        self.out.timers.set(Timer::Protocol, timeout);
+    }
+
+    /// Returns whether a call changed nothing that concerns others: the usual case after a heartbeat
+    /// and after a send, and after a message to a protocol that neither flushes nor stores.
+    fn is_settled(&self) -> bool {
+        !(self.needs_flush && (self.features.flushes || self.features.volumes > 0))
+            && self.phase == Phase::Running
+            && self.clients.waiting.is_empty()
+            && !self.mesh.has_reports()
+            && !self.out.has_changes()
+    }
+
+    /// Reports all events to the protocol and lets it flush.
+    fn flush(&mut self) {
+        loop {
+            self.dispatch();
+            while self.phase != Phase::Halted
+                && let Some((volume, next)) = self.volumes.next_ephemeral()
+            {
+                self.with(|protocol, cx| protocol.stored(cx, volume, next));
+                self.dispatch();
+            }
+            let needs_flush = core::mem::take(&mut self.needs_flush);
+            if !(self.features.flushes && needs_flush) || self.phase == Phase::Halted {
+                return;
+            }
+            self.with(AnyProtocol::flush);
+            self.needs_flush = false;
+        }
+    }
+
+    /// Resumes clients that no longer have to wait. During a shutdown, halts once all output is
+    /// flushed.
+    fn advance(&mut self) {
+        self.flush();
+        if self.phase == Phase::Halted {
+            return;
+        }
+        if core::mem::take(&mut self.out.shutdown) && self.phase == Phase::Running {
+            self.begin_shutdown();
+        }
+        if self.phase == Phase::Ending {
+            let stored = self.volumes.cost() == 0;
+            if stored && !self.mesh.has_queued() && self.clients.queued_bytes() == 0 {
+                // This may queue more output, which is sent before the node halts.
+                self.with(AnyProtocol::ending);
+                if self.clients.queued_bytes() == 0 && self.phase == Phase::Ending {
+                    self.halt(match self.mesh.is_unfinished() {
+                        true => Halt::Unfinished,
+                        false => Halt::Done,
+                    });
+                }
+            }
+            return;
+        }
+        while !self.clients.waiting.is_empty() {
+            self.clients.has_unthrottled = false;
+            self.resume_clients();
+            self.flush();
+            // No other event may follow to resume a client for which this flush has made room.
+            if !self.clients.has_unthrottled || self.phase != Phase::Running {
+                break;
+            }
+        }
+        // Input that a client had sent earlier may have contained a `crash`.
+        if self.phase == Phase::Running {
+            self.out.update_gates();
+        }
+    }
+
+    /// Starts a graceful shutdown: no new connections are accepted, and queued output is flushed.
+    pub(super) fn begin_shutdown(&mut self) {
+        self.phase = Phase::Ending;
+        let out = &mut self.out;
+        out.emit(NodeEvent::Ending);
+        for owner in [Owner::Mesh, Owner::Clients] {
+            out.gate(owner).close();
+        }
+        out.update_gates();
+        self.mesh.retire(out);
+        self.clients.retire(out);
+        out.timers.set(Timer::Shutdown, Some(out.now + SHUTDOWN));
+    }
+
+    /// Closes all connections because a peer has exposed the files as outdated, and ends once that is stored.
+    #[cold]
+    pub(super) fn withdraw(&mut self, peer: u32) {
+        if let Some(witness) = &mut self.mesh.witness {
+            witness.exposed_by = Some(peer);
+        }
+        self.store_witness();
+        if self.phase == Phase::Running {
+            self.begin_shutdown();
+        }
+        self.mesh.leave(&mut self.out, CloseReason::Ending);
+        self.close_clients();
+    }
+
+    fn close_clients(&mut self) {
+        for slot in 0..self.clients.slots() {
+            if let Some(client) = self.clients.at(slot) {
+                let conn = client.conn;
+                self.clients
+                    .end(&mut self.out, conn, CloseReason::Ending, false);
+            }
+        }
+    }
+
+    /// Ends a shutdown by closing all connections.
+    pub(super) fn halt(&mut self, how: Halt) {
+        if let Some(reason) = self
+            .mesh
+            .witness
+            .as_ref()
+            .and_then(|witness| witness.refusal())
+        {
+            self.refusal.refuse(reason);
+            return self.crash();
+        }
+        self.with(AnyProtocol::ending);
+        if self.phase != Phase::Halted {
+            self.mesh.leave(&mut self.out, CloseReason::Ending);
+            self.dispatch();
+        }
+        // The protocol may have crashed.
+        if self.phase == Phase::Halted {
+            return;
+        }
+        self.close_clients();
+        self.out.timers.clear();
+        self.out.push(Action::Halt(how));
+        self.phase = Phase::Halted;
+    }
+}

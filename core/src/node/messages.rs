@@ -1,0 +1,157 @@
+//! Passes the messages of peers, and the changes of their links, to the protocol.
+
+use super::{AnyNode, Phase};
+use crate::event::CloseReason;
+use crate::frame::{NoFrame, TooLong, has_valid_lines};
+use crate::mesh::Report;
+use crate::protocol::Receipt;
+use chatroom_machine::Conn;
+
+impl AnyNode<'_> {
+    /// Reports changes of links to the protocol, and reads the links that were waiting.
+    pub(super) fn dispatch(&mut self) {
+        if self.mesh.has_reports() {
+            self.dispatch_reports();
+        }
+    }
+
+    fn dispatch_reports(&mut self) {
+        while self.phase != Phase::Halted
+            && let Some(report) = self.mesh.report()
+        {
+            match report {
+                Report::Up(peer) => self.with(|protocol, cx| protocol.peer_up(cx, peer)),
+                Report::Version(peer, version) => {
+                    self.with(|protocol, cx| protocol.peer_version(cx, peer, version));
+                }
+                Report::Lost(peer, count) => {
+                    let missed = &mut self.out.counters.missed;
+                    *missed = missed.saturating_add(count);
+                    self.with(|protocol, cx| protocol.lost(cx, peer, count));
+                }
+                Report::Down(peer) => self.with(|protocol, cx| protocol.peer_down(cx, peer)),
+                Report::Age => self.store_witness(),
+                Report::Outdated(peer) => self.withdraw(peer),
+                Report::Promoted(conn) => {
+                    let unprocessed = self.mesh.unprocessed(conn);
+                    self.read_link(conn, &unprocessed);
+                }
+            }
+        }
+    }
+
+    /// Handles the lines that `bytes` complete. The caller dispatches the reports of the last line,
+    /// because the end of one link may cause the next to be read.
+    pub(super) fn read_link(&mut self, conn: Conn, mut bytes: &[u8]) {
+        let Some(mut reader) = self.mesh.reader(conn) else {
+            return;
+        };
+        // Usually all lines that begin in `bytes` are valid UTF-8, and need no check of their own.
+        let mut clean = None;
+        let any_bytes = self.features.bytes;
+        let mut are_clean = |rest| any_bytes || *clean.get_or_insert_with(|| has_valid_lines(rest));
+        let mut cut = false;
+        let reason = loop {
+            let (within, rest) = (reader.framer.is_empty(), bytes);
+            let is_frame = any_bytes && reader.framer.is_frame_next;
+            let mut fault = CloseReason::TooLong;
+            let next = match is_frame {
+                true => reader.framer.next_frame(&mut bytes).map_err(|no| {
+                    if no == NoFrame::NoLength {
+                        fault = CloseReason::Malformed;
+                    }
+                    TooLong
+                }),
+                false => reader.framer.next(&mut bytes),
+            };
+            let line = match next {
+                Ok(Some(line)) => line,
+                Ok(None) => {
+                    self.mesh.put_back(conn, reader);
+                    return;
+                }
+                Err(TooLong) => {
+                    cut = !is_frame;
+                    break fault;
+                }
+            };
+            // Before the dialler closed the link, it may have greeted. Only a message counts.
+            let greets = || line.starts_with(b"ping ") || line.starts_with(b"hello ");
+            if reader.unidentified && !(reader.gone && greets()) {
+                reader.unidentified = false;
+                if let Some(peer) = self.mesh.contended_peer(conn, line) {
+                    let unprocessed = [line, b"\n", bytes].concat();
+                    return self
+                        .mesh
+                        .add_contender(&mut self.out, conn, peer, unprocessed);
+                }
+            }
+            let is_clean = || any_bytes || within && are_clean(rest);
+            let result = match is_frame {
+                true => self.mesh.handle_frame(&mut self.out, conn, line),
+                false => (self.mesh).handle_line(&mut self.out, conn, line, is_clean),
+            };
+            match result {
+                Ok(message) => {
+                    self.dispatch();
+                    if self.phase == Phase::Halted {
+                        return;
+                    }
+                    let is_frame_next = any_bytes && matches!(message, Some((_, [])));
+                    if let Some((peer, body)) = message.filter(|_| !is_frame_next) {
+                        let result =
+                            self.with(|protocol, cx| protocol.message(cx, peer, conn, body));
+                        match result {
+                            Ok(Receipt::Kept) => self.out.counters.deliveries += 1,
+                            Ok(Receipt::Missed) => self.out.counters.missed += 1,
+                            Err(reason) => break reason,
+                        }
+                        if self.phase == Phase::Halted {
+                            return;
+                        }
+                    }
+                    reader.framer.done();
+                    if any_bytes {
+                        reader.framer.is_frame_next = is_frame_next;
+                        reader.framer.extend(self.mesh.longest_on(conn));
+                    }
+                    if self.features.takes_runs
+                        && !bytes.is_empty()
+                        && !is_frame_next
+                        && are_clean(bytes)
+                    {
+                        bytes = &bytes[self.read_run(conn, bytes)..];
+                        if self.phase == Phase::Halted {
+                            return;
+                        }
+                    }
+                }
+                Err(reason) => break reason,
+            }
+        };
+        // Once it has identified itself, a peer may send longer lines.
+        if cut && reader.framer.extend(self.mesh.longest_on(conn)) {
+            self.mesh.put_back(conn, reader);
+            return self.read_link(conn, bytes);
+        }
+        self.mesh.end(&mut self.out, conn, reason, false);
+    }
+
+    /// Offers the protocol the messages at the start of `bytes`, which begin with a line and have only
+    /// valid ones. Returns how many bytes it took.
+    fn read_run(&mut self, conn: Conn, bytes: &[u8]) -> usize {
+        let Some((peer, mut run)) = self.mesh.run(conn, bytes) else {
+            return 0;
+        };
+        let (offered, mark) = (run.max_bytes(), self.mesh.output_mark());
+        self.with(|protocol, cx| protocol.messages(cx, peer, conn, &mut run));
+        assert!(
+            self.mesh.output_mark() == mark,
+            "a message to peers during a run"
+        );
+        let length = offered - run.max_bytes();
+        self.out.counters.deliveries += run.taken();
+        self.mesh.record_run(conn, run.taken(), length);
+        length
+    }
+}
