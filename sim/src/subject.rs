@@ -1,6 +1,10 @@
 //! What a sweep, the shrinker and a command line need from a protocol: a plan for each seed, a
 //! world of machines, and a judge.
 
+mod erased;
+
+pub use erased::erased;
+
 use crate::engine::{Engine, Outcome, World};
 use crate::generate::Profile;
 use crate::observer::{Observer, Violation};

@@ -10,6 +10,7 @@ use crate::observer::{Cause, Context, Event, Observer, Violation};
 use crate::plan::Change;
 use chatroom_machine::Instant;
 use chatroom_machine::{Event as MachineEvent, Machine};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write};
 
@@ -211,6 +212,13 @@ impl Recorder {
     }
 
     fn draft<N: MachineEvent>(&mut self, event: &Event<'_, N>) -> Draft {
+        // Only the text of a machine's event matters, so the rest is compiled once.
+        let text = OnceCell::new();
+        let event = event.map(|emitted| Some(text.get_or_init(|| emitted.to_string())));
+        self.draft_of_text(&event.expect("every event has a text"))
+    }
+
+    fn draft_of_text(&mut self, event: &Event<'_, String>) -> Draft {
         let index = self.records.len();
         match event {
             Event::Change { change } => Draft {
@@ -238,9 +246,7 @@ impl Recorder {
             }
             Event::Paused { who } => Draft::of(*who, "paused", "stopped (SIGSTOP)".to_owned()),
             Event::Resumed { who } => Draft::of(*who, "resumed", "continued (SIGCONT)".to_owned()),
-            Event::Emitted { who, event, .. } => {
-                Draft::of(*who, "event", one_line(&event.to_string()))
-            }
+            Event::Emitted { who, event, .. } => Draft::of(*who, "event", one_line(event)),
             Event::Dialling {
                 who,
                 conn,

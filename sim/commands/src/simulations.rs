@@ -7,6 +7,8 @@ use chatroom_process::Driven;
 use chatroom_serve::Choice;
 use chatroom_sim::explore::AnyModel;
 use chatroom_sim::subject::AnySubject;
+#[cfg(unix)]
+use chatroom_sim::subject::erased;
 use chatroom_worlds::agents::{self, AgentServers};
 use chatroom_worlds::chain::{self, ChainServers};
 use chatroom_worlds::chat::{self, ChatServers, Explored, broken_servers, server};
@@ -58,7 +60,7 @@ fn chat(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
     Simulation {
         servers,
         #[cfg(unix)]
-        driven: Box::new(Driven::new(ChatServers::new(server))),
+        driven: Box::new(Driven::new(erased(ChatServers::new(server)))),
         model: Some(model),
         defects: || {
             let all = chat::broken::Defect::ALL.iter();
@@ -87,7 +89,7 @@ fn commit(flaw: Option<Flaw>, by: Option<CommitBy>) -> Simulation {
     Simulation {
         servers,
         #[cfg(unix)]
-        driven: Box::new(Driven::new(commit::servers())),
+        driven: Box::new(Driven::new(erased(commit::servers()))),
         model: is_explored.then(|| Box::new(commit::Explored::new(defect)) as _),
         defects: || {
             let all = commit::Defect::ALL.iter();
@@ -104,7 +106,7 @@ fn chain(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
             _ => ChainServers(None),
         }),
         #[cfg(unix)]
-        driven: Box::new(Driven::new(ChainServers(None))),
+        driven: Box::new(Driven::new(erased(ChainServers(None)))),
         model: None,
         defects: || {
             let line = |it: &chain::Defect| format!("{:<21}{}", it.name(), it.about());
@@ -117,7 +119,7 @@ fn replicated<S: Service>(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation
     Simulation {
         servers: Box::new(Servers::<S>::new(defect_of_paxos(flaw))),
         #[cfg(unix)]
-        driven: Box::new(Driven::new(Servers::<S>::new(None))),
+        driven: Box::new(Driven::new(erased(Servers::<S>::new(None)))),
         model: None,
         defects: || {
             let all = paxos::Defect::ALL.iter();
@@ -143,7 +145,7 @@ fn agents(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
             _ => Box::new(AgentServers::default()),
         },
         #[cfg(unix)]
-        driven: Box::new(Driven::new(AgentServers::default())),
+        driven: Box::new(Driven::new(erased(AgentServers::default()))),
         model: None,
         defects: || {
             let all = agents::Flaw::ALL.iter();

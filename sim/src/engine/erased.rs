@@ -16,11 +16,19 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 
 /// An event of any machine.
-pub(super) struct AnyEvent(Box<dyn DynEvent>);
+pub(crate) struct AnyEvent(Box<dyn DynEvent>);
 
 trait DynEvent: MachineEvent + Any {}
 
 impl<E: MachineEvent + Any> DynEvent for E {}
+
+impl AnyEvent {
+    /// Returns the inner event, or `None` if it has another type.
+    pub(crate) fn typed<E: Any>(&self) -> Option<&E> {
+        let event: &dyn Any = &*self.0;
+        event.downcast_ref()
+    }
+}
 
 impl fmt::Debug for AnyEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -40,14 +48,18 @@ impl MachineEvent for AnyEvent {
     }
 }
 
-pub(super) type AnyMachine = Box<dyn Erased>;
+pub(crate) type AnyMachine = Box<dyn Erased>;
 
-pub(super) trait Erased: Machine<Event = AnyEvent> + Any {}
+pub(crate) trait Erased: Machine<Event = AnyEvent> + Any {}
 
 impl<M: Machine + 'static> Erased for Mapped<M, AnyEvent> {}
 
+fn erase(machine: impl Machine + 'static) -> AnyMachine {
+    Box::new(Mapped::new(machine, |event| AnyEvent(Box::new(event))))
+}
+
 /// Returns the inner machine, or `None` if it has another type.
-fn typed<M: Machine + 'static>(machine: &AnyMachine) -> Option<&M> {
+pub(crate) fn typed<M: Machine + 'static>(machine: &AnyMachine) -> Option<&M> {
     let machine: &dyn Any = &**machine;
     machine.downcast_ref().map(Mapped::<M, AnyEvent>::machine)
 }
@@ -60,7 +72,8 @@ fn typed_mut<M: Machine + 'static>(machine: &mut AnyMachine) -> Option<&mut M> {
 }
 
 /// A type-erased [`World`]. Each method calls the one of the same name.
-pub(super) trait AnyWorld {
+pub(crate) trait AnyWorld {
+    fn spawn(&self, args: &Spawn) -> AnyMachine;
     fn spawn_on(&self, args: &Spawn, disk: &mut dyn FnMut() -> SimDisk) -> AnyMachine;
     fn route(&self, from: Host, to: RemoteId) -> Option<(Host, ListenerId)>;
     fn may_refuse(&self, reason: &str) -> bool;
@@ -70,9 +83,12 @@ pub(super) trait AnyWorld {
 }
 
 impl<W: World> AnyWorld for W {
+    fn spawn(&self, args: &Spawn) -> AnyMachine {
+        erase(World::spawn(self, args))
+    }
+
     fn spawn_on(&self, args: &Spawn, disk: &mut dyn FnMut() -> SimDisk) -> AnyMachine {
-        let machine = World::spawn_on(self, args, disk);
-        Box::new(Mapped::new(machine, |event| AnyEvent(Box::new(event))))
+        erase(World::spawn_on(self, args, disk))
     }
 
     fn route(&self, from: Host, to: RemoteId) -> Option<(Host, ListenerId)> {
@@ -127,10 +143,7 @@ impl<M: Machine + 'static, O: Observer<M>> AnyObserver for Shared<M, O> {
     ) -> Result<(), Violation> {
         let machine = |host: Host| typed(machines.get(host.index())?.as_ref()?.machine());
         let context = Context::with_machines(now, step, &machine);
-        let event = event.map(|event| {
-            let event: &dyn Any = &*event.0;
-            event.downcast_ref::<M::Event>()
-        });
+        let event = event.map(AnyEvent::typed);
         match event {
             Some(event) => self.0.borrow_mut().observe(&context, &event),
             // All machines of a world have the same type.

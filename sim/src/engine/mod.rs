@@ -7,7 +7,7 @@ mod clock;
 mod contract;
 mod dial;
 mod disk;
-mod erased;
+pub(crate) mod erased;
 mod host;
 mod queue;
 mod recall;

@@ -5,7 +5,7 @@ use super::step::{Step, Wire};
 use super::{Cause, EventReporter, Model, unsupported};
 use crate::engine::violation;
 use crate::names::{Client, Host, Incarnation, Peer};
-use crate::observer::{self, Ending, Event, Observer, Violation};
+use crate::observer::{self, Ending, Event, Violation};
 use crate::plan::CrashMode;
 use chatroom_machine::{
     Action, Checked, Checks, Conn, Dialled, Disconnect, Incoming, Instant, Machine, RemoteId,
@@ -23,10 +23,10 @@ impl<M: Model> State<M> {
     ///
     /// # Errors
     /// The violated property.
-    pub(super) fn apply<O: Observer<M::Server>>(
+    pub(super) fn apply(
         &self,
         step: Step,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<Self, Violation> {
         let mut next = self.clone();
         match step {
@@ -85,10 +85,10 @@ impl<M: Model> State<M> {
         (self.pair(wire.from, wire.to) + pairs * usize::from(wire.number)) as u64
     }
 
-    fn dialled<O: Observer<M::Server>>(
+    fn dialled(
         &mut self,
         wire: Wire,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let up = self.live(wire.to).is_some();
         let incarnation = self.nodes[usize::from(wire.to)].incarnation();
@@ -125,11 +125,11 @@ impl<M: Model> State<M> {
     }
 
     /// Delivers the next item in flight to a side.
-    fn deliver<O: Observer<M::Server>>(
+    fn deliver(
         &mut self,
         wire: Wire,
         side: usize,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let pipe = &mut self.link(wire).pipes[side];
         match (pipe.items.pop_front(), pipe.tail) {
@@ -140,11 +140,7 @@ impl<M: Model> State<M> {
         }
     }
 
-    fn accept<O: Observer<M::Server>>(
-        &mut self,
-        wire: Wire,
-        reporter: &mut EventReporter<'_, M, O>,
-    ) -> Result<(), Violation> {
+    fn accept(&mut self, wire: Wire, reporter: &mut EventReporter<'_, M>) -> Result<(), Violation> {
         let host = wire.to;
         let (who, link) = (self.who(host), self.number(wire));
         let live = self.live_mut(host);
@@ -181,13 +177,13 @@ impl<M: Model> State<M> {
         self.settle(host, Cause::Other, reporter)
     }
 
-    fn arrive<O: Observer<M::Server>>(
+    fn arrive(
         &mut self,
         wire: Wire,
         side: usize,
         bytes: &[u8],
         torn: bool,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let host = wire.host(side);
         let (who, number) = (self.who(host), self.number(wire));
@@ -214,11 +210,11 @@ impl<M: Model> State<M> {
         self.settle(host, cause, reporter)
     }
 
-    fn tear<O: Observer<M::Server>>(
+    fn tear(
         &mut self,
         wire: Wire,
         side: usize,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let pipe = &mut self.link(wire).pipes[side];
         let front = pipe.items.pop_front();
@@ -239,12 +235,12 @@ impl<M: Model> State<M> {
     }
 
     /// Tells a side that nothing more will arrive.
-    fn lost<O: Observer<M::Server>>(
+    fn lost(
         &mut self,
         wire: Wire,
         side: usize,
         loss: Disconnect,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let host = wire.host(side);
         let (who, number) = (self.who(host), self.number(wire));
@@ -276,11 +272,7 @@ impl<M: Model> State<M> {
         self.settle(host, Cause::Other, reporter)
     }
 
-    fn tick<O: Observer<M::Server>>(
-        &mut self,
-        host: u8,
-        reporter: &mut EventReporter<'_, M, O>,
-    ) -> Result<(), Violation> {
+    fn tick(&mut self, host: u8, reporter: &mut EventReporter<'_, M>) -> Result<(), Violation> {
         let live = self.live_mut(host);
         if let Some(due) = live.machine.poll_timeout() {
             live.now = live.now.max(due.at);
@@ -289,11 +281,7 @@ impl<M: Model> State<M> {
         self.settle(host, Cause::Other, reporter)
     }
 
-    fn command<O: Observer<M::Server>>(
-        &mut self,
-        host: u8,
-        reporter: &mut EventReporter<'_, M, O>,
-    ) -> Result<(), Violation> {
+    fn command(&mut self, host: u8, reporter: &mut EventReporter<'_, M>) -> Result<(), Violation> {
         let (model, line) = (reporter.model, self.next_command(reporter.model, host));
         self.budget.messages -= 1;
         let node = self.node(host);
@@ -329,11 +317,7 @@ impl<M: Model> State<M> {
         self.settle(host, Cause::Command, reporter)
     }
 
-    fn start<O: Observer<M::Server>>(
-        &mut self,
-        host: u8,
-        reporter: &mut EventReporter<'_, M, O>,
-    ) -> Result<(), Violation> {
+    fn start(&mut self, host: u8, reporter: &mut EventReporter<'_, M>) -> Result<(), Violation> {
         let servers = self.nodes.len();
         let node = self.node(host);
         let again = !node.commands.is_empty();
@@ -381,11 +365,7 @@ impl<M: Model> State<M> {
         self.settle(host, Cause::Other, reporter)
     }
 
-    fn crash<O: Observer<M::Server>>(
-        &mut self,
-        host: u8,
-        reporter: &mut EventReporter<'_, M, O>,
-    ) -> Result<(), Violation> {
+    fn crash(&mut self, host: u8, reporter: &mut EventReporter<'_, M>) -> Result<(), Violation> {
         self.budget.crashes -= 1;
         reporter.report(&Event::Ended {
             who: self.who(host),
@@ -412,11 +392,11 @@ impl<M: Model> State<M> {
     }
 
     /// Drains a machine, performs its actions, then lets the model check it.
-    pub(super) fn settle<O: Observer<M::Server>>(
+    pub(super) fn settle(
         &mut self,
         host: u8,
         cause: Cause,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         loop {
             let action = self.live_mut(host).machine.poll();
@@ -475,12 +455,12 @@ impl<M: Model> State<M> {
         Some((wire, side.into()))
     }
 
-    fn dial<O: Observer<M::Server>>(
+    fn dial(
         &mut self,
         host: u8,
         conn: Conn,
         to: u32,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let known = u8::try_from(to).ok().filter(|to| *to < host);
         let Some(to) = known else {
@@ -513,11 +493,11 @@ impl<M: Model> State<M> {
     }
 
     /// Sends all pending bytes, as single lines.
-    fn send<O: Observer<M::Server>>(
+    fn send(
         &mut self,
         host: u8,
         conn: Conn,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let live = self.live_mut(host);
         let bytes = gather(&live.machine, conn, usize::MAX).into_owned();

@@ -11,13 +11,13 @@ use std::collections::{BTreeSet, HashSet};
 /// # Panics
 /// If the order of two independent steps matters, or a property is violated.
 pub fn independent_steps_commute<M: Model>(model: &M, bounds: &Bounds) -> (u64, BTreeSet<String>) {
-    let root = search::root(bounds, &mut EventReporter::new(model, ())).expect("it starts");
+    let root = search::root(bounds, &mut EventReporter::new(model, None)).expect("it starts");
     let (mut seen, mut waiting) = (HashSet::from([root.fingerprint()]), vec![root]);
     let (mut pairs, mut kinds) = (0, BTreeSet::new());
     while let Some(state) = waiting.pop() {
         let steps = state.enabled();
         let after = |state: &State<M>, step: Step| {
-            let next = state.apply(step, &mut EventReporter::new(model, ()));
+            let next = state.apply(step, &mut EventReporter::new(model, None));
             next.expect("the properties hold")
         };
         for one in &steps {

@@ -2,17 +2,17 @@
 
 use super::state::{State, Stored};
 use super::{Cause, EventReporter, Model, unsupported};
-use crate::observer::{DiskEvent, Event, Observer, Violation};
+use crate::observer::{DiskEvent, Event, Violation};
 use chatroom_machine::{Checked, Instant, Machine, VolumeId, VolumeKind};
 use std::rc::Rc;
 
 impl<M: Model> State<M> {
     /// Reports the durable records to a machine that is about to start.
-    pub(super) fn recover<O: Observer<M::Server>>(
+    pub(super) fn recover(
         &mut self,
         host: u8,
         machine: &mut Checked<M::Server>,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let who = self.who(host);
         let disk = &mut self.nodes[usize::from(host)].disk;
@@ -36,11 +36,11 @@ impl<M: Model> State<M> {
     }
 
     /// Makes the first unsaved record of a volume durable, and tells its server.
-    pub(super) fn store<O: Observer<M::Server>>(
+    pub(super) fn store(
         &mut self,
         host: u8,
         volume: u8,
-        reporter: &mut EventReporter<'_, M, O>,
+        reporter: &mut EventReporter<'_, M>,
     ) -> Result<(), Violation> {
         let who = self.who(host);
         let volume = VolumeId(volume);

@@ -42,6 +42,7 @@ pub use step::{Step, Wire};
 
 use crate::observer::{Context, Event, Observer, Violation};
 use crate::plan::{PlanError, excerpt, fault};
+use crate::trace::Recorder;
 use chatroom_machine::{Instant, Machine};
 use model::unsupported;
 use std::fmt;
@@ -214,18 +215,19 @@ pub fn explore<M: Model>(
 }
 
 /// Passes events to an observer, with the times and numbers of a run.
-struct EventReporter<'a, M, O> {
+struct EventReporter<'a, M> {
     model: &'a M,
-    observer: O,
+    /// `None` during a search, which only needs the events of a path that it reports.
+    recorder: Option<Recorder>,
     now: Instant,
     step: u64,
 }
 
-impl<'a, M: Model, O: Observer<M::Server>> EventReporter<'a, M, O> {
-    const fn new(model: &'a M, observer: O) -> Self {
+impl<'a, M: Model> EventReporter<'a, M> {
+    const fn new(model: &'a M, recorder: Option<Recorder>) -> Self {
         Self {
             model,
-            observer,
+            recorder,
             now: Instant::ZERO,
             step: 0,
         }
@@ -235,8 +237,8 @@ impl<'a, M: Model, O: Observer<M::Server>> EventReporter<'a, M, O> {
         &mut self,
         event: &Event<'_, <M::Server as Machine>::Event>,
     ) -> Result<(), Violation> {
-        let context = Context::without_machines(self.now, self.step);
+        let context = Context::<M::Server>::without_machines(self.now, self.step);
         self.step += 1;
-        self.observer.observe(&context, event)
+        self.recorder.observe(&context, event)
     }
 }

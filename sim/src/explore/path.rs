@@ -87,10 +87,10 @@ const fn moment(step: usize) -> Instant {
 /// # Panics
 /// See [`explore`](super::explore).
 pub fn walk<M: Model>(model: &M, bounds: &Bounds, steps: &[Step]) -> Walked {
-    let mut reporter = EventReporter::new(model, Recorder::default());
+    let mut reporter = EventReporter::new(model, Some(Recorder::default()));
     let mut lines = Vec::new();
     let walked = follow(bounds, steps, &mut reporter, &mut lines);
-    let recorder = reporter.observer;
+    let recorder = reporter.recorder.unwrap_or_default();
     let stopped = walked.as_ref().ok().copied().flatten();
     let violation = walked.err().map(|broken| Violation {
         events: violating_event(model, &recorder.records, &broken)
@@ -118,7 +118,7 @@ fn violating_event<M: Model>(model: &M, records: &[Record], broken: &Violation) 
 fn follow<M: Model>(
     bounds: &Bounds,
     steps: &[Step],
-    reporter: &mut EventReporter<'_, M, Recorder>,
+    reporter: &mut EventReporter<'_, M>,
     lines: &mut Vec<String>,
 ) -> Result<Option<Step>, Violation> {
     let mut stopped = None;

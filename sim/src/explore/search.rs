@@ -4,7 +4,7 @@
 use super::state::{Budget, Shared, State};
 use super::step::Step;
 use super::{Bounds, EventReporter, Limit, Model, Reduction, Report, Start};
-use crate::observer::{Observer, Violation};
+use crate::observer::Violation;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::rc::Rc;
@@ -41,9 +41,9 @@ pub(super) struct Broken {
 ///
 /// # Panics
 /// If `bounds` are invalid.
-pub(super) fn root<M: Model, O: Observer<M::Server>>(
+pub(super) fn root<M: Model>(
     bounds: &Bounds,
-    reporter: &mut EventReporter<'_, M, O>,
+    reporter: &mut EventReporter<'_, M>,
 ) -> Result<State<M>, Violation> {
     if let Err(error) = bounds.check() {
         panic!("{error}");
@@ -113,7 +113,7 @@ impl<'a, M: Model> Search<'a, M> {
             path: Vec::new(),
             violation,
         };
-        let state = root(bounds, &mut EventReporter::new(self.model, ())).map_err(found)?;
+        let state = root(bounds, &mut EventReporter::new(self.model, None)).map_err(found)?;
         self.reach(state, None, Vec::new())?;
         while !self.next.is_empty() {
             for waiting in std::mem::take(&mut self.next) {
@@ -145,7 +145,7 @@ impl<'a, M: Model> Search<'a, M> {
                 continue;
             }
             self.report.transitions += 1;
-            let next = state.apply(step, &mut EventReporter::new(self.model, ()));
+            let next = state.apply(step, &mut EventReporter::new(self.model, None));
             let next = next.map_err(|violation| Broken {
                 path: self.path(Some((*fingerprint, step))),
                 violation,
