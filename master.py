@@ -32,6 +32,7 @@ sys.path.insert(1, os.path.join(HERE, "lab"))
 import texts    # noqa: E402
 
 BINARY = os.path.join(HERE, "target", "release", "chatroom")
+LAB_BINARY = os.path.join(HERE, "target", "lab", "chatroom")    # only a server, of ./build --lab
 
 BLANKS = b" \t\r\n\x0b\x0c"
 RECV_BYTES = 1 << 18
@@ -1230,13 +1231,20 @@ def labs_module():
     return labs
 
 
-def ensure_built():
-    """Builds the server if it is missing. Returns False if that failed."""
+def ensure_built(lab):
+    """Builds what a lab needs if it is missing. Returns False if that failed."""
     build = os.path.join(HERE, "build")
-    if os.path.exists(BINARY) or not os.path.exists(build):
+    if os.path.exists(BINARY) or os.environ.get("LAB_PROGRAM") or not os.path.exists(build):
+        return True
+    only_server = lab.name != "ovid"
+    if only_server and os.path.exists(LAB_BINARY):
         return True
     print("master.py: target/release/chatroom is missing, so ./build runs first (once)", file=sys.stderr)
-    if subprocess.call([build], stdin=open(os.devnull), stdout=sys.stderr) == 0:
+    if only_server:
+        print("master.py: --lab builds only a server; plain ./build makes the whole, optimised program",
+              file=sys.stderr)
+    command = [build, "--lab"] if only_server else [build]
+    if subprocess.call(command, stdin=open(os.devnull), stdout=sys.stderr) == 0:
         return True
     print("master.py: ./build failed: see its output above", file=sys.stderr)
     return False
@@ -1257,13 +1265,14 @@ def main(argv):
     signals = Signals()
     try:
         signals.catch()
-        if options.servers == HERE and not ensure_built():
-            return 1
         labs = labs_module()
         script = texts.Utf8()
         ahead = (b"", False) if os.isatty(0) else labs.read_ahead(script)
         options.cuts = options.cuts or "cut" in labs.verbs(ahead[0])
-        master = labs.choose(options, ahead[0])(options, signals)
+        lab = labs.choose(options, ahead[0])
+        if options.servers == HERE and not ensure_built(lab):
+            return 1
+        master = lab(options, signals)
         if master.interactive:
             signals.catch_user()
             return master.run(typed_lines)

@@ -93,7 +93,10 @@ class Ways(Installation):
 
     def test_wheel(self):
         self.pip("wheel", "--wheel-dir", self.home, ".")
-        (wheel,) = self.home.glob("chatroom-*-py3-none-linux_*.whl")
+        (wheel,) = self.home.glob("chatroom-*-py3-none-manylinux_*.whl")
+        self.pip("install", "auditwheel")
+        report = " ".join(self.run_alone("auditwheel", "show", wheel).split())
+        self.assertIn(f'consistent with the following platform tag: "{wheel.stem.split("-")[-1]}"', report)
         self.pip("install", "--no-index", wheel)
         self.check_lab()
         self.check_client()
@@ -126,7 +129,8 @@ class Ways(Installation):
         def dpkg(*arguments, systemd="mkdir -p /run/systemd/system"):
             calls.write_text("")
             self.run_alone("sh", "-ec", f'mount -t tmpfs none /run; {systemd}; exec "$@"', "-", "dpkg", "--root",
-                           self.work, "--log", self.home / "log", "--force-script-chrootless", *arguments)
+                           self.work, "--log", self.home / "log", "--force-script-chrootless",
+                           "--ignore-depends=libc6", *arguments)
             return [call for call in calls.read_text().splitlines() if call != "daemon-reload"]
 
         self.assertEqual(dpkg("--install", package), [])
@@ -139,6 +143,7 @@ class Ways(Installation):
     def test_debian_package(self):
         package = self.debian_package()
         self.assertEqual(self.run_alone("dpkg-deb", "--field", package, "Recommends"), "python3\n")
+        self.assertRegex(self.run_alone("dpkg-deb", "--field", package, "Depends"), r"libc6 \(>= 2\.")
         # An installation would also tell this machine's systemd.
         self.install("dpkg-deb", "--extract", package, self.prefix)
         self.programs = self.prefix / "usr/bin"

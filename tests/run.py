@@ -33,10 +33,13 @@ def suites(long):
                            stdout=subprocess.PIPE, check=False)
     if built.returncode:
         sys.exit(built.returncode)
-    found = {}
+    found, programs = {}, {}
     for line in built.stdout.splitlines():
         made = json.loads(line)
-        if not (made.get("executable") and made.get("profile", {}).get("test")):
+        if not made.get("executable"):
+            continue
+        if not made["profile"]["test"]:
+            programs[made["target"]["name"]] = made["executable"]
             continue
         folder = os.path.dirname(made["manifest_path"])
         # Those of the program itself start servers and wait for them.
@@ -52,7 +55,8 @@ def suites(long):
         found[FLOODS] = (command + [FLOOD_CASES, "--test-threads=1"], folder, environment)
         found["documentation"] = (["nice"] + CARGO + ["--doc"], ROOT, {})
         found["cli/python"] = ([sys.executable, "-m", "unittest", "discover", "tests"], ROOT / "cli/python", {})
-        found["lab"] = ([sys.executable, "grading.py", "--jobs", str(2 * PROCESSORS)], ROOT, {})
+        found["lab"] = ([sys.executable, "grading.py", "--no-build", "--jobs", str(2 * PROCESSORS)], ROOT,
+                        {"LAB_PROGRAM": programs["chatroom"]})
     return found
 
 

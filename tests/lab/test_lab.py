@@ -516,6 +516,13 @@ class Failures(Bench):
         self.assertIn(b"made", err)
         self.assertEqual(self.master(b"")[2], b"")
 
+    def test_only_what_the_lab_needs_is_built(self):
+        self.write("build", "#!/bin/sh\ncd \"$(dirname \"$0\")\"\nmkdir -p target/lab\n"
+                            "echo \"made [$*]\"\n: > target/lab/chatroom\n", 0o755)
+        self.assertIn(b"made [--lab]", self.master(b"0 start 1 10000\n")[2])
+        self.assertEqual(self.master(b"", ["--lab", "paxos"])[2], b"")
+        self.assertIn(b"made []", self.master(b"", ["--lab", "ovid"])[2])
+
 
 class Grading(Bench):
     def setUp(self):

@@ -16,7 +16,7 @@ from bench import ROOT, copy_tools, possible
 
 TOOLS = ("stopall", "killall.sh", "process", "master.py", "grading.py")
 # Variables that select the servers to end. A test sets only its own.
-MARKS = ("CHATROOM_HOST", "LAB_MASTER")
+MARKS = ("CHATROOM_HOST", "LAB_MASTER", "LAB_PROGRAM")
 # Folder names that could confuse a parser of listings, or a shell's $(...).
 ODD_NAMES = ("two\nlines", "newline at the end\n", "a /proc/1/exe -> b", "gone (deleted)", "-n", "$(x) `y` \\ '\"*?")
 SERVE = "echo serving \"$0\" \"$@\"\nwhile :; do sleep 0.1; done\n"
@@ -214,6 +214,25 @@ class Ending(unittest.TestCase):
             self.assertEqual(server.banner, b"serving serve 1 3 10000\n")
             # The child is the server itself, not a shell around it.
             self.assertTrue(os.readlink("/proc/%d/exe" % server.pid).endswith("/target/release/chatroom"))
+
+    def test_the_lab_build_stands_in_until_the_whole_program_exists(self):
+        release, lab = [os.path.join(self.checkout, "target", name) for name in ("release", "lab")]
+        os.rename(release, lab)
+        servers = [self.launch(["./process", "0", "2", "10000"])]
+        os.mkdir(release)
+        self.install(self.checkout)
+        servers.append(self.launch(["./process", "1", "2", "10001"]))
+        folders = [os.path.dirname(os.readlink("/proc/%d/exe" % server.pid)) for server in servers]
+        self.assertEqual(folders, [lab, release])
+        self.run_script("stopall")
+        self.assertEqual([server.wait() for server in servers], [-15, -15])
+
+    def test_a_variable_names_another_build(self):
+        program = os.path.join(self.make("two"), "target", "release", "chatroom")
+        server = self.launch(["./process", "0", "1", "10000"], marks={"LAB_PROGRAM": program})
+        self.assertEqual(os.readlink("/proc/%d/exe" % server.pid), program)
+        self.run_script("stopall", LAB_PROGRAM=program)
+        self.assertEqual(server.wait(), -15)
 
 
 @unittest.skipUnless(os.path.exists(os.path.join(ROOT, ".git")), "this is no clone")
