@@ -71,6 +71,7 @@ mod numbers;
 mod options;
 mod ordered_chat;
 mod pairs;
+mod past_index;
 mod proposals;
 mod reads;
 mod record;
@@ -136,7 +137,8 @@ pub type NodeEvent = chatroom_core::NodeEvent<PaxosEvent>;
 pub const SNAPSHOT: VolumeId = VolumeId(0);
 /// All other state that a server must not lose.
 pub const LOG: VolumeId = VolumeId(1);
-/// The sum of the log up to the newest snapshot, with which servers compare their states.
+/// The sum of the log up to the newest snapshot, with which servers compare their states, and the
+/// [index of the service's past](StateMachine::past_index).
 pub const SUM: VolumeId = VolumeId(2);
 /// The interval of the timer while any work is pending.
 const TICK: Duration = Duration::from_millis(100);
@@ -320,6 +322,8 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
 
     const VERSION: u32 = if S::ISSUES_IDS {
         first_id::VERSION
+    } else if S::INDEXES_PAST {
+        past_index::VERSION
     } else {
         BYTES_KNOWN
     };
@@ -421,7 +425,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {
         match volume {
             SNAPSHOT => self.recover_snapshot(record),
-            SUM => self.state.recover_sum(record),
+            SUM => self.recover_sum(record),
             _ => self.recover(number, record),
         }
     }

@@ -21,7 +21,7 @@ pub struct OrderedChat {
     text: String,
     /// The number of texts from each server, by id, up to the last one that sent any.
     counts: Vec<u64>,
-    /// The sender and the length of the last texts. A snapshot does not have them.
+    /// The sender and the length of the last texts. They are kept beside a snapshot, as its index.
     latest: VecDeque<(u32, usize)>,
 }
 
@@ -29,6 +29,26 @@ pub struct OrderedChat {
 impl Hash for OrderedChat {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.text, &self.counts).hash(state);
+    }
+}
+
+impl OrderedChat {
+    /// Parses an index, or returns `None` if it does not describe the end of this log.
+    fn parse_index(&self, mut index: &str) -> Option<VecDeque<(u32, usize)>> {
+        let (mut latest, mut counts) = (VecDeque::new(), self.counts.clone());
+        let mut rest = self.text.as_str();
+        while !index.is_empty() && latest.len() < MAX_PAST.0 {
+            let server = u32::try_from(number_text(&mut index)?).ok()?;
+            let length = usize::try_from(number_text(&mut index)?).ok()?;
+            let count = counts.get_mut(server as usize)?;
+            *count = count.checked_sub(1)?;
+            if !latest.is_empty() {
+                rest = rest.strip_suffix(',')?;
+            }
+            rest = rest.get(..rest.len().checked_sub(length)?)?;
+            latest.push_front((server, length));
+        }
+        Some(latest)
     }
 }
 
@@ -44,6 +64,7 @@ impl StateMachine for OrderedChat {
     const WORD: &'static str = "order";
     const FULL: &'static str = "the log is full: its limit is 48 MiB";
     const WATCH_ARGUMENTS: bool = true;
+    const INDEXES_PAST: bool = true;
 
     #[inline]
     fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
@@ -91,7 +112,7 @@ impl StateMachine for OrderedChat {
         Reply::Delivered
     }
 
-    /// Texts that came in a snapshot are announced as gaps, as to clients that watched then.
+    /// Texts from a snapshot of an earlier release, which has no index, are announced as gaps.
     fn past(&self, query: &str) -> Option<Vec<String>> {
         let wanted = count_of(query)?.min(MAX_PAST.0);
         let (mut lines, mut before, mut end) = (Vec::new(), self.counts.clone(), self.text.len());
@@ -114,6 +135,20 @@ impl StateMachine for OrderedChat {
         lines.truncate(wanted);
         lines.reverse();
         Some(lines)
+    }
+
+    /// The sender and the length of each of the last texts, newest first.
+    fn past_index(&self) -> String {
+        let mut index = String::new();
+        for &(server, length) in self.latest.iter().rev() {
+            push_number_text(&mut index, server.into());
+            push_number_text(&mut index, length as u64);
+        }
+        index
+    }
+
+    fn restore_past_index(&mut self, index: &str) {
+        self.latest = self.parse_index(index).unwrap_or_default();
     }
 
     fn read(&self, _: &str) -> Answer {
@@ -197,6 +232,22 @@ mod tests {
         assert_eq!(past(&chat, "watch 9").len(), 4);
         for line in ["watch x", "watch +1", "watch 1000000000"] {
             assert!(OrderedChat::parse(line, 9).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn an_index_is_restored_only_if_it_fits() {
+        let past = |index| {
+            let mut chat = OrderedChat::restore("2 1 1 a,b,\u{e4}").expect("it is one");
+            chat.restore_past_index(index);
+            chat.past("watch 9").expect("it is one")
+        };
+        assert_eq!(past("0 2 1 3 "), ["delivered 1 a,b", "delivered 0 \u{e4}"]);
+        assert_eq!(past("0 2 "), ["gap 1 1", "delivered 0 \u{e4}"]);
+        for wrong in [
+            "", "x", "0 ", "0 1 ", "0 7 ", "2 2 ", "0 2 0 3 ", "0 3 1 1 ",
+        ] {
+            assert_eq!(past(wrong), ["gap 0 1", "gap 1 1"], "{wrong}");
         }
     }
 

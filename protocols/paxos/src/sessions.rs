@@ -122,6 +122,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     const FULL: &'static str = S::FULL;
     const BACKUPS: bool = S::BACKUPS;
     const WATCH_ARGUMENTS: bool = S::WATCH_ARGUMENTS;
+    const INDEXES_PAST: bool = S::INDEXES_PAST;
     const ISSUES_IDS: bool = true;
 
     fn set_first_id(&mut self, first_id: u64) {
@@ -203,6 +204,14 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn past(&self, query: &str) -> Option<Vec<String>> {
         self.service.past(query)
+    }
+
+    fn past_index(&self) -> String {
+        self.service.past_index()
+    }
+
+    fn restore_past_index(&mut self, index: &str) {
+        self.service.restore_past_index(index);
     }
 
     fn needs_upgrade(&self, command: &[u8]) -> bool {

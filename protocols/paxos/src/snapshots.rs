@@ -11,6 +11,7 @@ use crate::escape::to_text;
 use crate::event::PaxosEvent;
 use crate::journal;
 use crate::message::{Message, PaxosMessage};
+use crate::past_index::{self, SumRecord};
 use crate::record::Record;
 use crate::rules::Rules;
 use crate::state::State;
@@ -33,6 +34,10 @@ const PARTS: usize = 16;
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Snapshots<S> {
     newest: Option<Snapshot>,
+    /// The index of the service's past that belongs to the newest snapshot.
+    past_index: String,
+    /// The last record of the volume [`SUM`].
+    sums: SumRecord,
     /// The first slot that the previous snapshot does not cover. The log is kept from there, for
     /// servers that are slightly behind.
     previous: u64,
@@ -71,6 +76,7 @@ struct Draft {
     /// The first slot that it does not cover, and the record of the sum up to there.
     slot: u64,
     sum: String,
+    past_index: String,
     bytes: Vec<u8>,
     /// Where to continue.
     from: Vec<u8>,
@@ -80,7 +86,9 @@ struct Draft {
 #[derive(Clone, Debug, Hash)]
 struct Saving {
     /// The number of its record, once there is one, and the record of its sum, until it is durable.
-    snapshot: Option<(Option<u64>, String)>,
+    snapshot: Option<(Option<u64>, SumRecord)>,
+    /// The number of the record with its index, and its bytes, which are stored once that is durable.
+    held: Option<(u64, Arc<Vec<u8>>)>,
     /// The number of the last log record that replaces earlier ones, until it is durable.
     last: Option<u64>,
     /// The number of the first such record.
@@ -99,6 +107,8 @@ impl<S> Default for Snapshots<S> {
     fn default() -> Self {
         Self {
             newest: None,
+            past_index: String::new(),
+            sums: SumRecord::default(),
             previous: 0,
             since: 0,
             writing: None,
@@ -201,6 +211,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         Draft {
             slot: self.state.next,
             sum: self.state.write_sum(),
+            past_index: self.state.machine.past_index(),
             bytes,
             from: Vec::new(),
         }
@@ -212,6 +223,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let Draft {
             slot,
             sum,
+            past_index,
             mut bytes,
             ..
         } = draft;
@@ -220,11 +232,20 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let bytes = Arc::new(bytes);
         if let Some(saving) = &mut self.snapshots.saving {
-            let number = cx.store_aside(SNAPSHOT, Arc::clone(&bytes));
-            saving.snapshot = Some((Some(number), sum));
+            let sum = SumRecord::new(sum, &past_index);
+            let number = if past_index.is_empty() {
+                Some(cx.store_aside(SNAPSHOT, Arc::clone(&bytes)))
+            } else {
+                self.snapshots.sums.append(&sum);
+                let record = Arc::new(self.snapshots.sums.as_bytes().to_vec());
+                saving.held = Some((cx.store_aside(SUM, record), Arc::clone(&bytes)));
+                None
+            };
+            saving.snapshot = Some((number, sum));
             let first = saving.first;
             self.truncate_early(cx, first);
         }
+        self.snapshots.past_index = past_index;
         let previous = self.snapshots.previous;
         self.replace_snapshot(cx, slot, bytes.len(), Some(bytes));
         if cx.is_ephemeral() {
@@ -271,7 +292,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         self.journal.recorded = self.consensus.frontier();
         self.snapshots.saving = Some(Saving {
-            snapshot: Some((None, String::new())),
+            snapshot: Some((None, SumRecord::default())),
+            held: None,
             last: Some(last),
             first,
         });
@@ -290,7 +312,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 .snapshot
                 .take_if(|(number, _)| number.is_some_and(is_over))
         {
-            cx.store(SUM, sum.into_bytes());
+            cx.store(SUM, sum.as_bytes());
+            self.snapshots.sums = sum;
+        } else if volume == SUM
+            && let Some((number, _)) = &mut saving.snapshot
+            && let Some((_, bytes)) = saving.held.take_if(|(awaited, _)| is_over(*awaited))
+        {
+            *number = Some(cx.store_aside(SNAPSHOT, bytes));
         }
         if saving.snapshot.is_none() && saving.last.is_none() {
             let first = saving.first;
@@ -328,6 +356,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.state = self.restored(state);
     }
 
+    /// Restores what an earlier incarnation stored beside that snapshot.
+    pub(crate) fn recover_sum(&mut self, record: &[u8]) {
+        self.snapshots.sums = SumRecord::recover(record, &mut self.state).unwrap_or_default();
+        self.snapshots.past_index = self.state.machine.past_index();
+    }
+
     /// Sends a peer part of the newest snapshot, once that is written. Starts at offset `at` if this is the
     /// snapshot that the peer is receiving, and at 0 otherwise.
     #[cold]
@@ -344,18 +378,24 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         };
         let slot = newest.slot;
         let at = usize::try_from(at).unwrap_or(usize::MAX);
-        let known = wanted == slot && at <= bytes.len();
+        let prefix = past_index::prefix(&self.snapshots.past_index, cx.version_of(peer));
+        let length = prefix.len() + bytes.len();
+        let known = wanted == slot && at < length;
         let mut at = if known { at } else { 0 };
-        let end = bytes.len().min(at + MAX_ANSWER);
+        let end = length.min(at + MAX_ANSWER);
         while at < end {
+            let rest = match at.checked_sub(prefix.len()) {
+                Some(offset) => &bytes[offset..],
+                None => &prefix[at..],
+            };
             // Earlier releases take only whole characters.
-            let cuts = |to: &usize| bytes.get(*to).is_some_and(|byte| byte & 0xc0 == 0x80);
-            let most = bytes.len().min(at + self.max_value_len);
-            let to = (most.saturating_sub(3).max(at + 1)..=most).rfind(|to| !cuts(to));
+            let cuts = |to: &usize| rest.get(*to).is_some_and(|byte| byte & 0xc0 == 0x80);
+            let most = rest.len().min(self.max_value_len);
+            let to = (most.saturating_sub(3).max(1)..=most).rfind(|to| !cuts(to));
             let to = to.unwrap_or(most);
-            let piece = Message::Piece(slot, bytes.len() as u64, at as u64, &bytes[at..to]);
+            let piece = Message::Piece(slot, length as u64, at as u64, &rest[..to]);
             self.send(cx, peer, &piece);
-            at = to;
+            at += to;
         }
     }
 
@@ -375,6 +415,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             // No peer promises anything to a server that lacks a snapshot: let another one lead.
             self.consensus.step_down(cx.now());
         }
+        // Another peer may have another index for the same slot. The pieces of the two don't fit together.
+        let differs = |known: &mut Incoming| known.slot == slot && known.length != length;
+        self.snapshots.incoming.take_if(differs);
         // A repeated answer must not discard what has arrived of the same snapshot.
         let is_new = (self.snapshots.incoming.as_ref()).is_none_or(|known| known.slot != slot);
         if at == 0 && is_new {
@@ -402,11 +445,17 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Replaces the state with that of a peer, if that is ahead.
-    fn install(&mut self, cx: &mut Cx<'_>, bytes: Vec<u8>) {
-        let state = State::<S>::restore(&bytes, self.consensus.group().peers().len(), &self.first);
-        let Some(state) = state.filter(|state| state.next > self.state.next) else {
+    fn install(&mut self, cx: &mut Cx<'_>, mut bytes: Vec<u8>) {
+        let Some((index, snapshot)) = past_index::split(&bytes) else {
             return;
         };
+        let state =
+            State::<S>::restore(snapshot, self.consensus.group().peers().len(), &self.first);
+        let Some(mut state) = state.filter(|state| state.next > self.state.next) else {
+            return;
+        };
+        state.machine.restore_past_index(index);
+        bytes.drain(..bytes.len() - snapshot.len());
         let slot = state.next;
         if cx.has_subscribers() {
             for (server, count) in state.machine.missed(&self.state.machine) {

@@ -96,6 +96,9 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// Whether `watch` with arguments is a line for the service. Without any it never is.
     const WATCH_ARGUMENTS: bool = false;
 
+    /// Whether the service has an [index of its past](Self::past_index), which peers then send with a snapshot.
+    const INDEXES_PAST: bool = false;
+
     /// Whether the service hands out ids that clients keep, and so needs a [first id](Self::set_first_id).
     const ISSUES_IDS: bool = false;
 
@@ -175,6 +178,19 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     fn past(&self, query: &str) -> Option<Vec<String>> {
         let _ = query;
         None
+    }
+
+    /// Returns what [`past`](Self::past) needs and a [snapshot](Self::snapshot) lacks: text without newlines,
+    /// of at most 1 MiB. It is kept beside each snapshot, and is not compared between servers, so it must not
+    /// affect commands. Two indexes of one state may differ only if their lengths do.
+    fn past_index(&self) -> String {
+        String::new()
+    }
+
+    /// Restores the output of [`past_index`](Self::past_index), right after its snapshot. An index that is
+    /// empty or invalid must have no effect.
+    fn restore_past_index(&mut self, index: &str) {
+        let _ = index;
     }
 
     /// Returns whether this command would be the first that earlier releases don't know. It is refused until

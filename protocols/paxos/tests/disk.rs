@@ -3,13 +3,14 @@
 #![allow(unreachable_pub, missing_docs)]
 
 use chatroom_machine::{Instant, Machine, VolumeId};
-use chatroom_paxos::{LOG, SNAPSHOT};
+use chatroom_paxos::{LOG, SNAPSHOT, SUM};
 
-/// The newest snapshot, if any, and the records of the log that were not discarded, each with its
+/// The newest snapshot and its sum, if any, and the records of the log that were not discarded, each with its
 /// number.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     snapshot: Option<(u64, Vec<u8>)>,
+    sum: Option<(u64, Vec<u8>)>,
     pub log: Vec<(u64, Vec<u8>)>,
     next: u64,
 }
@@ -19,6 +20,7 @@ impl Disk {
         let log = (0..).zip(records.iter().map(|record| record.as_bytes().to_vec()));
         Self {
             snapshot: None,
+            sum: None,
             log: log.collect(),
             next: records.len() as u64,
         }
@@ -37,6 +39,10 @@ impl Disk {
             server.handle_recovered(now, LOG, *number, record);
         }
         server.handle_recovery_done(now, LOG, self.next);
+        if let Some((number, sum)) = &self.sum {
+            server.handle_recovered(now, SUM, *number, sum);
+            server.handle_recovery_done(now, SUM, number + 1);
+        }
     }
 
     /// Stores the unsaved records of a volume, and reports them as durable.
@@ -49,9 +55,13 @@ impl Disk {
                 self.log.push((self.next, record));
                 self.next += 1;
             } else {
-                let before = self.snapshot.as_ref();
-                let number = before.map_or(0, |(number, _)| number + 1);
-                self.snapshot = Some((number, record));
+                let newest = if volume == SUM {
+                    &mut self.sum
+                } else {
+                    &mut self.snapshot
+                };
+                let number = newest.as_ref().map_or(0, |(number, _)| number + 1);
+                *newest = Some((number, record));
             }
         }
         let stored = server.handle_stored(Instant::ZERO, volume, count);

@@ -6,6 +6,7 @@ mod disk;
 mod durability;
 mod frames;
 mod members;
+mod past;
 mod releases;
 mod single_server;
 mod store;

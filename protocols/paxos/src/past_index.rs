@@ -1,0 +1,74 @@
+//! Stores and transfers the [index of a service's past](StateMachine::past_index) with each snapshot.
+//!
+//! The index is no part of the snapshot, for two reasons. Earlier releases must still read snapshots. And
+//! servers compare theirs, while one that began from a snapshot without an index has a shorter index than
+//! its peers for a while.
+//!
+//! - On disk, the index follows the log's checksum in the [`SUM`](crate::SUM) record, where earlier releases
+//!   ignore it. Volumes become durable in any order, so that record is stored before the snapshot, and has
+//!   an entry for the previous snapshot too. After a crash, one of the entries fits.
+//! - In a transfer to a peer that knows it, `~LENGTH INDEX` precedes the snapshot.
+
+use crate::numbers::number;
+use crate::state::State;
+use crate::state_machine::StateMachine;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// The first version of the protocol that takes an index in a transfer.
+pub(crate) const VERSION: u32 = 3;
+/// What ends an entry of a record. Earlier releases need the space behind the checksum.
+const SEPARATOR: &str = " \n";
+
+/// Returns what precedes a snapshot in a transfer to a peer of this version.
+pub(crate) fn prefix(index: &str, version: u32) -> Vec<u8> {
+    if index.is_empty() || version < VERSION {
+        return Vec::new();
+    }
+    format!("~{} {index}", index.len()).into_bytes()
+}
+
+/// Splits a transfer into the index, which may be empty, and the snapshot.
+pub(crate) fn split(transfer: &[u8]) -> Option<(&str, &[u8])> {
+    let Some(mut rest) = transfer.strip_prefix(b"~") else {
+        return Some(("", transfer));
+    };
+    let length = usize::try_from(number(&mut rest)?).ok()?;
+    let (index, snapshot) = rest.split_at_checked(length)?;
+    Some((str::from_utf8(index).ok()?, snapshot))
+}
+
+/// The contents of the [`SUM`](crate::SUM) volume: an entry `SLOT FROM SUM [INDEX]` for the durable snapshot,
+/// and one for each snapshot that is on its way to the disk.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct SumRecord(String);
+
+impl SumRecord {
+    /// Returns the record of one snapshot. `sum` is from [`State::write_sum`].
+    pub(crate) fn new(sum: String, index: &str) -> Self {
+        if index.is_empty() {
+            return Self(sum);
+        }
+        Self(format!("{sum} {index}"))
+    }
+
+    /// Completes a state that was just restored from its snapshot. Returns the entry that belongs to it.
+    pub(crate) fn recover<S: StateMachine>(record: &[u8], state: &mut State<S>) -> Option<Self> {
+        let slot = format!("{} ", state.next);
+        let mut entries = str::from_utf8(record).ok()?.split(SEPARATOR);
+        let entry = entries.find(|entry| entry.starts_with(&slot))?;
+        state.recover_sum(entry.as_bytes());
+        let index = entry.splitn(4, ' ').nth(3).unwrap_or_default();
+        state.machine.restore_past_index(index);
+        Some(Self(entry.into()))
+    }
+
+    pub(crate) fn append(&mut self, next: &Self) {
+        self.0.extend([SEPARATOR, &next.0]);
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+}
