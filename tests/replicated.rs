@@ -4,6 +4,10 @@
 
 #[path = "replicated/backups.rs"]
 mod backups;
+#[path = "replicated/past.rs"]
+mod past;
+#[path = "replicated/privacy.rs"]
+mod privacy;
 mod server;
 
 use server::{

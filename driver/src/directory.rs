@@ -6,9 +6,10 @@ use crate::{predecessor, system};
 use chatroom_storage::Disk;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
 use std::collections::BTreeMap;
-use std::fs::{File, TryLockError};
+use std::fs::{DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// A file that contains the id of the process. Earlier releases lock this file alone.
@@ -18,6 +19,8 @@ const LOCK: &str = "lock";
 const ADDRESSES: &str = "addresses";
 /// The maximum number of files that are kept open. One per volume would be enough.
 const MAX_OPEN: usize = 16;
+/// The permission bits of everybody but the owner. Records hold what clients stored, so nothing here has them.
+const NOT_OWNER: u32 = 0o077;
 
 /// A directory that this process has locked, with every file that it writes there.
 ///
@@ -49,19 +52,31 @@ const fn is_locked(error: &TryLockError) -> bool {
     matches!(error, TryLockError::WouldBlock)
 }
 
+/// Opens a file that only its owner may use.
 fn open(directory: &File, name: &str, flags: OFlags) -> io::Result<File> {
-    let mode = Mode::from_raw_mode(0o666);
-    Ok(openat(directory, name, flags | OFlags::CLOEXEC, mode)?.into())
+    let mode = Mode::from_raw_mode(0o600);
+    let file = File::from(openat(directory, name, flags | OFlags::CLOEXEC, mode)?);
+    // Earlier releases left the mode to the umask. Recovery opens every file that it keeps.
+    let found = file.metadata()?;
+    let mode = found.permissions().mode();
+    if found.is_file() && mode & NOT_OWNER != 0 {
+        // A file of another owner, or on a file system without modes, is still usable.
+        let _ = file.set_permissions(Permissions::from_mode(mode & !NOT_OWNER));
+    }
+    Ok(file)
 }
 
-/// Opens a directory, and creates it if it does not exist.
+/// Opens a directory, and creates it for its owner alone if it does not exist.
 fn create(path: &Path) -> Result<File, DiskError> {
     let missing = path.ancestors().take_while(|new| !new.is_dir());
     let missing: Vec<_> = missing.filter(|new| *new != Path::new("")).collect();
     // The name of each must be durable before anything is created in it. Otherwise a power failure
     // could remove the whole directory.
     for new in missing.into_iter().rev() {
-        std::fs::create_dir_all(new).map_err(failed("create the directory", new.to_owned()))?;
+        // Servers of other users may share the directories above it.
+        let mode = if new == path { 0o700 } else { 0o777 };
+        let created = DirBuilder::new().recursive(true).mode(mode).create(new);
+        created.map_err(failed("create the directory", new.to_owned()))?;
         let parent = new.parent().filter(|parent| *parent != Path::new(""));
         let parent = parent.unwrap_or(Path::new("."));
         File::open(parent)

@@ -10,7 +10,8 @@ use std::process;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Creates the file for a recording and returns its path: `path` itself or, if that is a directory,
-/// a new file in it, named with `stem`, the time and the process id.
+/// a new file in it, named with `stem`, the time and the process id. On Unix only its owner may read it,
+/// since it will hold everything that clients sent.
 ///
 /// # Errors
 /// If the file exists (a recording is never overwritten) or can't be created.
@@ -22,7 +23,11 @@ pub fn create(path: &Path, stem: &str) -> io::Result<(File, PathBuf)> {
     } else {
         path.to_owned()
     };
-    Ok((File::create_new(&path)?, path))
+    let mut options = File::options();
+    options.read(true).write(true).create_new(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    Ok((options.open(&path)?, path))
 }
 
 /// Wraps `machine` in a recorder that writes to `file`. If the process panics, the recording is
