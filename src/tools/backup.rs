@@ -1,6 +1,7 @@
 //! `chatroom backup` and `chatroom restore`: the key-value store into a file, and from there into a new
 //! group.
 
+mod draft;
 mod file;
 
 use super::client::{ClientOptions, failure};

@@ -18,9 +18,10 @@ use chatroom_up::{
 use clap::Args;
 use std::env;
 use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
-use std::process::{self, ExitCode};
+use std::process::ExitCode;
 
 /// The longest trace, in bytes.
 const MAX_TRACE: usize = 256 << 20;
@@ -177,6 +178,8 @@ impl Up {
                 "start it by its path",
             )
         })?;
+        // Process ids repeat in containers, where the servers would find the files of a killed run.
+        let run = RandomState::new().hash_one(());
         Ok(Settings {
             servers: self.servers,
             protocol: self.protocol.in_order(self.order),
@@ -184,7 +187,7 @@ impl Up {
             source: Source::Started(Started {
                 binary,
                 runtime: self.runtime.name(),
-                state: env::temp_dir().join(format!("chatroom-up-{}", process::id())),
+                state: env::temp_dir().join(format!("chatroom-up-{run:016x}")),
             }),
         })
     }

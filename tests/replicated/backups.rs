@@ -1,6 +1,6 @@
 //! `chatroom backup` and `chatroom restore`, with processes that are killed in the middle.
 
-use crate::server::{Group, RUNTIMES, TIMEOUT, chatroom, text, wait_for};
+use crate::server::{Group, RUNTIMES, TIMEOUT, chatroom, files, folder, text, wait_for, wrapped};
 use crate::store;
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -167,4 +167,30 @@ fn survivor_gives_every_key_that_it_acknowledged() {
         assert_eq!(printed(restore), "restored 101 keys\n");
         new.wait_for(2, "get last", "value acknowledged");
     }
+}
+
+#[test]
+fn a_backup_removes_the_drafts_of_killed_ones_and_nothing_else() {
+    let (group, folder) = (store("std"), folder());
+    group.wait_for(0, &format!("put a {}", "x".repeat(9_000)), "ok");
+    let backup = |before: &str| {
+        let script = format!("{before}; exec \"$@\"");
+        let arguments = format!("backup --timeout 30s --server {} ./kv", group.address(0));
+        let mut command = wrapped(&["sh", "-c", &script, "-"], &arguments);
+        command.current_dir(&*folder).output().unwrap().status
+    };
+    for _ in 0..2 {
+        assert_eq!(backup("ulimit -c 0; ulimit -f 1").code(), None);
+        assert_eq!(files(&folder).len(), 1, "the draft of the last one");
+    }
+    let kept = ["kv", "kv.0.partial", "kv.mine.partial", "kv2.1.partial"];
+    let kept = kept.map(|name| folder.join(name));
+    let [_, being_written, ..] = kept.each_ref().map(|path| fs::File::create(path).unwrap());
+    being_written.lock().unwrap();
+    // What an earlier release left in a container, where process ids repeat.
+    assert!(backup("echo torn >kv.$$.partial").success());
+    let mut found = files(&folder);
+    found.sort();
+    assert_eq!(found, kept);
+    assert!(kept[0].metadata().unwrap().len() > 9_000);
 }

@@ -1,13 +1,13 @@
 //! The file of a backup: a line with its version and the checksum of the rest, which is a snapshot of the
 //! store as text.
 
+use super::draft;
 use chatroom_cli::failure::Failure;
 use chatroom_machine::RECORD_MAX;
 use chatroom_paxos::{KeyValue, StateMachine};
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{self, Path};
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
 
 const MAGIC: &str = "chatroom-backup ";
 const VERSION: &str = "1";
@@ -17,34 +17,11 @@ fn checksum(snapshot: &str) -> String {
     format!("{sum:08x}")
 }
 
-/// Replaces a file as a whole, durably. Only its owner may read it.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let path = path::absolute(path)?;
-    if fs::symlink_metadata(&path).is_ok_and(|it| !it.is_file()) {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    let mut draft = path.clone().into_os_string();
-    draft.push(format!(".{}.partial", std::process::id()));
-    let mut file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&draft)?;
-    let written = file.write_all(text.as_bytes());
-    let written = written.and_then(|()| file.sync_all());
-    if let Err(error) = written.and_then(|()| fs::rename(&draft, &path)) {
-        // The first error says more than this one could.
-        let _ = fs::remove_file(&draft);
-        return Err(error);
-    }
-    File::open(path.parent().unwrap_or(&path))?.sync_all()
-}
-
 pub(super) fn write(path: &Path, store: &KeyValue) -> Result<(), Failure> {
     let mut snapshot = String::new();
     store.snapshot(&mut snapshot);
     let text = format!("{MAGIC}{VERSION} {}\n{snapshot}", checksum(&snapshot));
-    replace(path, &text).map_err(|error| {
+    draft::replace(path, &text).map_err(|error| {
         let hint = "name a file in a folder that has room, and that you may write to";
         Failure::denied(format!("cannot write {}: {error}", path.display()), hint)
     })
