@@ -207,24 +207,59 @@ fn errors_in_a_grid_file_name_the_line() {
         let said = text(&said.stderr);
         assert!(said.starts_with(&expected), "{said} instead of {expected}");
     }
-    // A key at the end of the file is for the last server alone.
-    for (line, expected) in [
+}
+
+#[test]
+fn options_that_differ_between_servers_get_a_warning_each() {
+    let example = run("grid example 3");
+    for (protocol, differences) in [
         (
-            "times = \"wan\"",
-            "--times wan, but server 0 has --times lan",
+            "chat",
+            &[
+                (
+                    "times = \"wan\"",
+                    "--times wan, but server 0 has --times lan",
+                ),
+                (
+                    "heartbeat = 100",
+                    "--heartbeat 100, but server 0 has no --heartbeat",
+                ),
+                (
+                    "suspicion = 8000",
+                    "--suspicion 8000, but server 0 has no --suspicion",
+                ),
+            ][..],
         ),
         (
-            "suspicion = 8000",
-            "--suspicion 8000, but server 0 has no --suspicion",
+            "commit",
+            &[(
+                "commit = \"2pc\"",
+                "--commit 2pc, but server 0 has --commit 3pc",
+            )],
+        ),
+        (
+            "kv",
+            &[(
+                "members = [0, 1]",
+                "--members 0,1, but server 0 has no --members",
+            )],
         ),
     ] {
-        file.write(&format!("{good}{line}\n"));
-        let end = good.lines().count() + 1;
-        let expected = format!("error: {file}:{end}: server 2 has {expected}\n");
-        let said = check();
-        assert_eq!(said.status.code(), Some(2));
-        let said = text(&said.stderr);
-        assert!(said.starts_with(&expected), "{said} instead of {expected}");
+        let good = text(&example.stdout).replace("\"chat\"", &format!("{protocol:?}"));
+        let file = GridFile::new(&good);
+        let mut expected = Vec::new();
+        for (line, difference) in differences {
+            // A key at the end of the file is for the last server alone.
+            file.write(&format!("{}{line}\n", file.read()));
+            let end = file.read().lines().count();
+            expected.push(format!("warning: {file}:{end}: server 2 has {difference}"));
+        }
+        let output = run(&format!("grid check {file}"));
+        let said = text(&output.stderr).lines();
+        let warnings: Vec<_> = said.filter(|line| !line.starts_with("hint: ")).collect();
+        assert_eq!(warnings, expected);
+        assert_eq!(text(&output.stdout), "example: a grid of 3\n");
+        assert_eq!(output.status.code(), Some(0));
     }
 }
 

@@ -53,6 +53,13 @@ impl Failure {
         &self.message
     }
 
+    /// Prints the message as a warning, with the hint, on standard error.
+    #[cfg(unix)]
+    pub(crate) fn warn(&self) {
+        let text = format!("warning: {}\nhint: {}\n", self.message, self.hint);
+        output::print_error(text.as_bytes());
+    }
+
     /// Prints the error and the hint on standard error.
     #[must_use]
     pub fn report(&self) -> ExitCode {

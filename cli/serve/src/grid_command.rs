@@ -27,7 +27,7 @@ EXAMPLE
         chatroom serve --grid grid.toml --id 1
 
 EXIT STATUS
-    0  the file is valid, or was printed
+    0  the file is valid, perhaps with warnings, or was printed
     1  the file or standard output could not be used
     2  the file or the command line is wrong")]
 pub struct GridCommand {
@@ -66,11 +66,12 @@ enum What {
     WhatIf(WhatIf),
 }
 
-/// Options that all servers of a grid need with the same value, besides the protocol.
+/// Options that all servers of a grid should have with the same value.
 const SHARED: [&str; 5] = ["times", "heartbeat", "suspicion", "commit", "members"];
 
-/// Compares the options that servers must share: `own` of server `id` with `first` of server 0.
-fn compare(file: &GridFile, id: u32, own: &ArgMatches, first: &ArgMatches) -> Result<(), Failure> {
+/// Warns of each shared option in which `own` of server `id` differs from `first` of server 0. That is no
+/// error, because servers start with such a file, and times are changed on one server after the other.
+fn warn_of_differences(file: &GridFile, id: u32, own: &ArgMatches, first: &ArgMatches) {
     for option in SHARED {
         let value = |matches: &ArgMatches| {
             let values = matches.get_raw(option).into_iter().flatten();
@@ -88,10 +89,9 @@ fn compare(file: &GridFile, id: u32, own: &ArgMatches, first: &ArgMatches) -> Re
                  file, for all servers",
             );
             let at = if file.sets(id, option) { id } else { 0 };
-            return Err(file.add_location(at, failure));
+            file.add_location(at, failure).warn();
         }
     }
-    Ok(())
 }
 
 impl GridCommand {
@@ -138,7 +138,7 @@ impl GridCommand {
                         );
                         return Err(file.add_location(id, failure));
                     }
-                    compare(&file, id, &options, &first_options)?;
+                    warn_of_differences(&file, id, &options, &first_options);
                 }
                 let (name, servers) = (file.name(), file.servers());
                 let agents = file.all_agents(&self.types)?;
