@@ -25,6 +25,7 @@ import time
 HERE = os.path.dirname(os.path.realpath(__file__))     # resolves symbolic links
 sys.path.insert(1, os.path.join(HERE, "lab"))
 
+import installed                            # noqa: E402
 import texts                                # noqa: E402
 from expected_logs import ExpectedLogs      # noqa: E402
 from texts import shown, shown_pair         # noqa: E402
@@ -51,10 +52,10 @@ there for the K-th run of --repeat). The exit status is 0 only if every case is
 correct.
 
 --submission grades other servers, in any language. Each case then runs in
-separate Linux namespaces, as docs/MARKING.md describes.
+separate Linux namespaces, as docs/MARKING.md in Chatroom's source describes.
 
 Examples:
-  python3 grading.py                         every case of tests/
+  python3 grading.py                         every case of the chat lab
   python3 grading.py --jobs 4 --runtime smol
   python3 grading.py --case message --master-debug
   python3 grading.py tests/failures --submission handed-in.txt --jobs 4 --marks marks.csv
@@ -249,6 +250,7 @@ def print_text(text, number=1):
 
     Ends the run if that fails, silently if the reader has left.
     """
+    text = installed.reworded(text) if number == 2 else text
     data = text.encode("utf-8", "backslashreplace") + b"\n"
     try:
         while data:
@@ -345,14 +347,14 @@ def at_least_one(text):
 
 
 def arguments(argv):
-    parser = argparse.ArgumentParser(
-        prog="grading.py", description="Runs every script of a folder through master.py.",
+    parser = installed.Parser(
+        prog=installed.reworded("grading.py"), description="Runs every script of a folder through master.py.",
         epilog=HELP, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("dir", nargs="?", metavar="DIR", default=os.path.join(HERE, "tests"),
-                        help="the folder of the cases, here or else beside this file (default: tests/ beside"
-                             " this file)")
+                        help="the folder of the cases, here or else among the lab's own, such as tests/commit"
+                             " (default: those of the chat lab)")
     parser.add_argument("--output", default=KEPT, metavar="DIR", type=os.path.abspath,
-                        help="where the output is kept (default: test_output/ beside this file, or here for"
+                        help="where the output is kept (default: test_output/ in the lab's folder, or here for"
                              " `chatroom grade`)")
     parser.add_argument("--runtime", choices=["std", "smol"], help="the servers' runtime")
     parser.add_argument("--lab", choices=["chain", "chat", "commit", "ovid", "paxos"],
@@ -374,12 +376,12 @@ def arguments(argv):
                              " status other than 0, and blanks at the ends of lines count")
     parser.add_argument("--time", type=float, metavar="SECONDS",
                         help="how long a case may take (default: CHATROOM_TIMEOUT, or 120, or 60 for submissions)")
-    parser.add_argument("--no-build", action="store_true", help="do not run ./build first")
+    parser.add_argument("--no-build", action="store_true", help="do not build the lab's own servers first")
     marking = parser.add_argument_group("marking servers that others wrote")
     marking.add_argument("--submission", action="append", metavar="DIR|ZIP|LIST",
                          help="a folder with ./build, ./process and ./stopall, a ZIP file of one, or a text file"
                               " that lists them, one a line; may be given several times")
-    marking.add_argument("--reference", action="store_true", help="also mark the servers of this checkout")
+    marking.add_argument("--reference", action="store_true", help="also mark the lab's own servers")
     marking.add_argument("--fail-fast", action="store_true",
                          help="skip the other cases of a submission after its first wrong one")
     marking.add_argument("--points", metavar="FILE",
@@ -513,4 +515,5 @@ if __name__ == "__main__":
     if os.getpid() == 1:
         import master
         master.as_init()
-    sys.exit(main(sys.argv[1:]))
+    with installed.RewordedExit():
+        sys.exit(main(sys.argv[1:]))

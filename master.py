@@ -29,6 +29,7 @@ PY2 = sys.version_info[0] == 2
 HERE = os.path.dirname(os.path.realpath(__file__))     # resolves symbolic links
 sys.path.insert(1, os.path.join(HERE, "lab"))
 
+import installed    # noqa: E402
 import texts    # noqa: E402
 
 BINARY = os.path.join(HERE, "target", "release", "chatroom")
@@ -96,7 +97,7 @@ Environment, passed on to the servers:
   CHATROOM_TIMEOUT    the default of --timeout
 
 Example:
-  python3 master.py < tests/message.input
+  printf '0 start 1 10000\\n0 broadcast hello\\n0 get\\n' | python3 master.py
 """
 
 
@@ -651,7 +652,7 @@ class Master(object):
     def fail(self, message, hint="", status=1):
         self.status = max(self.status, status)
         hint = ": ".join((["line %d" % self.at] if self.at else []) + ([hint] if hint else []))
-        self.print_stderr(message, *(["  " + hint] if hint else []))
+        self.print_stderr(message, *(["  " + installed.reworded(hint)] if hint else []))
 
     def debug(self, message):
         if self.options.debug:
@@ -852,7 +853,7 @@ class Master(object):
                                "server %d is already running: crash it first" % pid)
         if self.taken(port):
             raise LabError(("Invalid port: %d" % port).encode("ascii"),
-                           "something already listens on %s:%d: stop it (./stopall) or use another"
+                           "something already listens on %s:%d: stop it or use another"
                            " port%s" % (self.host, port, self.another_host()))
         self.compare_sizes(command)
         began = now()
@@ -1182,8 +1183,8 @@ def seconds(text):
 
 
 def arguments(argv):
-    parser = argparse.ArgumentParser(
-        prog="master.py", description="Runs a grid of chat servers by commands from standard input.",
+    parser = installed.Parser(
+        prog=installed.reworded("master.py"), description="Runs a grid of chat servers by commands from standard input.",
         formatter_class=argparse.RawDescriptionHelpFormatter, add_help=False)
     parser.add_argument("-h", "--help", action="store_true", help="show this help message and exit")
     parser.add_argument("debug", nargs="?", choices=["debug"],
@@ -1202,8 +1203,8 @@ def arguments(argv):
                         help="the time limit for the whole run or, at a terminal, for each"
                              " command (default 120)")
     parser.add_argument("--servers", metavar="DIR", default=HERE, type=os.path.realpath,
-                        help="the folder with the servers' ./process and ./stopall, which run in it (default: that"
-                             " of this file)")
+                        help="the folder with the servers' ./process and ./stopall, which run in it (default: the"
+                             " lab's own servers)")
     parser.add_argument("--bare-log", action="store_true",
                         help="print `get chatLog` of the lab paxos as the course's master does: only the words")
     parser.add_argument("--server-output", action="store_true",
@@ -1304,4 +1305,5 @@ def as_init():
 
 if __name__ == "__main__":
     as_init()
-    sys.exit(main(sys.argv[1:]))
+    with installed.RewordedExit():
+        sys.exit(main(sys.argv[1:]))
