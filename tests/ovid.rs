@@ -1,5 +1,7 @@
-//! The terminals of GoOvid's boxes.
+//! GoOvid's boxes: their terminals, their configurations and their stored state.
 
+#[path = "ovid/configurations.rs"]
+mod configurations;
 mod server;
 
 use server::{RUNTIMES, Server, Signal, chatroom, host};

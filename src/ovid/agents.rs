@@ -12,7 +12,10 @@ use std::marker::PhantomData;
 /// that the oldest is dropped.
 const KEPT: usize = 1_000;
 
-/// All types, by the names that GoOvid's parser knows.
+/// The types whose state is stored if they have the attribute `log`.
+pub(super) const REPLICA_TYPES: [&str; 2] = ["kvs_replica", "paxos_replica"];
+
+/// All types. Boxes identify an agent by its id and the name of its type, so these names can't change.
 pub(super) fn types() -> Vec<AgentType> {
     [
         AgentType::of::<Terminal<Chat>>("chat"),

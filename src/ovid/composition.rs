@@ -1,7 +1,8 @@
 //! Turns a configuration of GoOvid into the table of agents that our servers use.
 
-use super::agents::types;
+use super::agents::{REPLICA_TYPES, types};
 use super::configuration::{Configuration, Described};
+use super::limits::{MAX_MISTAKES, abridge};
 use chatroom_agents::{AgentSpec, Composition, Mistake};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ const NEEDED: [(&str, &[&str]); 4] = [
 /// Attributes that are lists of virtual ids, for which there must be routes.
 const LISTS: [&str; 3] = ["contacts", "replicas", "clients"];
 
-/// Returns the name that GoOvid's parser has for a type: its README has others.
+/// Returns our name for an agent's type. GoOvid's versions have several.
 fn type_of(agent: &Described) -> &str {
     let has_replicas = agent.attrs.0.iter().any(|(name, _)| name == "replicas");
     match &*agent.kind {
@@ -24,6 +25,7 @@ fn type_of(agent: &Described) -> &str {
         "client" => "kvs_client",
         "kvs" => "kvs_replica",
         "replica" => "paxos_replica",
+        "paxos_controller" => "controller",
         other => other,
     }
 }
@@ -33,23 +35,30 @@ fn mistake(agent: &AgentSpec, setting: String, problem: String) -> Mistake {
     let value = value.and_then(|name| agent.attributes.get(name));
     Mistake {
         agent: agent.name.clone(),
-        value: value.map_or_else(String::new, |value| format!("{value:?}")),
+        value: value.map_or_else(String::new, |value| format!("{:?}", abridge(value))),
         setting,
         problem,
     }
 }
 
-/// Returns the virtual ids in an attribute.
+/// Returns the virtual ids in an attribute, each once.
 fn list<'a>(agent: &'a AgentSpec, attribute: &str) -> impl Iterator<Item = &'a str> {
     let text = agent.attributes.get(attribute).map_or("", |text| text);
-    text.split(',').filter(|id| !id.is_empty())
+    let mut seen = BTreeSet::new();
+    text.split(',')
+        .filter(move |id| !id.is_empty() && seen.insert(*id))
+}
+
+/// Returns the agent in a route's target, `AGENT.PORT`.
+fn agent_of(target: &str) -> &str {
+    target.split_once('.').map_or(target, |(agent, _)| agent)
 }
 
 impl Configuration {
     /// Returns the table.
     ///
     /// # Errors
-    /// All mistakes.
+    /// The mistakes. If there are more than [`MAX_MISTAKES`], some of the further ones may be missing.
     pub(super) fn composition(&self) -> Result<Composition, Vec<Mistake>> {
         let boxes = self.boxes();
         let agents = { self.0.iter() }
@@ -65,8 +74,8 @@ impl Configuration {
                 }
                 let own = boxes.iter().position(|it| *it == described.at);
                 agent.servers = own.into_iter().map(|own| own as u32).collect();
-                agent.durable = { ["kvs_replica", "paxos_replica"] }.contains(&&*agent.kind)
-                    && agent.attributes.contains_key("log");
+                agent.durable =
+                    REPLICA_TYPES.contains(&&*agent.kind) && agent.attributes.contains_key("log");
                 agent
             })
             .collect();
@@ -75,53 +84,87 @@ impl Configuration {
             agents,
             ..Composition::default()
         };
-        let mut mistakes: Vec<_> = composition.agents.iter().flat_map(lacking).collect();
-        mistakes.extend(unanswered(&composition.agents));
+        let mistakes = composition.agents.iter().flat_map(lacking);
+        let mistakes = mistakes.chain(unanswered(&composition.agents));
+        let mut mistakes: Vec<_> = mistakes.take(MAX_MISTAKES + 1).collect();
+        drop_excess_unknown_names(&mut composition);
         mistakes.extend(composition.mistakes(boxes.len() as u32));
         if mistakes.is_empty() {
             mistakes = merge_replicas(&mut composition.agents);
         }
-        match mistakes.is_empty() {
-            true => Ok(composition),
-            false => Err(mistakes),
+        if mistakes.is_empty() {
+            Ok(composition)
+        } else {
+            Err(mistakes)
         }
     }
 }
 
+/// Removes the unknown types, attributes, routes and targets beyond those that will be reported. For each of them
+/// [`Composition::mistakes`] would search all names for a similar one, and keep a message.
+fn drop_excess_unknown_names(composition: &mut Composition) {
+    let Composition { types, agents, .. } = composition;
+    let names: BTreeSet<_> = agents.iter().map(|agent| agent.name.clone()).collect();
+    let mut unknown = 0;
+    let mut keeps = |is_known: bool| {
+        unknown += usize::from(!is_known);
+        is_known || unknown <= MAX_MISTAKES + 1
+    };
+    for agent in agents {
+        let Some(kind) = types.iter().find(|kind| kind.name == agent.kind) else {
+            if !keeps(false) {
+                // Routes may lead to it, so its name stays.
+                *agent = AgentSpec::new(&agent.name, "dummy");
+            }
+            continue;
+        };
+        agent
+            .attributes
+            .retain(|name, _| keeps(kind.attributes.contains(&&**name)));
+        agent.routes.retain(|route, targets| {
+            let is_kept = keeps(kind.routes.contains(&"*") || kind.routes.contains(&&**route));
+            targets.retain(|target| keeps(names.contains(agent_of(target))));
+            is_kept
+        });
+    }
+}
+
 /// Returns the attributes that an agent lacks, and the routes that its attributes need.
-fn lacking(agent: &AgentSpec) -> Vec<Mistake> {
+fn lacking(agent: &AgentSpec) -> impl Iterator<Item = Mistake> {
     let needed = NEEDED.iter().filter(|(kind, _)| *kind == agent.kind);
     let needed = needed.flat_map(|(_, attributes)| *attributes);
     let missing = needed.filter(|name| !agent.attributes.contains_key(**name));
     let problem = format!("missing: {} needs it", agent.kind);
-    let missing = missing.map(|name| mistake(agent, format!("attrs.{name}"), problem.clone()));
+    let missing = missing.map(move |name| mistake(agent, format!("attrs.{name}"), problem.clone()));
     let lists = LISTS
         .iter()
         .flat_map(|name| list(agent, name).map(move |id| (name, id)));
     let unrouted = lists.filter(|(_, id)| !agent.routes.contains_key(*id));
     let unrouted = unrouted.map(|(name, id)| {
-        let problem = format!("there is no route {id}");
+        let problem = format!("there is no route {}", abridge(id));
         mistake(agent, format!("attrs.{name}"), problem)
     });
-    missing.chain(unrouted).collect()
+    missing.chain(unrouted)
 }
 
 /// Returns the replicas of the store that have no route to a client that asks them.
-fn unanswered(agents: &[AgentSpec]) -> Vec<Mistake> {
-    let mut found = Vec::new();
-    for client in agents.iter().filter(|agent| agent.kind == "kvs_client") {
-        let Some(id) = client.attributes.get("myid") else {
-            continue;
-        };
+fn unanswered(agents: &[AgentSpec]) -> impl Iterator<Item = Mistake> {
+    let replicas = agents.iter().filter(|agent| agent.kind == "kvs_replica");
+    let replicas: BTreeMap<_, _> = replicas.map(|agent| (&*agent.name, agent)).collect();
+    let clients = agents.iter().filter(|agent| agent.kind == "kvs_client");
+    let clients = clients.filter_map(|client| Some((client, client.attributes.get("myid")?)));
+    clients.flat_map(move |(client, id)| {
         let targets = client.routes.get("2").into_iter().flatten();
-        let asked: BTreeSet<_> = targets.filter_map(|to| to.split('.').next()).collect();
-        let asked = agents.iter().filter(|it| asked.contains(&*it.name));
-        for replica in asked.filter(|it| it.kind == "kvs_replica" && !it.routes.contains_key(id)) {
+        let asked = targets.filter_map(|target| replicas.get_key_value(agent_of(target)));
+        let asked: BTreeMap<_, _> = asked.map(|(name, replica)| (*name, *replica)).collect();
+        let mute = asked
+            .into_values()
+            .filter(move |replica| !replica.routes.contains_key(id));
+        mute.map(move |replica| {
             let problem = format!("missing: it answers agent {} by it", client.name);
-            found.push(mistake(replica, format!("routes.{id}"), problem));
-        }
-    }
-    found
+            mistake(replica, format!("routes.{}", abridge(id)), problem)
+        })
+    })
 }
 
 /// Makes replicas of the Paxos chat that name each other one agent, called after the first, with a voter in
@@ -129,39 +172,38 @@ fn unanswered(agents: &[AgentSpec]) -> Vec<Mistake> {
 fn merge_replicas(agents: &mut Vec<AgentSpec>) -> Vec<Mistake> {
     let members = |agent: &AgentSpec| -> BTreeSet<String> {
         let routes = list(agent, "replicas").filter_map(|id| agent.routes.get(id));
-        let names = routes.flatten().filter_map(|to| to.split('.').next());
-        names.map(Into::into).collect()
+        routes
+            .flatten()
+            .map(|target| agent_of(target).into())
+            .collect()
     };
     let replicas = agents.iter().filter(|agent| agent.kind == "paxos_replica");
-    let replicas: Vec<_> = replicas
-        .map(|agent| (agent.clone(), members(agent)))
-        .collect();
+    let by_name: BTreeMap<_, _> = replicas.clone().map(|agent| (&agent.name, agent)).collect();
     // The agent that each one becomes.
     let mut merged = BTreeMap::new();
-    for (agent, group) in &replicas {
-        let fits = |name: &String| {
-            replicas
-                .iter()
-                .any(|(it, its)| it.name == *name && its == group)
+    for agent in replicas {
+        if merged.contains_key(&agent.name) {
+            continue;
+        }
+        let group = members(agent);
+        let fits = |name| {
+            by_name
+                .get(name)
+                .is_some_and(|other| members(other) == group)
         };
         if !group.contains(&agent.name) || !group.iter().all(fits) {
             let problem = "expected itself, and replicas that name the same ones".into();
             return vec![mistake(agent, "attrs.replicas".into(), problem)];
         }
-        let of_group = replicas.iter().filter(|(it, _)| group.contains(&it.name));
-        let servers: BTreeSet<u32> = of_group
-            .clone()
-            .flat_map(|(it, _)| it.servers.clone())
-            .collect();
+        let servers = group.iter().flat_map(|name| &by_name[name].servers);
+        let servers: BTreeSet<u32> = servers.copied().collect();
         if servers.len() < group.len() {
             let problem = "two of them are in one box: expected a box for each".into();
             return vec![mistake(agent, "attrs.replicas".into(), problem)];
         }
-        let first = of_group
-            .map(|(it, _)| it.name.clone())
-            .next()
-            .unwrap_or_default();
-        merged.insert(agent.name.clone(), (first, servers));
+        for name in group {
+            merged.insert(name, (agent.name.clone(), servers.clone()));
+        }
     }
     agents.retain(|agent| {
         merged

@@ -1,6 +1,9 @@
 //! Reads GoOvid's configurations: `{"ID": {"type": T, "box": "IP:PORT", "attrs": {…},
 //! "routes": {"VIRTUAL": {"PHYSICAL": PORT}}}}`.
 
+use super::limits::{self, abridge};
+use chatroom_agents::MAX_AGENTS;
+use chatroom_core::MAX_SERVERS;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use std::fmt;
@@ -39,16 +42,28 @@ impl Configuration {
     /// # Errors
     /// What was expected, with its line and column.
     pub(super) fn read(text: &str) -> Result<Self, String> {
-        let agents = serde_json::from_str::<Members<_>>(text);
-        agents
-            .map(|agents| Self(agents.0))
-            .map_err(|error| error.to_string())
+        let agents = limits::check(text).and_then(|()| serde_json::from_str(text));
+        let Members(agents) = agents.map_err(|error| abridge(&error.to_string()))?;
+        if agents.len() > MAX_AGENTS {
+            return Err(format!(
+                "it has {} agents: expected at most {MAX_AGENTS}",
+                agents.len()
+            ));
+        }
+        let configuration = Self(agents);
+        let boxes = configuration.boxes().len();
+        if boxes > MAX_SERVERS as usize {
+            return Err(format!(
+                "it has {boxes} boxes: expected at most {MAX_SERVERS}"
+            ));
+        }
+        Ok(configuration)
     }
 
     /// Returns the addresses of all boxes in the order of their texts, which is that of the servers' ids.
     pub(super) fn boxes(&self) -> Vec<SocketAddr> {
         let mut boxes: Vec<_> = self.0.iter().map(|(_, agent)| agent.at).collect();
-        boxes.sort_by_key(ToString::to_string);
+        boxes.sort_by_cached_key(ToString::to_string);
         boxes.dedup();
         boxes
     }

@@ -3,25 +3,32 @@
 mod agents;
 mod composition;
 mod configuration;
+mod limits;
+mod manifest;
 mod room;
+mod state;
 mod terminal;
 
-use chatroom_agents::{Agents, Composition};
-use chatroom_core::{Config, Node, ServiceList, Services};
+use chatroom_agents::{Agents, AgentsEvent, Composition, Mistake};
+use chatroom_core::{Config, Node, ServiceEvent, ServiceList, Services};
 use chatroom_serve::failure::Failure;
 use chatroom_serve::logging::Verbosity;
 use chatroom_serve::process::Runtime;
 use chatroom_serve::{Serve, default_state_directory, input};
 use clap::{Args, ValueEnum};
 use configuration::Configuration;
+use limits::{MAX_MISTAKES, MAX_SIZE, abridge};
 use room::Room;
+use state::{Layout, State, UNDO_HINT};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// The maximum size of a configuration in bytes.
-const MAX_SIZE: usize = 64 << 20;
+/// The name of the service that runs the agents.
+const AGENTS: &str = "agents";
+/// The exit status of [`Failure::refused`].
+const REFUSED: i32 = 5;
 
 /// Run one box of a GoOvid grid, with its agents.
 ///
@@ -42,7 +49,8 @@ EXIT STATUS
     0  shut down by SIGINT, SIGTERM or SIGHUP
     1  a port is in use, or a resource is not available
     2  the command line or the configuration is wrong
-    3  a client sent `crash`")]
+    3  a client sent `crash`
+    5  the stored state does not fit the configuration")]
 pub(crate) struct Ovid {
     /// The configuration.
     #[arg(value_name = "CONFIG")]
@@ -73,7 +81,7 @@ pub(crate) struct Ovid {
     log: Verbosity,
     /// The directory for the state of replicas with the attribute `log`, which survives a restart.
     ///
-    /// `./stopall` removes it if it is the default, target/state.
+    /// An installed program has no default; one that runs from cargo's folder `target` uses `state` there.
     #[arg(long, env = "CHATROOM_STATE", value_name = "DIR")]
     state: Option<PathBuf>,
 }
@@ -94,34 +102,63 @@ fn terminals(composition: &Composition, own: u32) -> Vec<String> {
     agents.map(|agent| agent.name.clone()).collect()
 }
 
+/// Returns a line for each of the first mistakes in a configuration.
+fn describe(mistakes: &[Mistake], path: &Path) -> String {
+    let path = path.display();
+    let line = |mistake: &Mistake| {
+        let abridged = Mistake {
+            value: abridge(&mistake.value),
+            problem: abridge(&mistake.problem),
+            ..mistake.clone()
+        };
+        format!("{path}: {abridged}")
+    };
+    let mut lines: Vec<_> = mistakes.iter().take(MAX_MISTAKES).map(line).collect();
+    if mistakes.len() > MAX_MISTAKES {
+        lines.push(format!(
+            "{path}: there are more mistakes than these {MAX_MISTAKES}"
+        ));
+    }
+    lines.join("\n")
+}
+
+/// Exits if the agents have refused their stored state. The node would run on with the chat alone.
+fn exit_if_refused(event: &ServiceEvent, state: &State) {
+    // The only event of a service that is not its protocol's says that the service is down.
+    if event.service() == AGENTS && event.get::<AgentsEvent>().is_none() {
+        state.roll_back();
+        let _ = Failure::refused(event, UNDO_HINT)
+            .at(state.folder.display())
+            .report();
+        std::process::exit(REFUSED);
+    }
+}
+
 impl Ovid {
     fn read(&self) -> Result<(Vec<SocketAddr>, Composition), Failure> {
         let path = self.configuration.display();
-        let hint = "docs/OVID.md describes configurations";
+        let hint = "docs/OVID.md in Chatroom's source describes configurations";
         let bytes = input::read(&self.configuration, MAX_SIZE);
         let text = bytes.and_then(input::text);
         let text = text.map_err(|error| Failure::usage(error, hint).at(&path))?;
         let configuration = Configuration::read(&text);
         let configuration = configuration.map_err(|error| Failure::usage(error, hint).at(&path))?;
-        let composition = configuration.composition().map_err(|mistakes| {
-            let mistakes = mistakes.iter().map(|mistake| format!("{path}: {mistake}"));
-            Failure::usage(mistakes.collect::<Vec<_>>().join("\n"), hint)
-        })?;
+        let composition = configuration
+            .composition()
+            .map_err(|mistakes| Failure::usage(describe(&mistakes, &self.configuration), hint))?;
         Ok((configuration.boxes(), composition))
     }
 
-    /// Returns the directory for this box's state.
-    fn directory(&self, clients: IpAddr) -> Result<PathBuf, Failure> {
-        let all = self.state.clone().or_else(default_state_directory);
-        let all = all.ok_or_else(|| {
-            Failure::usage(
+    /// Prepares the folder for this box's state, if it stores any.
+    fn open_state(&self, layout: &Layout, host: IpAddr) -> Result<Option<State>, Failure> {
+        match self.state.clone().or_else(default_state_directory) {
+            Some(all) => layout.open(&all.join(host.to_string()), self.own),
+            None if layout.stores(self.own) => Err(Failure::usage(
                 "an agent needs a directory for its state",
                 "set --state DIR",
-            )
-        })?;
-        let name = self.configuration.file_stem().unwrap_or_default();
-        let folder = format!("{}-ovid-{}", Path::new(name).display(), self.own);
-        Ok(all.join(clients.to_string()).join(folder))
+            )),
+            None => Ok(None),
+        }
     }
 
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
@@ -146,9 +183,6 @@ impl Ovid {
         }
         // Clients are on this machine, wherever the other boxes are.
         let clients = self.host.unwrap_or(Ipv4Addr::LOCALHOST.into());
-        let is_stored = { composition.agents.iter() }
-            .any(|agent| agent.durable && agent.servers.contains(&(id as u32)));
-        let state = is_stored.then(|| self.directory(clients)).transpose()?;
         let port = match self.port {
             Some(port) => port,
             None => free_port(clients)?,
@@ -174,19 +208,34 @@ impl Ovid {
         let serve = Serve::of(options)?;
         if self.port.is_none() {
             let agents = terminals(&composition, id as u32);
-            terminal::serve(clients, agents);
+            let count = agents.len();
+            terminal::serve(clients, agents).map_err(|error| {
+                Failure::denied(
+                    format!("cannot start a thread for each of {count} terminals: {error}"),
+                    "put fewer agents in this box, or give a PORT to run it without terminals",
+                )
+            })?;
         }
-        serve.run_node(state, |id, servers, incarnation| {
+        let layout = Layout::new(&self.configuration, &boxes, &composition);
+        let state = self.open_state(&layout, clients.ip())?;
+        let node = |id, servers, incarnation| {
             let mut config = Config::new(id, servers);
             config.incarnation = incarnation;
-            config.ephemeral = !is_stored;
+            config.ephemeral = state.is_none();
             // The box ends when its chat is told to crash.
             config.protocol = ServiceList::new()
                 .with::<Room>("chat", names)
                 .essential()
-                .with::<Agents>("agents", composition);
+                .with::<Agents>(AGENTS, composition);
             Node::<Services>::new(config)
-        })
+        };
+        let Some(state) = &state else {
+            return serve.run_node(None, node);
+        };
+        let watched = state.clone();
+        let tap = move |event: &ServiceEvent| exit_if_refused(event, &watched);
+        let outcome = serve.run_tapped(Some(state.folder.clone()), node, tap);
+        outcome.inspect_err(|_| state.roll_back())
     }
 }
 

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// The pause between two attempts to reach the server, which is starting.
 const RETRY: Duration = Duration::from_millis(5);
+/// The stack size of a terminal's thread in bytes. With the default, 500 terminals would reserve a gigabyte.
+const STACK: usize = 128 << 10;
 
 /// A connection to an agent on which each message waits for its answer.
 struct Agent(BufReader<TcpStream>);
@@ -41,10 +43,11 @@ impl Agent {
 }
 
 /// Serves the terminals of these agents of the box whose clients connect to `at`, until the process ends.
-pub(super) fn serve(at: SocketAddr, agents: Vec<String>) {
+pub(super) fn serve(at: SocketAddr, agents: Vec<String>) -> io::Result<()> {
+    let builder = || thread::Builder::new().stack_size(STACK);
     let is_only = agents.len() == 1;
     for name in agents.clone() {
-        thread::spawn(move || {
+        builder().spawn(move || {
             let mut agent = Agent::connect(at, &name);
             while let Ok(answer) = agent.ask("show") {
                 let line = answer.strip_prefix("shown ").unwrap_or(&answer);
@@ -60,11 +63,12 @@ pub(super) fn serve(at: SocketAddr, agents: Vec<String>) {
                     break;
                 }
             }
-        });
+        })?;
     }
     if let Some(first) = agents.into_iter().next() {
-        thread::spawn(move || pass_on(at, &first));
+        builder().spawn(move || pass_on(at, &first))?;
     }
+    Ok(())
 }
 
 /// Sends the lines of standard input to an agent, or to the one that a line `agent NAME` chooses.
