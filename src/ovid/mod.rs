@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use terminal::MAX_TERMINALS;
 
 /// The name of the service that runs the agents.
 const AGENTS: &str = "agents";
@@ -206,21 +207,28 @@ impl Ovid {
             options.extend(["--expose".to_owned(), "--insecure".to_owned()]);
         }
         let serve = Serve::of(options)?;
-        if self.port.is_none() {
-            let agents = terminals(&composition, id as u32);
-            let count = agents.len();
-            terminal::serve(clients, agents).map_err(|error| {
-                Failure::denied(
-                    format!("cannot start a thread for each of {count} terminals: {error}"),
-                    "put fewer agents in this box, or give a PORT to run it without terminals",
-                )
-            })?;
+        let terminals = if self.port.is_none() {
+            terminals(&composition, id as u32)
+        } else {
+            Vec::new()
+        };
+        let terminal_count = terminals.len();
+        if terminal_count > MAX_TERMINALS {
+            return Err(Failure::usage(
+                format!(
+                    "box {} has {terminal_count} terminals: expected at most {MAX_TERMINALS}",
+                    self.own
+                ),
+                "put fewer agents in this box, or give a PORT to run it without terminals",
+            ));
         }
         let layout = Layout::new(&self.configuration, &boxes, &composition);
         let state = self.open_state(&layout, clients.ip())?;
+        terminal::serve(clients, terminals);
         let node = |id, servers, incarnation| {
             let mut config = Config::new(id, servers);
             config.incarnation = incarnation;
+            config.limits.masters += terminal_count;
             config.ephemeral = state.is_none();
             // The box ends when its chat is told to crash.
             config.protocol = ServiceList::new()

@@ -1,16 +1,18 @@
 //! The terminals of a box's agents: standard input and output. Each is a client of the box.
 
 use crate::people::escape::escape_untrusted;
+use chatroom_driver::{Events, Interest, PollMode, Poller};
 use chatroom_serve::output::{print_error, print_line};
 use std::io::{self, BufRead, BufReader, IsTerminal, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 /// The pause between two attempts to reach the server, which is starting.
 const RETRY: Duration = Duration::from_millis(5);
-/// The stack size of a terminal's thread in bytes. With the default, 500 terminals would reserve a gigabyte.
-const STACK: usize = 128 << 10;
+/// The maximum number of terminals in a box. Each takes three of the usual 1,024 file descriptors.
+pub(super) const MAX_TERMINALS: usize = 256;
 
 /// A connection to an agent on which each message waits for its answer.
 struct Agent(BufReader<TcpStream>);
@@ -31,9 +33,17 @@ impl Agent {
     }
 
     fn ask(&mut self, message: &str) -> io::Result<String> {
+        self.send(message)?;
+        self.receive()
+    }
+
+    fn send(&mut self, message: &str) -> io::Result<()> {
         self.0
             .get_mut()
-            .write_all(format!("{message}\n").as_bytes())?;
+            .write_all(format!("{message}\n").as_bytes())
+    }
+
+    fn receive(&mut self) -> io::Result<String> {
         let mut answer = String::new();
         match self.0.read_line(&mut answer)? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -43,32 +53,48 @@ impl Agent {
 }
 
 /// Serves the terminals of these agents of the box whose clients connect to `at`, until the process ends.
-pub(super) fn serve(at: SocketAddr, agents: Vec<String>) -> io::Result<()> {
-    let builder = || thread::Builder::new().stack_size(STACK);
-    let is_only = agents.len() == 1;
-    for name in agents.clone() {
-        builder().spawn(move || {
-            let mut agent = Agent::connect(at, &name);
-            while let Ok(answer) = agent.ask("show") {
-                let line = answer.strip_prefix("shown ").unwrap_or(&answer);
-                let line = match io::stdout().is_terminal() {
-                    true => escape_untrusted(line),
-                    false => line.to_owned(),
-                };
-                let printed = match is_only {
-                    true => print_line(line),
-                    false => print_line(format_args!("{name}: {line}")),
-                };
-                if printed.is_err() {
-                    break;
-                }
+pub(super) fn serve(at: SocketAddr, agents: Vec<String>) {
+    if let Some(first) = agents.first().cloned() {
+        thread::spawn(move || show(at, &agents));
+        thread::spawn(move || pass_on(at, &first));
+    }
+}
+
+/// Prints what the agents show, until the server or standard output closes. One thread serves all of them,
+/// because the allocator reserves up to 64 MiB for each thread.
+fn show(at: SocketAddr, names: &[String]) -> io::Result<()> {
+    let poller = Poller::new()?;
+    let mut agents = Vec::new();
+    for (key, name) in (0..).zip(names) {
+        let mut agent = Agent::connect(at, name);
+        agent.send("show")?;
+        let source = Arc::new(agent.0.get_ref().try_clone()?);
+        poller.add(&source, key, Interest::READ, PollMode::Level)?;
+        agents.push((name, agent, source));
+    }
+    let mut events = Events::with_capacity(names.len());
+    loop {
+        poller.wait(&mut events, None)?;
+        for event in events.iter() {
+            let (name, agent, _) = &mut agents[event.key as usize];
+            let answer = agent.receive()?;
+            let line = answer.strip_prefix("shown ").unwrap_or(&answer);
+            let line = if io::stdout().is_terminal() {
+                escape_untrusted(line)
+            } else {
+                line.to_owned()
+            };
+            let printed = if names.len() == 1 {
+                print_line(line)
+            } else {
+                print_line(format_args!("{name}: {line}"))
+            };
+            if printed.is_err() {
+                return Ok(());
             }
-        })?;
+            agent.send("show")?;
+        }
     }
-    if let Some(first) = agents.into_iter().next() {
-        builder().spawn(move || pass_on(at, &first))?;
-    }
-    Ok(())
 }
 
 /// Sends the lines of standard input to an agent, or to the one that a line `agent NAME` chooses.

@@ -1,6 +1,6 @@
 //! Configurations that are generated, changed between two starts, or huge.
 
-use crate::server::{Folder, Lines, Server, chatroom, folder, host, text, wrapped};
+use crate::server::{Folder, Lines, Server, chatroom, folder, host, text, until, wrapped};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::Write;
@@ -264,6 +264,23 @@ fn other_grids_share_the_state_directory() {
 }
 
 #[test]
+fn box_serves_its_maximum_of_terminals() {
+    let chat =
+        json!({"type": "chat", "box": address(5000), "attrs": {"myname": "ann", "contacts": []}});
+    let ids = (0..256).map(|id| id.to_string());
+    let mut agents: Value = ids.clone().map(|id| (id, chat.clone())).collect();
+    agents["0"]["attrs"]["contacts"] = json!(["all"]);
+    agents["0"]["routes"]["all"] = ids.clone().map(|id| (id, 1)).collect();
+    let grid = Grid::new(&agents);
+    let mut server = grid.start(5000);
+    writeln!(server.stdin.as_ref().unwrap(), "tea").unwrap();
+    let shown = Lines::new(server.stdout.take().unwrap());
+    for line in ids.map(|id| format!("{id}: ann > tea")) {
+        until(&line, || shown.all().contains(&line));
+    }
+}
+
+#[test]
 fn huge_configurations_get_short_errors_within_a_gigabyte() {
     let agent = |kind: &str, rest: &str| {
         format!(r#"{{"1": {{"type": "{kind}", "box": "127.0.0.1:1", {rest}}}}}"#)
@@ -298,6 +315,13 @@ fn huge_configurations_get_short_errors_within_a_gigabyte() {
         (
             object(5_000, r##""#": {"type": "x#", "box": "127.0.0.1:1"}"##),
             more,
+        ),
+        (
+            object(
+                257,
+                r##""#": {"type": "controller", "box": "127.0.0.1:1"}"##,
+            ),
+            "257 terminals: expected at most 256",
         ),
         (chat(&numbered(50_000, "#")), more),
         (chat(&format!("\"{long}\"")), "there is no route é"),
