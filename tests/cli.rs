@@ -2,11 +2,14 @@
 
 mod server;
 
-use server::{Group, RUNTIMES, Server, Signal, chatroom, host, run, text};
+use server::{
+    Group, RUNTIMES, Server, Signal, chatroom, folder, host, run, run_with, text, wrapped,
+};
 use std::fs::File;
 use std::io::Write;
 use std::net::TcpStream;
-use std::process::Stdio;
+use std::path::Path;
+use std::process::{Command, Stdio};
 
 #[test]
 fn invalid_values_get_an_error_and_a_hint() {
@@ -280,6 +283,75 @@ fn every_help_page_has_examples_and_exit_status() {
         text(&version.stdout),
         concat!("chatroom ", env!("CARGO_PKG_VERSION"), "\n")
     );
+}
+
+/// Returns a command that finds Python, and unpacks the lab in `cache`.
+fn installed(arguments: &str, cache: &Path) -> Command {
+    let mut command = server::program(server::BINARY, arguments);
+    command.env("XDG_CACHE_HOME", cache).current_dir(cache);
+    command
+}
+
+#[test]
+fn help_and_hints_name_nothing_that_only_a_checkout_has() {
+    let cache = folder();
+    let mut pages = vec![String::new()];
+    let mut seen = 0;
+    while let Some(page) = pages.pop() {
+        let output = installed(&format!("{page} --help"), &cache)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{page}: {}", text(&output.stderr));
+        let help = text(&output.stdout);
+        let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+        let commands = commands.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
+        let commands = commands.filter(|name| !["", "help"].contains(name));
+        pages.extend(commands.map(|name| format!("{page} {name}")));
+        let absent: &[&str] = match page.trim() {
+            // It writes those files.
+            "lab" => &[],
+            // They run the ./process of servers that others wrote.
+            "up" | "master" | "grade" => &[".py", "checkout", "< tests/"],
+            _ => &[
+                ".py",
+                "checkout",
+                " tests/",
+                "./process",
+                "./stopall",
+                "./build",
+            ],
+        };
+        for name in absent {
+            assert!(!help.contains(name), "{page} --help names {name}");
+        }
+        seen += 1;
+    }
+    assert!(seen > 40, "{seen} pages");
+    for (arguments, script, expected) in [
+        ("master", "0 xyzzy\n", "`chatroom master --help`"),
+        (
+            "master --lab paxos",
+            "0 xyzzy\n",
+            "`chatroom master --lab paxos --help`",
+        ),
+        ("master --xyzzy", "", "usage: chatroom master "),
+        ("grade --case xyzzy", "", "chatroom grade: no case xyzzy"),
+    ] {
+        let output = run_with(&mut installed(arguments, &cache), script.as_bytes()).unwrap();
+        let said = text(&output.stderr);
+        assert!(said.contains(expected) && !said.contains(".py"), "{said}");
+    }
+}
+
+#[test]
+fn the_lab_is_written_after_an_attempt_that_was_killed() {
+    let folder = folder();
+    let arguments = format!("lab {}", folder.display());
+    let limited = ["sh", "-c", "ulimit -c 0; ulimit -f 1; exec \"$@\"", "-"];
+    assert_eq!(wrapped(&limited, &arguments).status().unwrap().code(), None);
+    let output = run(&arguments);
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    assert!(!folder.join(".chatroom-lab.partial").exists());
 }
 
 #[test]

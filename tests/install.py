@@ -180,7 +180,7 @@ class Unpacking(Installation):
 
     def test_first_commands_may_start_together(self):
         said = self.run_alone("sh", "-c", "for i in 1 2 3 4; do chatroom grade --help & done; wait")
-        self.assertEqual(said.count("usage: grading.py"), 4)
+        self.assertEqual(said.count("usage: chatroom grade"), 4)
 
     def test_own_cases_come_before_those_of_the_same_name(self):
         cases = self.work / "tests/commit"
@@ -193,7 +193,7 @@ class Unpacking(Installation):
 
     def test_what_is_missing_is_named(self):
         said = self.run_alone("env", f"PATH={self.programs}", "chatroom", "master", status=1)
-        self.assertIn("master.py needs Python", said)
+        self.assertIn("this command needs Python", said)
         said = self.run_alone("env", "XDG_CACHE_HOME=/dev/null", "chatroom", "master", status=1)
         self.assertIn("hint: set XDG_CACHE_HOME", said)
 

@@ -14,7 +14,7 @@ use std::process::{Command, Stdio, id};
 fn a_taken_port_is_named_and_ends_with_status_1() {
     for runtime in RUNTIMES {
         let host = host();
-        let hint = "hint: stop the server that runs there (./stopall), \
+        let hint = "hint: stop the server that runs there, \
                     or use another port, --base-port or --host\n";
         for (taken, whose) in [(3001, "the link port"), (10_000, "the master port")] {
             let _taken = TcpListener::bind((host, taken)).unwrap();

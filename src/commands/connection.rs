@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The maximum number of bytes per read.
 const PIECE: usize = 16 << 10;
 pub(crate) const HINT: &str = "`chatroom cert client GRID speak` creates the certificate and key, `chatroom cert ca GRID` the authority; \
-                    see docs/OPERATIONS.md";
+                    see docs/OPERATIONS.md in Chatroom's source";
 
 /// A client's credentials for servers with TLS.
 #[derive(Clone, Debug, Args)]

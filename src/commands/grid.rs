@@ -217,7 +217,7 @@ impl Operator {
             return Err(Problem::Passing(Failure::denied(why, hint)));
         }
         let mistakes: Vec<_> = why.split('\t').map(|it| self.file.locate(it)).collect();
-        let hint = "docs/CHANGING.md says what can change, and how";
+        let hint = "docs/CHANGING.md in Chatroom's source says what can change, and how";
         Err(Problem::Lasting(Failure::usage(mistakes.join("\n"), hint)))
     }
 
@@ -235,7 +235,7 @@ impl Operator {
             true => Ok(server),
             false => Err(Failure::denied(
                 format!("the server at {address} has no agents"),
-                "docs/COMPOSING.md shows how to start one with them",
+                "docs/COMPOSING.md in Chatroom's source shows how to start one with them",
             )),
         }
     }

@@ -21,9 +21,9 @@ static ARCHIVE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lab"));
 /// Where the lab's scripts expect the program.
 const PROGRAM: &str = "target/release/chatroom";
 
-/// Write the lab to a folder: master.py, grading.py, process, stopall, the cases and this program.
+/// Write the lab's scripts and cases to a folder, with this program.
 ///
-/// The lab's commands then work there as in a checkout. No file is replaced.
+/// master.py, grading.py, process and stopall then work there as in a checkout. No file is replaced.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -50,11 +50,11 @@ impl Lab {
     }
 }
 
-/// Run a lab's script from standard input on a real grid (master.py).
+/// Run a lab's script from standard input on a real grid.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Master {
-    /// The arguments of master.py.
+    /// The options that --help lists.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<OsString>,
 }
@@ -65,11 +65,11 @@ impl Master {
     }
 }
 
-/// Grade servers with a lab's cases (grading.py).
+/// Grade servers with a lab's cases.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Grade {
-    /// The arguments of grading.py.
+    /// The options that --help lists.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<OsString>,
 }
@@ -90,13 +90,16 @@ fn run_script(name: &str, arguments: &[OsString]) -> Result<ExitCode, Failure> {
     // A virtual environment has its interpreter beside the program, and need not be activated.
     let beside = program.with_file_name("python3");
     for python in [beside.as_path(), "python3".as_ref(), "python2".as_ref()] {
-        let error = Command::new(python).arg(&script).args(arguments).exec();
+        let mut command = Command::new(python);
+        // With this, help and hints name our subcommands instead of the scripts (lab/installed.py).
+        command.env("LAB_PROGRAM", program.file_name().unwrap_or_default());
+        let error = command.arg(&script).args(arguments).exec();
         if error.kind() != io::ErrorKind::NotFound {
             return Err(failed(python, "check your Python")(error));
         }
     }
     Err(Failure::denied(
-        format!("{name} needs Python, and there is no python3 on the PATH"),
+        "this command needs Python, and there is no python3 on the PATH",
         "install Python 3.8 or later",
     ))
 }
@@ -168,7 +171,7 @@ fn unpack(folder: &Path, program: &Path, hint: &str) -> Result<(), Failure> {
                 let message = format!("{} exists, and is not the lab's", path.display());
                 return Err(Failure::denied(message, hint));
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => {
                 missing.push((path, bytes, name == PROGRAM || bytes.starts_with(b"#!")));
             }
             Err(error) => return Err(failed(&path, hint)(error)),
@@ -183,9 +186,17 @@ fn unpack(folder: &Path, program: &Path, hint: &str) -> Result<(), Failure> {
 fn create(path: &Path, bytes: &[u8], is_program: bool) -> io::Result<()> {
     fs::create_dir_all(path.parent().expect("a file in a folder"))?;
     let mode = if is_program { 0o777 } else { 0o666 };
+    // A part of a file under its own name would keep the next attempt from writing it.
+    let draft = path.with_file_name(".chatroom-lab.partial");
+    // The draft of a killed run may have another mode.
+    let _ = fs::remove_file(&draft);
     let mut options = File::options();
-    let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
-    // A part of a file would keep the next attempt from writing it.
+    let mut file = options
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(&draft)?;
     file.write_all(bytes)
-        .inspect_err(|_| drop(fs::remove_file(path)))
+        .and_then(|()| fs::rename(&draft, path))
+        .inspect_err(|_| drop(fs::remove_file(&draft)))
 }

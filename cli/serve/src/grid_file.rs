@@ -213,7 +213,8 @@ impl GridFile {
     }
 
     pub(crate) fn all_agents(&self, types: &[AgentType]) -> Result<Composition, Failure> {
-        let hint = "`grid types` lists the types that this program has, docs/COMPOSING.md describes all settings";
+        let hint = "`grid types` lists the types that this program has, docs/COMPOSING.md in \
+                    Chatroom's source describes all settings";
         let composition = self.agents.compose(&self.path, types);
         composition.map_err(|mistakes| Failure::usage(mistakes, hint))
     }

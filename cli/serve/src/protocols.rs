@@ -208,7 +208,7 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
     let Some(file) = serve.file.as_ref().filter(|file| file.has_agents()) else {
         return Err(Failure::usage(
             "there are no agents to run",
-            "use --grid with a file that has some, as in docs/COMPOSING.md",
+            "use --grid with a file that has some, as in docs/COMPOSING.md in Chatroom's source",
         ));
     };
     let has_own_types = crate::agent_types::count_own(&serve.types) > 0;

@@ -70,7 +70,7 @@ EXAMPLE
 
     The same, configured by environment variables:
 
-        CHATROOM_HOST=127.0.0.2 CHATROOM_LOG=info ./process 1 3 10001
+        CHATROOM_HOST=127.0.0.2 CHATROOM_LOG=info chatroom serve 1 3 10001
 
 EXIT STATUS
     0  shut down by SIGINT, SIGTERM or SIGHUP
@@ -270,8 +270,8 @@ pub struct Serve {
     ///
     /// Each server uses its own folder there, HOST/BASE-PROTOCOL-ID, or GRID-PROTOCOL-ID with
     /// --grid. It does not start with a new folder if another one probably has its data, because its id
-    /// and a port are the same. The default is target/state of the checkout in which the program was built.
-    /// `./stopall` removes the state that servers of the labs left there.
+    /// and a port are the same. Only the server's user may read its files. An installed program has no
+    /// default; one that runs from cargo's folder `target` uses `state` in that folder.
     #[arg(long, env = "CHATROOM_STATE", value_name = "DIR")]
     pub(crate) state: Option<PathBuf>,
     /// The runtime of the server. It makes no difference to clients and peers.
@@ -853,7 +853,7 @@ impl Serve {
         };
         Failure::denied(
             format!("{address}, {port} of server {id}, is already in use"),
-            "stop the server that runs there (./stopall), or use another port, --base-port or --host",
+            "stop the server that runs there, or use another port, --base-port or --host",
         )
     }
 }

@@ -28,7 +28,7 @@ const STACK: usize = 512 * 1024;
 /// How long further refusals of the same kind are not logged.
 const WINDOW: Duration = Duration::from_millis(10_000);
 const HINT: &str = "`chatroom cert` creates these files, and `tls-name` in the grid's file allows certificates with \
-                    DNS names; see docs/OPERATIONS.md";
+                    DNS names; see docs/OPERATIONS.md in Chatroom's source";
 
 /// With the first three options, every connection is encrypted and requires a certificate of the
 /// grid.

@@ -45,7 +45,7 @@ pub(crate) fn hosts(path: &Path, agents: &Composition, servers: u32) -> Result<u
     if agents.agents.is_empty() {
         return Err(Failure::usage(
             format!("{path} has no agents to simulate"),
-            "docs/COMPOSING.md describes them",
+            "docs/COMPOSING.md in Chatroom's source describes them",
         ));
     }
     Ok(hosts)

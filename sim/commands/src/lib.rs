@@ -135,7 +135,7 @@ EXIT STATUS
     1  the plan violates no property, or a file could not be read or written
     2  the command line is wrong")]
     Shrink(With<Shrink>),
-    /// Run scripts for master.py, in simulated time.
+    /// Run scripts for `chatroom master`, in simulated time.
     Script(Script),
     /// Print everything that happens in the run of a plan.
     #[command(after_long_help = "\

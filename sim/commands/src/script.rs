@@ -16,17 +16,18 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Run scripts for master.py, in simulated time.
+/// Run scripts for `chatroom master`, in simulated time.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
     Every script of the lab, on a hundred networks each:
 
-        chatroom sim script --seeds 0..100 tests/*.input
+        chatroom lab course
+        chatroom sim script --seeds 0..100 course/tests/*.input
 
     One script, drawn, and kept as a plan to be changed and replayed:
 
-        chatroom sim script tests/message.input --format html --save message.plan > message.html
+        chatroom sim script course/tests/message.input --format html --save run.plan > run.html
 
 EXIT STATUS
     0  all printed what was expected; with --print, --save or --format, no error was reported
@@ -171,7 +172,7 @@ impl Script {
             let unread = |path: &Path, hint: &str, e| {
                 Failure::denied(format!("cannot read {}: {e}", path.display()), hint)
             };
-            let hint = "give files NAME.input, as in tests/";
+            let hint = "give files NAME.input; `chatroom lab DIR` writes some to DIR/tests";
             let text = read(path).map_err(|e| unread(path, hint, e))?;
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
             let beside = path.with_extension("output");
