@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import functools
-import os
-import threading
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ._chat import AgentCore, ChatCore, Event, EventsCore, agent
 from ._connection import Service
-from ._errors import Error
-from ._link import Call, Core, Link, Servers, addresses
-from ._sockets import run
+from ._link import Link, Servers, addresses
 from ._steps import Steps, T
 from ._store import Change, StoreCore, WatchCore
+from ._stream import StreamCore
+from ._threads import ThreadDriver
 from ._tls import Tls
+from ._turns import C, Turns
 from ._words import Data
 
 if TYPE_CHECKING:
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
 
     P = ParamSpec("P")
 
-C = TypeVar("C", bound=Core)
+S = TypeVar("S", bound=StreamCore[Any])
 
 
 def _blocking(steps: Callable[Concatenate[C, P], Steps[T]]) -> Callable[Concatenate[Any, P], T]:
@@ -43,13 +42,11 @@ class _Client(Generic[C]):
         self.timeout = timeout
         """The time limit of each call with all its attempts, in seconds."""
         self._core = core
-        self._turn = threading.Lock()
-        self._process = os.getpid()
+        self._turns = Turns(core)
 
     def close(self) -> None:
         """Ends the connection, after the call in progress. A further call opens another."""
-        with self._own_turn():
-            self._core.link.close()
+        self._turns.close(self.timeout)
 
     def __enter__(self) -> Self:
         return self
@@ -57,52 +54,43 @@ class _Client(Generic[C]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _own_turn(self) -> threading.Lock:
-        # After a fork, two processes in one session would get the replies of each other.
-        if self._process != os.getpid():
-            self._core.forget()
-            self._process, self._turn = os.getpid(), threading.Lock()
-        return self._turn
-
     def _call(self, steps: Callable[[C], Steps[T]]) -> T:
-        call, turn = Call(self.timeout, self._core.held), self._own_turn()
-        if not turn.acquire(timeout=call.left()):
-            raise call.busy()
-        try:
-            self._core.link.call = call
-            return run(steps(self._core))
-        except BaseException as error:
-            # The next call must not get the reply to one that was interrupted.
-            if not isinstance(error, Error):
-                self._core.link.close()
-            raise
-        finally:
-            turn.release()
+        driver = ThreadDriver()
+        return driver.run(self._turns.call(driver, self.timeout, steps))
 
 
-class _Stream(_Client[C], Generic[C, T]):
+class _Stream(_Client[S], Generic[S, T]):
     """An iterator that waits for its next item, and ends once it is closed."""
-
-    def __init__(self, core: C, timeout: float, take: Callable[[C], Steps[T | None]]) -> None:
-        super().__init__(core, timeout)
-        self._take = take
-        self._is_closed = False
 
     def close(self) -> None:
         """Ends the connection and the iteration, also one that waits."""
-        self._is_closed = True
-        super().close()
+        self._core.closings += 1
+        self._turns.wake_all()
+        self._turns.close()
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> T:
-        while not self._is_closed:
-            if (item := self._call(self._take)) is not None:
-                return item
+        # Up to Python 3.10 a signal handler can run as a helper returns. So each public method
+        # itself puts back what it has taken.
+        items: list[T] = []
+        try:
+            while not self._core.closings:
+                self._take(items, limit=1, closings=0)
+                if items:
+                    return items[0]
+        except BaseException:
+            self._core.put_back(items)
+            raise
         # The last call may have connected again.
         self.close()
         raise StopIteration
+
+    def _take(self, into: list[T], limit: int | None, closings: int) -> None:
+        driver = ThreadDriver()
+        steps = self._turns.call(driver, self.timeout, lambda core: core.take(into, limit))
+        driver.run(self._core.until_closed(steps, closings))
 
 
 class Watch(_Stream[WatchCore, Change]):
@@ -112,7 +100,18 @@ class Watch(_Stream[WatchCore, Change]):
     `ExpiredError` means that the store no longer has the next change: scan again.
     """
 
-    poll = _blocking(WatchCore.poll)
+    def poll(self) -> list[Change]:
+        """Returns the next changes, up to the end of a revision, or none after about a second.
+
+        That second is added to the time limit.
+        """
+        changes: list[Change] = []
+        try:
+            self._take(changes, limit=None, closings=self._core.closings)
+            return changes
+        except BaseException:
+            self._core.put_back(changes)
+            raise
 
     @property
     def revision(self) -> int:
@@ -171,13 +170,25 @@ class Store(_Client[StoreCore]):
         """Returns the changes after a revision, or from now on, on a connection of their own."""
         after = self.revision() if after is None else after
         core = WatchCore(self._core.link.for_watcher(), prefix, after)
-        return Watch(core, self.timeout, WatchCore.take)
+        return Watch(core, self.timeout)
 
 
 class Events(_Stream[EventsCore, Event]):
     """The events of a chat. As an iterator it waits, and can be continued after an error."""
 
-    poll = _blocking(EventsCore.poll)
+    def poll(self) -> Event | None:
+        """Returns the next event, or None if there was none for about a second.
+
+        That second is added to the time limit.
+        """
+        events: list[Event] = []
+        try:
+            self._take(events, limit=1, closings=self._core.closings)
+            return events[0] if events else None
+        except BaseException:
+            self._core.put_back(events)
+            raise
+
     _subscribe = _blocking(EventsCore.subscribe)
 
 
@@ -202,7 +213,7 @@ class Chat(_Client[ChatCore]):
 
     def watch(self, past: int = 0) -> Events:
         """Returns the last `past` events and all further ones, on a connection of their own."""
-        events = Events(EventsCore(self._core.link.for_watcher()), self.timeout, EventsCore.poll)
+        events = Events(EventsCore(self._core.link.for_watcher()), self.timeout)
         events._subscribe(past)
         return events
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections import deque
 from time import monotonic
 from typing import NamedTuple
 
@@ -11,6 +10,7 @@ from ._connection import Connection, Service
 from ._errors import Error, InvalidError, unexpected
 from ._link import Core, Link, Repeat
 from ._steps import Steps
+from ._stream import StreamCore
 from ._words import Words
 
 _EVENT = re.compile(r"(delivered|up|down|gap) ([0-9]+)(?: (.*))?", re.DOTALL)
@@ -101,29 +101,30 @@ class ChatCore(Core):
         return reply[len(head) :]
 
 
-class EventsCore(Core):
+class EventsCore(StreamCore[Event]):
     """The events of a chat."""
-
-    held = 1.0
 
     def __init__(self, link: Link) -> None:
         super().__init__(link)
-        # What arrived while the watch began: the past events, of which a server keeps 10,000.
-        self._received: deque[Event] = deque()
         self._subscribed: Connection | None = None
+        # When a silent server is probed, and then when it is given up. These outlast a cancelled
+        # call, or a caller that always cancels early would stay with a dead server.
+        self._probe_at: float | None = None
+        self._give_up_at: float | None = None
 
     def cancel(self) -> None:
-        """Keeps a connection that watches, so that no event is lost."""
-        if self.link.connection is not self._subscribed:
+        """Keeps a connection that waits for events. Otherwise `reconnected` reports the loss."""
+        connection = self._watching()
+        if connection is None or not connection.channel.awaits_input:
             super().cancel()
 
     def subscribe(self, past: int) -> Steps[None]:
         """Begins to watch, and waits until the server has confirmed that."""
 
-        def attempt(connection: Connection) -> Steps[deque[Event]]:
+        def attempt(connection: Connection) -> Steps[list[Event]]:
             request = b"watch %d\nalive\n" % past if past else b"watch\nalive\n"
             deadline = self.link.call.attempt()
-            events: deque[Event] = deque()
+            events: list[Event] = [] if self._subscribed is None else [Event("reconnected")]
             while True:
                 line = connection.accept((yield from connection.receive(request, deadline)))
                 if line.startswith(b"alive "):
@@ -131,32 +132,36 @@ class EventsCore(Core):
                 events.extend(filter(None, [_event(line)]))
                 request = b""
 
-        self._received = yield from self.link.retry(Repeat.FREELY, attempt)
+        self._received.extend((yield from self.link.retry(Repeat.FREELY, attempt)))
+        self._probe_at = None
         self._subscribed = self.link.connection
 
-    def poll(self) -> Steps[Event | None]:
-        """Returns the next event, or None if there was none for about a second.
+    def _watching(self) -> Connection | None:
+        return self._subscribed if self.link.connection is self._subscribed else None
 
-        That second is added to the time limit.
-        """
+    def _fill(self) -> Steps[None]:
         if self._received:
-            return self._received.popleft()
-        if self.link.connection is None:
+            return
+        if (connection := self._watching()) is None:
             yield from self.subscribe(0)
-            return Event("reconnected")
+            return
         try:
-            return _event((yield from self._listen(self.link.connection)))
+            if event := _event(connection.accept((yield from self._listen(connection)))):
+                self._received.append(event)
         except Error:
             self.link.leave()
-            return None
+        self._probe_at = None
 
     def _listen(self, connection: Connection) -> Steps[bytes]:
         """Returns the next line, which is the reply to `alive` if nothing else comes."""
-        silent_at = monotonic() + self.held
+        if self._probe_at is None or not connection.channel.is_quiet():
+            self._give_up_at, self._probe_at = None, monotonic() + self.held
+        if self._give_up_at is not None:
+            return (yield from connection.receive(b"", self._give_up_at))
         try:
-            line = yield from connection.receive(b"", silent_at)
+            return (yield from connection.receive(b"", self._probe_at))
         except Error:
-            if monotonic() < silent_at:
+            if monotonic() < self._probe_at:
                 raise
-            line = yield from connection.receive(b"alive\n", silent_at + self.link.call.timeout / 2)
-        return connection.accept(line)
+        self._give_up_at = monotonic() + self.link.call.timeout / 2
+        return (yield from connection.receive(b"alive\n", self._give_up_at))

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-import ssl
 from time import monotonic
 from typing import NamedTuple
 
 from . import _errors
-from ._errors import Error, ForbiddenError, RejectedError, UnavailableError, unexpected
-from ._steps import Channel, Exchange, Steps
+from ._channel import Channel
+from ._errors import ForbiddenError, RejectedError, UnavailableError, unexpected
+from ._steps import Steps
 from ._words import counted
 
 # The longest reply, in bytes: the whole log of a chat. Beyond it the connection is given up.
@@ -24,14 +24,6 @@ class Service(NamedTuple):
 
     is_store: bool = False
     agent: str | None = None
-
-
-def from_os(error: OSError) -> Error:
-    """Returns the error for a connection that failed."""
-    has_ended = isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError))
-    if isinstance(error, ssl.SSLError) and not has_ended:
-        return ForbiddenError(str(error))
-    return UnavailableError(str(error) or "timed out")
 
 
 class Connection:
@@ -102,13 +94,7 @@ class Connection:
 
     def _receive_one(self, request: bytes, deadline: float) -> Steps[bytes]:
         while request or (reply := self._take_reply()) is None:
-            try:
-                arrived = yield Exchange(self.channel, request, deadline)
-            except OSError as error:
-                raise from_os(error) from error
-            if not arrived:
-                raise UnavailableError("the server closed the connection")
-            self._input += arrived
+            self._input += yield from self.channel.exchange(request, deadline)
             request = b""
         return reply
 
@@ -130,7 +116,8 @@ class Connection:
             self.leads = fields.get("role", "leader") == "leader"
         else:
             groups = fields["leads"].strip("[]").split(",")
-            self.leads = any(group.partition("/")[0] == self._service.agent for group in groups)
+            # Not `any`: Python drops an interrupt that strikes while it discards a generator.
+            self.leads = self._service.agent in [group.partition("/")[0] for group in groups]
 
     def _take_reply(self) -> bytes | None:
         arrived = self._input

@@ -6,9 +6,10 @@ import enum
 import re
 from collections.abc import Callable, Iterable
 from time import monotonic
-from typing import NamedTuple, Union
+from typing import TYPE_CHECKING, NamedTuple, Union
 
-from ._connection import Connection, Service, from_os
+from ._connection import Connection, Service
+from ._dialer import Dialer
 from ._errors import (
     TRANSIENT,
     Error,
@@ -18,8 +19,11 @@ from ._errors import (
     UnavailableError,
     UncertainError,
 )
-from ._steps import Dial, Pause, Steps, T
+from ._steps import Steps, T, sleep
 from ._tls import Tls
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
 
 # All times are in seconds.
 # How long the first attempt of a call waits, or a quarter of the time limit if that is less. By
@@ -114,9 +118,10 @@ class Link:
         self, servers: list[Address], tls: Tls | None, service: Service, *, follows_leader: bool
     ) -> None:
         self.connection: Connection | None = None
-        # The driver sets this before each call.
+        # `Turns` sets this before each call.
         self.call = Call(0)
         self._servers = servers
+        self._dialers = [Dialer(*server, tls, service) for server in servers]
         self._tls = tls
         self._service = service
         self._follows_leader = follows_leader
@@ -124,6 +129,14 @@ class Link:
         self._server = 0
         # When the leader was last looked for.
         self._checked = 0.0
+        # When an attempt to connect to that server runs out, until it succeeds or fails.
+        self._connect_by: float | None = None
+
+    def spare(self) -> Link:
+        """Returns another link, which begins at the same server."""
+        link = Link(self._servers, self._tls, self._service, follows_leader=self._follows_leader)
+        link._server = self._server
+        return link
 
     def for_watcher(self) -> Link:
         """Returns a link for a watcher, which gains nothing from the leader."""
@@ -131,13 +144,16 @@ class Link:
 
     def close(self) -> None:
         """Ends the connection. The next call opens another."""
-        if self.connection is not None:
-            self.connection.channel.close()
-            self.connection = None
+        connection, self.connection = self.connection, None
+        if connection is not None:
+            connection.channel.close()
 
     def leave(self) -> None:
         """Gives up the current server."""
+        if self.connection is not None:
+            self._dialers[self._server].demote(self.connection.channel.endpoint)
         self.close()
+        self._connect_by = None
         self._server = (self._server + 1) % len(self._servers)
 
     def server(self) -> Steps[str]:
@@ -190,13 +206,13 @@ class Link:
             self.leave()
             if repeat is Repeat.NEVER and call.is_in_doubt:
                 break
-            if sum(not isinstance(it, TRANSIENT) for it in failures.values()) == count:
+            if sum(not isinstance(failure, TRANSIENT) for failure in failures.values()) == count:
                 raise self._give_up(type(failures[0]), failures)
             if monotonic() >= call.attempt_ends:
                 call.patience = min(call.limit, 2 * call.patience)
             attempts += 1
             if attempts % count == 0:
-                yield Pause(min(pause, call.left()))
+                yield from sleep(min(pause, call.left()))
                 pause = min(_PAUSES[1], 2 * pause)
         raise self._give_up(UnavailableError, failures)
 
@@ -214,27 +230,21 @@ class Link:
         reasons += [f"{self._servers[at]}: {error}" for at, error in sorted(failures.items())]
         return (UncertainError if self.call.is_in_doubt else kind)("; ".join(reasons))
 
-    def _open(self, server: int, deadline: float) -> Steps[Connection]:
-        began = monotonic()
-        try:
-            channel = yield Dial(*self._servers[server], self._tls, deadline)
-        except OSError as error:
-            raise from_os(error) from error
-        connection = Connection(channel, self._service)
-        try:
-            if self._tls is not None:
-                self._tls.check(channel.certificate())
-            yield from connection.greet(deadline)
-        except BaseException:
-            channel.close()
-            raise
-        connection.greeting = monotonic() - began
+    def _open(self) -> Steps[Connection]:
+        # Calls that are all cancelled before their attempt runs out must leave a silent server too.
+        if self._connect_by is not None and monotonic() >= self._connect_by:
+            self.leave()
+        deadline = self.call.attempt()
+        if self._connect_by is None:
+            self._connect_by = deadline
+        connection = yield from self._dialers[self._server].open(deadline)
+        self._connect_by = None
         return connection
 
     def _connect(self, failed: int | None) -> Steps[Connection]:
         """Returns the connection to use: that to the leader, unless it has just `failed`."""
         if self.connection is None:
-            self.connection = yield from self._open(self._server, self.call.attempt())
+            self.connection = yield from self._open()
         elif monotonic() - self._checked < _RECHECK:
             return self.connection
         else:
@@ -253,7 +263,7 @@ class Link:
             if server == failed:
                 continue
             try:
-                other = yield from self._open(server, min(ends, monotonic() + patience))
+                other = yield from self._dialers[server].open(min(ends, monotonic() + patience))
             except Error:
                 continue
             if other.leads:
@@ -273,8 +283,12 @@ class Core:
     def __init__(self, link: Link) -> None:
         self.link = link
 
+    def spare(self) -> Self:
+        """Returns a core for the same service that shares no state with this one."""
+        return type(self)(self.link.spare())
+
     def cancel(self) -> None:
-        """Handles a call that ended in a wait. The next one must not get its reply."""
+        """Handles a call that was interrupted. The next one must not get its reply."""
         self.link.close()
 
     def forget(self) -> None:

@@ -1,52 +1,57 @@
-"""The contract between the core, which decides, and the drivers, which wait.
+"""The contract between the core, which never blocks, and the drivers, which wait for it.
 
-A call of the core is a generator of steps. A driver performs each one, and sends back its result or
-throws the `OSError` into the generator. Deadlines are times of `time.monotonic`.
+A call of the core is a generator that yields whenever it has to wait. A driver may resume it early,
+so the core checks what it waits for. To cancel the call, the driver closes the generator. Deadlines
+are times of `time.monotonic`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from typing import Any, NamedTuple, Protocol, TypeVar, Union
-
-from ._tls import Tls
-
-
-class Channel(Protocol):
-    """A driver's connection. Its methods do not wait."""
-
-    def is_quiet(self) -> bool:
-        """Returns whether it is open and nothing has arrived."""
-
-    def certificate(self) -> dict[str, Any] | None:
-        """Returns the server's certificate."""
-
-    def close(self) -> None:
-        """Ends it."""
+import select
+from collections.abc import Generator, Sequence
+from socket import socket as Socket
+from time import monotonic
+from typing import NamedTuple, Protocol, TypeVar
 
 
-class Dial(NamedTuple):
-    """Connects. The result is a `Channel`."""
+class Wait(NamedTuple):
+    """Waits until the deadline, or until the socket is ready for reading or writing."""
 
-    host: str
-    port: int
-    tls: Tls | None
     deadline: float
-
-
-class Exchange(NamedTuple):
-    """Sends bytes, if any. The result is the next bytes that arrive, or none at the end."""
-
-    channel: Any
-    request: bytes
-    deadline: float
-
-
-class Pause(NamedTuple):
-    """Waits."""
-
-    seconds: float
+    socket: Socket | None = None
+    for_writing: bool = False
 
 
 T = TypeVar("T")
-Steps = Generator[Union[Dial, Exchange, Pause], Any, T]
+Steps = Generator[Wait, None, T]
+
+
+class Driver(Protocol):
+    """Runs one call. Any thread and any signal handler may use these methods."""
+
+    def wake(self) -> None:
+        """Resumes the call soon, if it waits."""
+
+    def has_ended(self) -> bool:
+        """Returns whether the call will never run again, even if it could not clean up."""
+
+    def is_stuck_behind(self, queue: Sequence[Driver]) -> bool:
+        """Returns whether one of these calls can't go on while this one waits for it."""
+
+
+def is_ready(socket: Socket, *, for_writing: bool = False, timeout: float = 0.0) -> bool:
+    """Returns whether the socket is ready or has failed, after at most `timeout` seconds."""
+    # Only Windows lacks `poll`. Elsewhere, `select` refuses descriptors beyond 1023.
+    if not hasattr(select, "poll"):
+        readers, writers = ([], [socket]) if for_writing else ([socket], [])
+        return any(select.select(readers, writers, writers, timeout))
+    poll = select.poll()
+    poll.register(socket, select.POLLOUT if for_writing else select.POLLIN)
+    return bool(poll.poll(timeout * 1000))
+
+
+def sleep(seconds: float) -> Steps[None]:
+    """Waits for the whole time."""
+    deadline = monotonic() + seconds
+    while monotonic() < deadline:
+        yield Wait(deadline)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections import deque
 from typing import NamedTuple
 
 from ._errors import Error, ExpiredError, RejectedError, UncertainError, unexpected
 from ._link import Core, Link, Repeat
 from ._steps import Steps
+from ._stream import StreamCore
 from ._words import Data, Words, command, counted
 
 
@@ -179,8 +179,8 @@ class StoreCore(Core):
 
     def _in_session(self, change: bytes) -> Steps[bytes]:
         if self._session is None:
-            self._session = Words((yield from self._read(b"session"))).named(b"session")
             self._number = 0
+            self._session = Words((yield from self._read(b"session"))).named(b"session")
         self._number += 1
         request = counted(b"@%d %d %b" % (self._session, self._number, change))
         try:
@@ -191,44 +191,29 @@ class StoreCore(Core):
             raise
 
 
-class WatchCore(Core):
+class WatchCore(StreamCore[Change]):
     """The changes to keys with a prefix."""
-
-    held = 1.0
 
     def __init__(self, link: Link, prefix: Data, after: int) -> None:
         super().__init__(link)
         self._prefix = prefix
-        # The revision up to which changes were received, and those that were not returned yet.
+        # The revision up to which changes were received.
         self._after = after
-        self._received: deque[Change] = deque()
 
     def revision(self) -> int:
         """Returns the revision up to which all changes were returned."""
         return self._received[0].revision - 1 if self._received else self._after
 
-    def poll(self) -> Steps[list[Change]]:
-        """Returns the next changes, up to the end of a revision, or none after about a second.
-
-        That second is added to the time limit.
-        """
-        yield from self._fill()
-        changes = list(self._received)
-        self._received.clear()
-        return changes
-
-    def take(self) -> Steps[Change | None]:
-        """Returns the next change, or None after about a second."""
-        yield from self._fill()
-        return self._received.popleft() if self._received else None
-
     def _fill(self) -> Steps[None]:
         if self._received:
+            # The call that received them may have been interrupted before it noted that.
+            self._after = max(self._after, self._received[-1].revision)
             return
         query = counted(command(b"watch %d" % self._after, self._prefix))
         words = Words((yield from self.link.ask(query, Repeat.FREELY)))
         after = words.named(b"changes")
-        self._received = deque(_change(words) for _ in range(words.number()))
+        changes = [_change(words) for _ in range(words.number())]
+        self._received.extend(changes)
         self._after = after
 
 

@@ -60,7 +60,8 @@ class Tls:
         names = (certificate or {}).get("subjectAltName", ())
         uris = [name for kind, name in names if kind == "URI"]
         hosts = [name.lower() for kind, name in names if kind == "DNS"]
-        if any(uri.lower().startswith("spiffe:") for uri in uris):
+        # Not `any`: Python drops an interrupt that strikes while it discards a generator.
+        if [uri for uri in uris if uri.lower().startswith("spiffe:")]:
             node = _NODE.fullmatch(uris[0])
             is_server = len(uris) == 1 and node is not None and node[1] == self._grid
         else:

@@ -8,21 +8,19 @@ A call that is cancelled may still take effect, once.
 
 from __future__ import annotations
 
-import asyncio
 import functools
-import os
-from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ._chat import AgentCore, ChatCore, Event, EventsCore, agent
 from ._connection import Service
-from ._errors import Error
-from ._link import Call, Core, Link, Servers, addresses
+from ._link import Link, Servers, addresses
 from ._steps import Steps, T
 from ._store import Change, StoreCore, WatchCore
+from ._stream import StreamCore
+from ._tasks import TaskDriver
 from ._tls import Tls
-from ._transports import run
+from ._turns import C, Turns
 from ._words import Data
 
 if TYPE_CHECKING:
@@ -32,7 +30,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Agent", "Chat", "Events", "Store", "Watch"]
 
-C = TypeVar("C", bound=Core)
+S = TypeVar("S", bound=StreamCore[Any])
 
 
 def _awaitable(
@@ -48,19 +46,17 @@ def _awaitable(
 
 
 class _Client(Generic[C]):
-    """The tasks of one event loop may share a client, and then take turns."""
+    """Tasks may share a client, also those of several event loops, and then take turns."""
 
     def __init__(self, core: C, timeout: float) -> None:
         self.timeout = timeout
         """The time limit of each call with all its attempts, in seconds."""
         self._core = core
-        # The calls that wait for their turn, in order, and first the one that has it.
-        self._turns: deque[asyncio.Future[None]] = deque()
-        self._process = os.getpid()
+        self._turns = Turns(core)
 
     def close(self) -> None:
-        """Ends the connection. A call in progress, or a further one, opens another."""
-        self._core.link.close()
+        """Ends the connection, after the call in progress. A further call opens another."""
+        self._turns.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -68,69 +64,52 @@ class _Client(Generic[C]):
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
-    def _own_turns(self) -> deque[asyncio.Future[None]]:
-        # After a fork, two processes in one session would get each other's replies, and the child
-        # would wait for calls that only the parent finishes.
-        if self._process != os.getpid():
-            self._core.forget()
-            self._process, self._turns = os.getpid(), deque()
-        return self._turns
-
     async def _call(self, steps: Callable[[C], Steps[T]]) -> T:
-        call, turns = Call(self.timeout, self._core.held), self._own_turns()
-        # Before Python 3.12, a timeout or a cancellation can get lost in a wait for a `Lock`.
-        turn = asyncio.get_running_loop().create_future()
-        turns.append(turn)
-        try:
-            if turns[0] is not turn:
-                await asyncio.wait([turn], timeout=call.left())
-            if turns[0] is not turn:
-                raise call.busy()
-            return await self._run(call, steps)
-        finally:
-            turns.remove(turn)
-            if turns and not turns[0].done():
-                turns[0].set_result(None)
-
-    async def _run(self, call: Call, steps: Callable[[C], Steps[T]]) -> T:
-        try:
-            self._core.link.call = call
-            return await run(steps(self._core))
-        except BaseException as error:
-            if not isinstance(error, Error):
-                self._core.cancel()
-            raise
+        driver = TaskDriver()
+        return await driver.run(self._turns.call(driver, self.timeout, steps))
 
 
-class _Stream(_Client[C], Generic[C, T]):
+class _Stream(_Client[S], Generic[S, T]):
     """An iterator that waits for its next item, and ends once it is closed."""
-
-    def __init__(self, core: C, timeout: float, take: Callable[[C], Steps[T | None]]) -> None:
-        super().__init__(core, timeout)
-        self._take = take
-        self._is_closed = False
 
     def close(self) -> None:
         """Ends the connection and the iteration, also one that waits."""
-        self._is_closed = True
-        super().close()
+        self._core.closings += 1
+        self._turns.wake_all()
+        self._turns.close()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> T:
-        while not self._is_closed:
-            if (item := await self._call(self._take)) is not None:
-                return item
+        while not self._core.closings:
+            if items := await self._take(limit=1, closings=0):
+                return items[0]
         # The last call may have connected again.
         self.close()
         raise StopAsyncIteration
+
+    async def _take(self, limit: int | None, closings: int) -> list[T]:
+        items: list[T] = []
+        driver = TaskDriver()
+        steps = self._turns.call(driver, self.timeout, lambda core: core.take(items, limit))
+        try:
+            await driver.run(self._core.until_closed(steps, closings))
+            return items
+        except BaseException:
+            self._core.put_back(items)
+            raise
 
 
 class Watch(_Stream[WatchCore, Change]):
     """As `chatroom.Watch`."""
 
-    poll = _awaitable(WatchCore.poll)
+    async def poll(self) -> list[Change]:
+        """Returns the next changes, up to the end of a revision, or none after about a second.
+
+        That second is added to the time limit.
+        """
+        return await self._take(limit=None, closings=self._core.closings)
 
     @property
     def revision(self) -> int:
@@ -182,13 +161,20 @@ class Store(_Client[StoreCore]):
         """Returns the changes after a revision, or from now on, on a connection of their own."""
         after = await self.revision() if after is None else after
         core = WatchCore(self._core.link.for_watcher(), prefix, after)
-        return Watch(core, self.timeout, WatchCore.take)
+        return Watch(core, self.timeout)
 
 
 class Events(_Stream[EventsCore, Event]):
     """As `chatroom.Events`."""
 
-    poll = _awaitable(EventsCore.poll)
+    async def poll(self) -> Event | None:
+        """Returns the next event, or None if there was none for about a second.
+
+        That second is added to the time limit.
+        """
+        events = await self._take(limit=1, closings=self._core.closings)
+        return events[0] if events else None
+
     _subscribe = _awaitable(EventsCore.subscribe)
 
 
@@ -213,7 +199,7 @@ class Chat(_Client[ChatCore]):
 
     async def watch(self, past: int = 0) -> Events:
         """Returns the last `past` events and all further ones, on a connection of their own."""
-        events = Events(EventsCore(self._core.link.for_watcher()), self.timeout, EventsCore.poll)
+        events = Events(EventsCore(self._core.link.for_watcher()), self.timeout)
         await events._subscribe(past)
         return events
 

@@ -2,9 +2,11 @@
 
 import asyncio
 import inspect
+import socket
 import sys
 import unittest
 from pathlib import Path
+from unittest import mock
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "tools/kit"))
 
@@ -16,13 +18,39 @@ import chatroom.aio
 # Not `target/*`: the documentation and the last release have that name too.
 BUILDS = [ROOT / "target" / profile / "chatroom" for profile in ("debug", "release")]
 PROGRAM = max(filter(Path.is_file, BUILDS), key=lambda path: path.stat().st_mtime)
+KV = 'protocol = "kv"'
+
+
+def silent(test, accepts=True):
+    """Returns a listener that sends nothing. Unless it `accepts`, its full queue drops handshakes."""
+    listener = socket.create_server(("127.0.0.1", 0), backlog=128 if accepts else 0)
+    listener.settimeout(TIMEOUT)
+    test.addCleanup(listener.close)
+    if not accepts:
+        test.addCleanup(socket.create_connection(listener.getsockname()).close)
+    return listener
+
+
+def named(test, *addresses):
+    """Returns a server whose name resolves to these listeners and `HOST:PORT`s."""
+    pairs = [at.split(":") if isinstance(at, str) else at.getsockname() for at in addresses]
+    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, int(port))) for host, port in pairs]
+    real = socket.getaddrinfo
+
+    def look_up(host, *args, **kwargs):
+        return list(found) if host == "grid.test" else real(host, *args, **kwargs)
+
+    patch = mock.patch("socket.getaddrinfo", look_up)
+    patch.start()
+    test.addCleanup(patch.stop)
+    return "grid.test:1"
 
 
 class Service(Servers):
-    """Three servers, which end with the test."""
+    """Servers, which end with the test."""
 
-    def __init__(self, test, head="", tail="", tls=False):
-        super().__init__(3, PROGRAM)
+    def __init__(self, test, head="", tail="", tls=False, count=3):
+        super().__init__(count, PROGRAM)
         test.addCleanup(self.close)
         self.write(head, tail, tls)
         self.start_all("--log", "error", *(["--state", "."] if head or tail else []))
@@ -30,7 +58,14 @@ class Service(Servers):
             until(self.is_ready, "all servers are ready")
 
     def is_ready(self):
-        return all("up=[0,1,2]" in it and "unready" not in it for it in (self.ask(n, "status") for n in range(3)))
+        up = f"up=[{','.join(map(str, range(self.count)))}]"
+        statuses = (self.ask(n, "status") for n in range(self.count))
+        return all(up in status and "unready" not in status for status in statuses)
+
+    def credentials(self):
+        self.cert("client", "test", "speak")
+        files = ["test-client-speak.pem", "test-client-speak.key", "test-ca.pem"]
+        return chatroom.Tls(*(self.folder / name for name in files))
 
     def at(self, address):
         """Returns the id of a server."""
@@ -79,8 +114,6 @@ class Asyncio(Blocking):
     def setUp(self):
         self.loop = asyncio.new_event_loop()
         self.addCleanup(self.loop.close)
-        # Transports close their sockets in the next round of the loop.
-        self.addCleanup(lambda: self.loop.run_until_complete(asyncio.sleep(0)))
 
     def client(self, kind, *args, timeout=TIMEOUT, **kwargs):
         inner = getattr(chatroom.aio, kind)(*args, timeout=timeout, **kwargs)

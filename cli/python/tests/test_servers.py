@@ -10,12 +10,10 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import support
-from support import Service, until
+from support import KV, Service, until
 
 import chatroom
 from chatroom import Event, Txn
-
-KV = 'protocol = "kv"'
 
 
 class Services:
