@@ -54,6 +54,10 @@ impl Protocol for Shop {
         self.orders.push(order);
     }
 
+    fn refusal(&self) -> Option<&str> {
+        (self.name == "burnt").then_some("the orders are unreadable")
+    }
+
     fn message(
         &mut self,
         _: &mut Context<'_, NoEvent>,
@@ -271,6 +275,15 @@ fn node_crashes_with_an_essential_service() {
     server.say(tea, "crash\n");
     assert!(server.take().ends_with("closed\n"));
     server.say(cake, "crash\n");
+    assert!(server.take().ends_with(&format!("{:?}\n", Halt::Crash)));
+}
+
+#[test]
+fn node_refuses_its_files_with_an_essential_service() {
+    let services = || shops().with::<Shop>("toast", "burnt".into());
+    assert_eq!(Server::with(1, services()).node.refusal(), None);
+    let mut server = Server::with(1, services().essential());
+    assert_eq!(server.node.refusal(), Some("the orders are unreadable"));
     assert!(server.take().ends_with(&format!("{:?}\n", Halt::Crash)));
 }
 

@@ -9,8 +9,8 @@ mod room;
 mod state;
 mod terminal;
 
-use chatroom_agents::{Agents, AgentsEvent, Composition, Mistake};
-use chatroom_core::{Config, Node, ServiceEvent, ServiceList, Services};
+use chatroom_agents::{Agents, Composition, Mistake};
+use chatroom_core::{Config, Node, ServiceList, Services};
 use chatroom_serve::failure::Failure;
 use chatroom_serve::logging::Verbosity;
 use chatroom_serve::process::Runtime;
@@ -19,7 +19,7 @@ use clap::{Args, ValueEnum};
 use configuration::Configuration;
 use limits::{MAX_MISTAKES, MAX_SIZE, abridge};
 use room::Room;
-use state::{Layout, State, UNDO_HINT};
+use state::{Layout, State};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -28,8 +28,6 @@ use terminal::MAX_TERMINALS;
 
 /// The name of the service that runs the agents.
 const AGENTS: &str = "agents";
-/// The exit status of [`Failure::refused`].
-const REFUSED: i32 = 5;
 
 /// Run one box of a GoOvid grid, with its agents.
 ///
@@ -121,18 +119,6 @@ fn describe(mistakes: &[Mistake], path: &Path) -> String {
         ));
     }
     lines.join("\n")
-}
-
-/// Exits if the agents have refused their stored state. The node would run on with the chat alone.
-fn exit_if_refused(event: &ServiceEvent, state: &State) {
-    // The only event of a service that is not its protocol's says that the service is down.
-    if event.service() == AGENTS && event.get::<AgentsEvent>().is_none() {
-        state.roll_back();
-        let _ = Failure::refused(event, UNDO_HINT)
-            .at(state.folder.display())
-            .report();
-        std::process::exit(REFUSED);
-    }
 }
 
 impl Ovid {
@@ -230,19 +216,18 @@ impl Ovid {
             config.incarnation = incarnation;
             config.limits.masters += terminal_count;
             config.ephemeral = state.is_none();
-            // The box ends when its chat is told to crash.
+            // The box ends when its chat is told to crash, or its agents refuse their files.
             config.protocol = ServiceList::new()
                 .with::<Room>("chat", names)
                 .essential()
-                .with::<Agents>(AGENTS, composition);
+                .with::<Agents>(AGENTS, composition)
+                .essential();
             Node::<Services>::new(config)
         };
         let Some(state) = &state else {
             return serve.run_node(None, node);
         };
-        let watched = state.clone();
-        let tap = move |event: &ServiceEvent| exit_if_refused(event, &watched);
-        let outcome = serve.run_tapped(Some(state.folder.clone()), node, tap);
+        let outcome = serve.run_node(Some(state.folder.clone()), node);
         outcome.inspect_err(|_| state.roll_back())
     }
 }

@@ -15,7 +15,7 @@ use std::path::{self, Path, PathBuf};
 
 /// Stands between the configuration's name and the box's address in the name of a folder.
 const SEPARATOR: &str = "-ovid-";
-pub(super) const UNDO_HINT: &str = "undo that change of the configuration, or move that folder out of the state \
+const UNDO_HINT: &str = "undo that change of the configuration, or move that folder out of the state \
      directory to begin without its data";
 
 /// Where a configuration puts the replicas of the store and of the Paxos chat.

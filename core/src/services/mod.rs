@@ -230,8 +230,10 @@ impl Services {
                     (None, Halt::Crash) => ("it crashed".into(), !self.is_ending),
                     (None, Halt::Done | Halt::Unfinished) => ("it was shut down".into(), false),
                 };
+                let refusal = service.node.refusal().map(ToString::to_string);
                 self.end_service(cx, index, reason, restarts);
-                if restarts && self.config.protocol.is_essential(index) {
+                if (restarts || refusal.is_some()) && self.config.protocol.is_essential(index) {
+                    self.refusal = refusal.or(self.refusal.take());
                     cx.crash();
                 }
             }

@@ -94,7 +94,7 @@ impl ServiceList {
     }
 
     /// Makes the last service one without which the others are of no use: if it crashes, the node
-    /// does, instead of starting it again.
+    /// does, instead of starting it again. If it refuses its files, so does the node.
     #[must_use]
     pub fn essential(mut self) -> Self {
         if let Some(last) = self.0.last_mut() {
