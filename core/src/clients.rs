@@ -133,7 +133,6 @@ impl Client {
         &[]
     }
 
-    #[inline]
     fn mark_sent(&mut self, count: usize) {
         // The usual case for a long log: the transport took a piece of it.
         if let Some(Item::Shared { from, to }) = self.queued.front()
@@ -222,13 +221,11 @@ impl Clients {
         self.clients.len()
     }
 
-    #[inline]
     pub(crate) fn at(&self, slot: usize) -> Option<&Client> {
         self.clients.get(slot)?.as_ref()
     }
 
     /// Returns the client of a connection; `None` if it is gone, even if another has its slot.
-    #[inline]
     pub(crate) fn get_mut(&mut self, conn: Conn) -> Option<&mut Client> {
         let client = self.clients.get_mut(conn.slot())?.as_mut();
         client.filter(|client| client.conn == conn)
@@ -341,7 +338,6 @@ impl Clients {
         }
     }
 
-    #[inline]
     pub(crate) fn is_throttled(&self, conn: Conn) -> bool {
         self.at(conn.slot()).is_some_and(|client| client.throttled)
     }
@@ -368,7 +364,6 @@ impl Clients {
 
     /// Returns how many bytes may be queued for a client before it is no longer read from. Fewer
     /// for clients without a place: there may be far more of them, and they are sent only errors.
-    #[inline]
     fn reply_limit(&self, client: &Client) -> u64 {
         let most = match client.placed {
             true => self.limits.replies,
@@ -378,7 +373,6 @@ impl Clients {
     }
 
     /// Returns whether so much output is queued for the client that its input must wait.
-    #[inline]
     pub(crate) fn backpressured(&self, conn: Conn) -> bool {
         let client = self.at(conn.slot());
         client.is_some_and(|m| m.queue_cost() > self.reply_limit(m))
@@ -386,7 +380,6 @@ impl Clients {
 
     /// Returns whether a client that was backpressured has to read more of its output before its
     /// input is handled again.
-    #[inline]
     pub(crate) fn is_behind(&self, conn: Conn) -> bool {
         let client = self.at(conn.slot());
         client.is_some_and(|m| m.queue_cost() > self.reply_limit(m) / 2)

@@ -80,7 +80,6 @@ impl Framer {
     ///
     /// The line is a part of `input` unless it began in an earlier piece. After `TooLong`, call
     /// [`skip`](Self::skip) until it has found the end of the line.
-    #[inline]
     pub(crate) fn next<'s, 'a: 's>(
         &'s mut self,
         input: &mut &'a [u8],
@@ -182,7 +181,6 @@ impl Framer {
     }
 
     /// Must be called once a returned line or frame has been handled.
-    #[inline]
     pub(crate) fn done(&mut self) {
         if self.rest.capacity() == 0 {
             return;
@@ -221,7 +219,6 @@ pub(crate) fn trimmed(mut line: &[u8]) -> &[u8] {
 
 /// Returns whether `bytes` are UTF-8, apart from a last character that is cut short. Then every complete
 /// line in them is.
-#[inline]
 pub(crate) fn has_valid_lines(bytes: &[u8]) -> bool {
     // The first check is several times as fast.
     bytes.is_ascii() || !core::str::from_utf8(bytes).is_err_and(|it| it.error_len().is_some())

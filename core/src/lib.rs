@@ -125,7 +125,6 @@ mod frame;
 mod gate;
 mod link;
 mod mesh;
-mod newlines;
 mod node;
 mod outputs;
 mod protocol;

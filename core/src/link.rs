@@ -198,7 +198,6 @@ impl Link {
 
     /// Returns whether bytes that arrived are just a `ping` of the peer: the usual input of an idle
     /// session, which has no other effect than that the peer was heard.
-    #[inline]
     pub(crate) fn is_heartbeat(&self, bytes: &[u8]) -> bool {
         let Some([sender @ .., b'\n']) = bytes.strip_prefix(b"ping ") else {
             return false;
@@ -222,7 +221,6 @@ impl Link {
         self.began = end;
     }
 
-    #[inline]
     pub(crate) fn pending<'a>(&'a self, skip: usize, log: &'a SendLog) -> &'a [u8] {
         // The usual case: nothing is queued for this link alone.
         if self.is_streaming() && self.marks.is_empty() {
@@ -234,8 +232,6 @@ impl Link {
         self.pending_among(skip, log)
     }
 
-    // Kept out of the usual case, which would otherwise save registers for it.
-    #[inline(never)]
     fn pending_among<'a>(&'a self, mut skip: usize, log: &'a SendLog) -> &'a [u8] {
         let (mut offset, mut sent) = (self.offset, self.unicast_sent);
         for mark in &self.marks {
@@ -349,7 +345,6 @@ impl Link {
 
     /// Records that the transport took `count` pending bytes. Returns how many of them came from
     /// the send log.
-    #[inline]
     pub(crate) fn mark_sent(&mut self, count: usize, now: Instant) -> u64 {
         self.progress = now;
         // Otherwise the end of a burst, which only fills the kernel's buffers, would count towards the
@@ -369,7 +364,6 @@ impl Link {
         self.mark_sent_among(count)
     }
 
-    #[inline(never)]
     fn mark_sent_among(&mut self, count: usize) -> u64 {
         let (begin, mut left) = (self.offset, count);
         while left > 0 {

@@ -297,7 +297,6 @@ impl Mesh {
 
     /// Records that `bytes` arrived on a link. Returns whether they are to be read now; if not, the
     /// mesh has handled or buffered them.
-    #[inline]
     pub(crate) fn handle_bytes(
         &mut self,
         out: &mut Outputs,
@@ -330,7 +329,6 @@ impl Mesh {
         Ok(!waits)
     }
 
-    #[inline]
     pub(crate) fn reader(&mut self, conn: Conn) -> Option<Reader> {
         let link = self.links[conn.slot()].as_mut()?;
         Some(Reader {
@@ -340,19 +338,16 @@ impl Mesh {
         })
     }
 
-    #[inline]
     pub(crate) fn put_back(&mut self, conn: Conn, reader: Reader) {
         if let Some(link) = self.links[conn.slot()].as_mut() {
             link.framer = reader.framer;
         }
     }
 
-    #[inline]
     pub(crate) fn report(&mut self) -> Option<Report> {
         self.reports.pop_front()
     }
 
-    #[inline]
     pub(crate) fn has_reports(&self) -> bool {
         !self.reports.is_empty()
     }

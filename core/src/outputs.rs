@@ -98,7 +98,6 @@ impl Outputs {
     }
 
     /// Tells the driver which listeners to pause or resume, and sets the timers of the gates.
-    #[inline]
     pub(crate) fn update_gates(&mut self) {
         if core::mem::take(&mut self.gates_changed) {
             self.update_changed_gates();

@@ -100,7 +100,6 @@ impl Default for Timers {
 }
 
 impl Timers {
-    #[inline]
     pub(crate) fn set(&mut self, timer: Timer, at: Option<Instant>) {
         self.0[timer as usize] = at.map_or(UNSET, |at| deadline(timer, at));
     }
@@ -116,7 +115,6 @@ impl Timers {
     }
 
     /// Returns whether the timer should have fired more than `by` ago.
-    #[inline]
     pub(crate) fn is_late(&self, timer: Timer, now: Instant, by: Duration) -> bool {
         self.0[timer as usize] >> BITS < now.as_micros().saturating_sub(by.as_micros())
     }
@@ -131,14 +129,12 @@ impl Timers {
     }
 
     /// Returns the earliest deadline of all timers, and its timer.
-    #[inline]
     pub(crate) fn next(&self) -> Option<(Instant, Timer)> {
         self.next_and_suspicion().0
     }
 
     /// Returns the earliest deadline of all timers, and its timer, and the earliest of the timers
     /// that judge connections.
-    #[inline]
     pub(crate) fn next_and_suspicion(&self) -> (Option<(Instant, Timer)>, Option<Instant>) {
         let (judging, harmless) = self.0.split_at(FIRST_HARMLESS as usize);
         let earliest = |first, all: &[u64]| all.iter().fold(first, |first: u64, &at| first.min(at));
@@ -152,14 +148,12 @@ impl Timers {
     }
 }
 
-#[inline]
 fn deadline(timer: Timer, at: Instant) -> u64 {
     let at = at.as_micros().checked_mul(1 << BITS);
     at.map_or(UNSET, |at| at | timer as u64)
 }
 
 /// Splits a deadline into its moment and its timer; returns `None` if it is not set.
-#[inline]
 fn parse(deadline: u64) -> Option<(Instant, Timer)> {
     let timer = Timer::ALL.get(deadline as usize % (1 << BITS))?;
     Some((Instant::from_micros(deadline >> BITS), *timer))

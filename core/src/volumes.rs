@@ -91,7 +91,6 @@ impl Volumes {
 
     /// If records are not stored anywhere: returns the next volume with records that the protocol
     /// has not been told are durable, and the number of its next record.
-    #[inline]
     pub(crate) fn next_ephemeral(&mut self) -> Option<(VolumeId, u64)> {
         if !self.ephemeral {
             return None;

@@ -1,14 +1,14 @@
 //! A directory for a machine's files that belongs to one process.
 
 use crate::error::{DiskError, Error};
-use crate::open_file::OpenFile;
-use crate::{predecessor, system};
+use crate::predecessor;
 use chatroom_storage::Disk;
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, renameat, unlinkat};
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::SocketAddr;
+use std::os::unix::fs::FileExt;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -31,7 +31,7 @@ pub struct Directory {
     /// Locks are released when files are closed, which also happens if the process is killed.
     handle: File,
     _lock: File,
-    open: BTreeMap<String, OpenFile>,
+    open: BTreeMap<String, File>,
 }
 
 /// Returns a function for `map_err` that names the operation and its file.
@@ -146,20 +146,14 @@ impl Directory {
         &mut self,
         operation: &'static str,
         name: &str,
-        call: impl FnOnce(&mut OpenFile) -> io::Result<T>,
+        call: impl FnOnce(&File) -> io::Result<T>,
     ) -> Result<T, DiskError> {
         let at = || self.path.join(name);
-        if let Some(file) = self.open.get_mut(name) {
+        if let Some(file) = self.open.get(name) {
             return call(file).map_err(|cause| failed(operation, at())(cause));
         }
-        let open = |flags| open(&self.handle, name, flags).map_err(failed("open", at()));
-        let mut file = open(OFlags::WRONLY | OFlags::CREATE)?;
-        let direct = system::direct_flag(&file);
-        if direct.is_some() {
-            // A direct write needs the rest of its page. There may be no second descriptor.
-            drop(file);
-            file = open(OFlags::RDWR)?;
-        }
+        let file = open(&self.handle, name, OFlags::WRONLY | OFlags::CREATE)
+            .map_err(failed("open", at()))?;
         // It may be in another directory too, as after `cp -l`. Or its last owner is ending, and has
         // released the directory first.
         let locked = predecessor::retry(|| file.try_lock(), is_locked);
@@ -170,8 +164,7 @@ impl Directory {
         if self.open.len() >= MAX_OPEN {
             self.open.clear();
         }
-        self.open
-            .insert(name.to_owned(), OpenFile::new(file, direct));
+        self.open.insert(name.to_owned(), file);
         self.with_file(operation, name, call)
     }
 }
@@ -203,11 +196,11 @@ impl Disk for Directory {
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.with_file("write to", name, |file| file.write(offset, bytes))
+        self.with_file("write to", name, |file| file.write_all_at(bytes, offset))
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        self.with_file("sync", name, |file| file.sync())
+        self.with_file("sync", name, File::sync_data)
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {

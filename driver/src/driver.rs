@@ -399,7 +399,6 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
 
     /// Reads the clock. This must follow each system call that returns input: the process may have been
     /// paused since the last reading, and a lease that counts from that reading would end early.
-    #[inline]
     fn read_clock(&mut self) {
         self.now = self.system.now();
     }

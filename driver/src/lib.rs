@@ -48,7 +48,6 @@ mod error;
 mod lingering;
 mod memory;
 mod observer;
-mod open_file;
 mod os;
 mod poller;
 mod predecessor;

@@ -1,12 +1,11 @@
 //! The implementation for Linux: epoll and timerfd, sockets that are non-blocking from the start,
-//! `RDHUP`, `TCP_NOTSENT_LOWAT`, `O_DIRECT`, and the kernel's socket diagnostics. Has the same interface as
+//! `RDHUP`, `TCP_NOTSENT_LOWAT`, and the kernel's socket diagnostics. Has the same interface as
 //! `unix`.
 
 use crate::poller::{AT_ONCE, DAY, Interest, PollMode, Readiness, Source};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
-use rustix::fs::{FsWord, OFlags, fstatfs};
 use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
@@ -16,7 +15,6 @@ use rustix::time::{
 };
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::fmt;
-use std::fs::File;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -67,14 +65,6 @@ pub(crate) fn gone(socket: &TcpStream) -> bool {
     let ends = PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR;
     let mut polled = [PollFd::new(socket, ends)];
     matches!(poll(&mut polled, Some(&AT_ONCE)), Ok(1..))
-}
-
-/// Returns the flag that lets writes to a file bypass the system's cache, if its file system is known to keep such
-/// writes coherent with other reads and writes.
-pub(crate) fn direct_flag(file: &File) -> Option<OFlags> {
-    const EXT4: FsWord = 0xef53;
-    const XFS: FsWord = 0x5846_5342;
-    matches!(fstatfs(file).ok()?.f_type, EXT4 | XFS).then_some(OFlags::DIRECT)
 }
 
 /// Waits for many sources at once, each identified by a key that its owner chooses. Any thread may

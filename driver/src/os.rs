@@ -142,7 +142,6 @@ impl System for Os {
     type Stream = TcpStream;
     type Disk = Directory;
 
-    #[inline]
     fn now(&self) -> Instant {
         self.clock.now()
     }
@@ -180,12 +179,10 @@ impl System for Os {
         }
     }
 
-    #[inline]
     fn send(&mut self, socket: &TcpStream, pieces: &[IoSlice<'_>]) -> Attempt<usize> {
         socket::send(socket, pieces)
     }
 
-    #[inline]
     fn receive(&mut self, socket: &TcpStream, buffer: &mut [u8]) -> Attempt<usize> {
         socket::receive(socket, buffer)
     }

@@ -26,7 +26,6 @@ impl Token {
 
     /// Returns its key.
     #[must_use]
-    #[inline]
     pub fn key(self) -> u64 {
         let (high, low) = match self {
             Self::Timer => (Self::TIMER, 0),
@@ -40,7 +39,6 @@ impl Token {
 
     /// Returns the token that has this key.
     #[must_use]
-    #[inline]
     pub fn of(key: u64) -> Self {
         let (high, low) = ((key >> 32) as u32, key as u32);
         match high {

@@ -10,13 +10,11 @@
 
 use crate::poller::{AT_ONCE, DAY, Interest, PollMode, Readiness, Source};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::OFlags;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, recv};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -80,11 +78,6 @@ pub(crate) fn gone(socket: &TcpStream) -> bool {
         }
         Err(error) => !matches!(error, Errno::AGAIN | Errno::INTR),
     }
-}
-
-/// Returns no flag for writes that bypass the system's cache: not every system has one.
-pub(crate) fn direct_flag(_file: &File) -> Option<OFlags> {
-    None
 }
 
 /// Waits for many sources at once, each identified by a key that its owner chooses. Any thread may

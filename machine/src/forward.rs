@@ -34,7 +34,6 @@ macro_rules! forward {
         fn refusal(&$self) -> Option<&str> { $to.refusal() }
     };
     (@pending $self:ident, $to:expr) => {
-        #[inline]
         fn pending(&$self, conn: $crate::Conn, skip: usize) -> &[u8] { $to.pending(conn, skip) }
     };
     (@unsaved $self:ident, $to:expr) => {
@@ -43,11 +42,9 @@ macro_rules! forward {
         }
     };
     (@poll_timeout $self:ident, $to:expr) => {
-        #[inline]
         fn poll_timeout(&$self) -> Option<$crate::Timeout> { $to.poll_timeout() }
     };
     (@poll $self:ident, $to:expr) => {
-        #[inline]
         fn poll(&mut $self) -> Option<$crate::Action<Self::Event>> { $to.poll() }
     };
     (@handle_accepted $self:ident, $to:expr) => {
@@ -93,7 +90,6 @@ macro_rules! forward {
             next: u64) -> ());
     };
     (@call $self:ident, $to:expr, $method:ident($($name:ident: $type:ty),*) -> $answer:ty) => {
-        #[inline]
         fn $method(&mut $self, now: $crate::Instant, $($name: $type),*) -> $answer {
             $to.$method(now, $($name),*)
         }

@@ -29,7 +29,6 @@ impl<M: Machine> Observer<M> for () {
 }
 
 impl<M: Machine, A: Observer<M>, B: Observer<M>> Observer<M> for (A, B) {
-    #[inline]
     fn observe(
         &mut self,
         context: &Context<'_, M>,
@@ -42,7 +41,6 @@ impl<M: Machine, A: Observer<M>, B: Observer<M>> Observer<M> for (A, B) {
 
 /// Ignores all events if there is no observer. One engine is thus compiled for both cases.
 impl<M: Machine, A: Observer<M>> Observer<M> for Option<A> {
-    #[inline]
     fn observe(
         &mut self,
         context: &Context<'_, M>,
@@ -56,7 +54,6 @@ impl<M: Machine, A: Observer<M>> Observer<M> for Option<A> {
 }
 
 impl<M: Machine, A: Observer<M>> Observer<M> for &mut A {
-    #[inline]
     fn observe(
         &mut self,
         context: &Context<'_, M>,

@@ -28,7 +28,6 @@ impl Choice {
     }
 
     /// Returns the branch with a number.
-    #[inline]
     #[must_use]
     pub const fn at(self, index: u64) -> Self {
         Self(mix(self
@@ -39,21 +38,18 @@ impl Choice {
     }
 
     /// Returns the value drawn here: 64 uniformly distributed bits.
-    #[inline]
     #[must_use]
     pub const fn bits(self) -> u64 {
         self.0
     }
 
     /// Returns a value in `0 .. bound`, or 0 if `bound` is 0.
-    #[inline]
     #[must_use]
     pub const fn below(self, bound: u64) -> u64 {
         ((self.0 as u128 * bound as u128) >> 64) as u64
     }
 
     /// Returns a value in `low ..= high`, or `low` if the range is empty.
-    #[inline]
     #[must_use]
     pub const fn between(self, low: u64, high: u64) -> u64 {
         if high <= low {
@@ -66,7 +62,6 @@ impl Choice {
     }
 
     /// Returns true in `permille` of 1000 cases.
-    #[inline]
     #[must_use]
     pub const fn chance(self, permille: u32) -> bool {
         self.below(1000) < permille as u64
@@ -87,7 +82,6 @@ impl Choice {
 }
 
 /// The finaliser of SplitMix64: every input bit affects every output bit.
-#[inline]
 pub(crate) const fn mix(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

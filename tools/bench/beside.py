@@ -14,6 +14,7 @@ it is slower. The files of the store and of commit are in the working directory,
 import argparse
 import mmap
 import os
+import random
 import signal
 import statistics
 import subprocess
@@ -91,11 +92,12 @@ def latency(grid, texts=20):
 
 
 def burst(size, speakers):
-    """Returns a measurement of texts of `size` bytes that `speakers` servers broadcast at once."""
+    """Returns a measurement of texts, of `size` bytes on average, that `speakers` servers broadcast at once."""
     def run(grid):
         speaking = grid.masters[:speakers]
         texts = int(3_000_000 / (grid.count * (8 + size / 16)) / len(speaking))
-        lines = b"".join(b"broadcast %0*d\n" % (size, i) for i in range(texts))
+        lengths = random.Random(0).choices(range(size // 2, size * 3 // 2 + 1), k=texts)
+        lines = b"".join(b"broadcast %0*d\n" % (length, i) for i, length in enumerate(lengths))
         threads = [threading.Thread(target=master.socket.sendall, args=(lines,)) for master in speaking]
         expected = count_texts(speaking[0]) + texts * len(speaking)
         warm_memory(len(lines) * len(speaking) * grid.count)

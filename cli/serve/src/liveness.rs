@@ -110,7 +110,6 @@ impl Liveness {
         now.since(Instant::from_micros(self.due.load(Relaxed))) >= self.timeout
     }
 
-    #[inline]
     fn set_due(&self, at: Instant) {
         self.due.store(at.as_micros(), Relaxed);
     }
@@ -139,7 +138,6 @@ impl<M> Monitored<M> {
         &self.machine
     }
 
-    #[inline]
     fn enter(&mut self, now: Instant) -> &mut M {
         self.now = now;
         self.liveness.set_due(now);
@@ -149,8 +147,7 @@ impl<M> Monitored<M> {
 
 macro_rules! monitor {
     ($($method:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
-        $(#[inline]
-        fn $method(&mut self, now: Instant, $($argument: $type),*) $(-> $result)? {
+        $(fn $method(&mut self, now: Instant, $($argument: $type),*) $(-> $result)? {
             self.enter(now).$method(now, $($argument),*)
         })*
     };
@@ -189,7 +186,6 @@ impl<M: Machine> Machine for Monitored<M> {
     }
 
     /// A runtime calls this before each wait.
-    #[inline]
     fn poll_timeout(&self) -> Option<Timeout> {
         let timeout = self.machine.poll_timeout();
         self.liveness.set_due(match timeout {

@@ -11,7 +11,6 @@ use chatroom_machine::Conn;
 impl Mesh {
     /// Handles one line. Returns the message that it carries, if any; without a body if that follows
     /// as a frame. `is_clean` returns whether the line is known to be valid UTF-8.
-    #[inline]
     pub(crate) fn handle_line<'a>(
         &mut self,
         out: &mut Outputs,
@@ -39,7 +38,6 @@ impl Mesh {
 
     /// Returns the lines at the start of `bytes` that are simply the next messages of a session, and
     /// their sender. The message after which an `ack` is due is not among them.
-    #[inline]
     pub(crate) fn run<'a>(&self, conn: Conn, bytes: &'a [u8]) -> Option<(u32, Run<'a>)> {
         let link = self.links[conn.slot()].as_ref()?;
         let Role::Peer(peer) = link.role else {
@@ -54,7 +52,6 @@ impl Mesh {
     }
 
     /// Records that `count` messages of a [run](Self::run) were taken, in lines of `length` bytes in all.
-    #[inline]
     pub(crate) fn record_run(&mut self, conn: Conn, count: u64, length: usize) {
         if let Some(link) = self.links[conn.slot()].as_mut() {
             link.received.count += count;

@@ -10,12 +10,12 @@
 use super::Mesh;
 use crate::counters::Session;
 use crate::event::CloseReason;
-use crate::newlines::has_newline;
 use crate::outputs::Outputs;
 use crate::wire;
 use alloc::vec::Vec;
 use chatroom_machine::Instant;
 use chatroom_machine::{ApiMisuse, Conn};
+use memchr::memchr;
 
 impl Mesh {
     /// Sends `body` to every peer that is up.
@@ -117,7 +117,6 @@ impl Mesh {
     /// # Panics
     /// If the body is empty or too long. With debug assertions, also if it is not UTF-8, unless the
     /// protocol sends any bytes.
-    #[inline]
     pub(crate) fn is_line(&self, body: &[u8]) -> bool {
         let most = self.limits.message();
         assert!(
@@ -129,7 +128,7 @@ impl Mesh {
             self.bytes || core::str::from_utf8(body).is_ok(),
             "a message that is not UTF-8"
         );
-        !has_newline(body)
+        memchr(b'\n', body).is_none()
     }
 
     /// Returns what is sent instead of a body that is not a line: an empty one, followed by a frame.
@@ -142,7 +141,6 @@ impl Mesh {
         [wire::frame_start(body.len()).as_bytes(), body].concat()
     }
 
-    #[inline]
     pub(crate) fn pending(&self, conn: Conn, skip: usize) -> &[u8] {
         match &self.links[conn.slot()] {
             Some(link) => link.pending(skip, &self.log),
@@ -150,7 +148,6 @@ impl Mesh {
         }
     }
 
-    #[inline]
     pub(crate) fn handle_sent(
         &mut self,
         out: &mut Outputs,

@@ -31,7 +31,6 @@ impl Mesh {
 
     /// Returns whether this server has sent nothing for so long that peers may take it for failed. Its
     /// process stood still, or it would have sent heartbeats.
-    #[inline]
     pub(crate) fn may_be_suspected(&self, out: &Outputs) -> bool {
         let beats = self.times.heartbeat + WAKEUP_SLACK;
         let late = self
@@ -72,7 +71,6 @@ impl Mesh {
 
     /// Ends the grace period of a link on which bytes were received, once the link has identified
     /// its peer.
-    #[inline]
     pub(crate) fn end_grace_period(&mut self, conn: Conn) {
         if let Some(link) = self.links[conn.slot()].as_mut()
             && link.peer().is_some()

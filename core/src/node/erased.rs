@@ -66,11 +66,27 @@ impl<'a> Layers<'a> {
     }
 }
 
-/// One line or frame from a client.
+/// One line or frame from a client. A line has no white space at its ends.
+#[derive(Clone, Copy)]
+pub(super) enum Input<'a> {
+    Line(&'a str),
+    /// A line that is not UTF-8.
+    Garbled(&'a [u8]),
+    Frame(&'a [u8]),
+}
+
+impl<'a> Input<'a> {
+    pub(super) const fn bytes(self) -> &'a [u8] {
+        match self {
+            Self::Line(line) => line.as_bytes(),
+            Self::Garbled(bytes) | Self::Frame(bytes) => bytes,
+        }
+    }
+}
+
 pub(super) struct Request<'a> {
     pub(super) client: Conn,
-    pub(super) input: &'a [u8],
-    pub(super) framed: bool,
+    pub(super) input: Input<'a>,
     /// `None` without TLS, when every client may do everything.
     pub(super) rights: Option<Rights>,
 }
@@ -105,12 +121,12 @@ impl<P: Protocol> Typed<P> {
         event.expect("each placeholder is queued with its event")
     }
 
-    fn parse<'a>(limits: &Limits, input: &'a [u8], framed: bool) -> Result<P::Command<'a>, String> {
-        if framed {
-            return P::parse_frame(limits, input);
+    fn parse<'a>(limits: &Limits, input: Input<'a>) -> Result<P::Command<'a>, String> {
+        match input {
+            Input::Line(line) => P::parse(limits, line),
+            Input::Garbled(_) => Err("the line is not UTF-8".into()),
+            Input::Frame(frame) => P::parse_frame(limits, frame),
         }
-        let line = core::str::from_utf8(input).map_err(|_| "the line is not UTF-8")?;
-        P::parse(limits, line)
     }
 }
 
@@ -120,7 +136,7 @@ pub(super) trait AnyProtocol {
     fn request(&mut self, cx: Layers<'_>, request: Request<'_>) -> Result<(), Unhandled>;
 
     /// Returns whether `input` would be a valid request under these limits.
-    fn parses(&self, limits: &Limits, input: &[u8], framed: bool) -> bool;
+    fn parses(&self, limits: &Limits, input: Input<'_>) -> bool;
 
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]);
     fn refusal(&self) -> Option<&str>;
@@ -162,12 +178,11 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
         let Request {
             client,
             input,
-            framed,
             rights,
         } = request;
-        let command = Self::parse(cx.limits, input, framed).map_err(Unhandled::Invalid)?;
+        let command = Self::parse(cx.limits, input).map_err(Unhandled::Invalid)?;
         if let Some(rights) = rights
-            && let Some(reason) = rights.refusal(P::needed_role(&command), input)
+            && let Some(reason) = rights.refusal(P::needed_role(&command), input.bytes())
         {
             return Err(Unhandled::Forbidden(reason));
         }
@@ -179,8 +194,8 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
         Ok(())
     }
 
-    fn parses(&self, limits: &Limits, input: &[u8], framed: bool) -> bool {
-        Self::parse(limits, input, framed).is_ok()
+    fn parses(&self, limits: &Limits, input: Input<'_>) -> bool {
+        Self::parse(limits, input).is_ok()
     }
 
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {

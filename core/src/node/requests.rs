@@ -1,6 +1,6 @@
 //! Passes the requests of clients to the protocol, and applies backpressure to the clients.
 
-use super::erased::{Request, Unhandled};
+use super::erased::{Input, Request, Unhandled};
 use super::{AnyNode, Phase, TEXT_MAX};
 use crate::config::Limits;
 use crate::error_code::ErrorCode;
@@ -39,6 +39,12 @@ impl AnyNode<'_> {
         let mut skipping = client.skipping;
         let (broadcasts, cost) = (self.out.counters.broadcasts, self.volumes.cost());
         self.limits.text = self.mesh.text;
+        // One check of the whole input is several times faster than one for each line.
+        let text = if framed {
+            ""
+        } else {
+            str::from_utf8(bytes).unwrap_or_default()
+        };
         loop {
             if skipping {
                 skipping = match framed {
@@ -86,7 +92,12 @@ impl AnyNode<'_> {
                     break;
                 }
             };
-            if !self.handle_request(conn, input, framed, rights) {
+            let request = if framed {
+                Input::Frame(input)
+            } else {
+                line(trimmed(input), text)
+            };
+            if !self.handle_request(conn, request, rights) {
                 let unprocessed = match framed {
                     true => [format!("{}-", input.len()).as_bytes(), input, bytes].concat(),
                     false => [input, b"\n", bytes].concat(),
@@ -121,16 +132,11 @@ impl AnyNode<'_> {
     }
 
     /// Handles one line or frame of a client. Returns false if the client must get a place first.
-    fn handle_request(
-        &mut self,
-        conn: Conn,
-        input: &[u8],
-        framed: bool,
-        rights: Option<Rights>,
-    ) -> bool {
-        let input = if framed { input } else { trimmed(input) };
-        if input == b"status" {
-            if let Some(reason) = rights.and_then(|rights| rights.refusal(Role::Read, input)) {
+    fn handle_request(&mut self, conn: Conn, input: Input<'_>, rights: Option<Rights>) -> bool {
+        if input.bytes() == b"status" {
+            if let Some(reason) =
+                rights.and_then(|rights| rights.refusal(Role::Read, input.bytes()))
+            {
                 self.refuse(conn, ErrorCode::Forbidden, &reason);
                 return true;
             }
@@ -143,7 +149,6 @@ impl AnyNode<'_> {
         let request = Request {
             client: conn,
             input,
-            framed,
             rights,
         };
         let (protocol, layers) = self.split();
@@ -154,15 +159,15 @@ impl AnyNode<'_> {
             }
             Err(Unhandled::NoPlace) => return false,
             Err(Unhandled::Forbidden(reason)) => self.refuse(conn, ErrorCode::Forbidden, &reason),
-            Err(Unhandled::Invalid(_)) if foreign::is_http_request(input) => {
+            Err(Unhandled::Invalid(_)) if foreign::is_http_request(input.bytes()) => {
                 self.clients
                     .end(&mut self.out, conn, CloseReason::Http, false);
             }
-            Err(Unhandled::Invalid(_)) if input == b"codes" => {
+            Err(Unhandled::Invalid(_)) if input.bytes() == b"codes" => {
                 self.clients.send_codes(&mut self.out, conn)
             }
             Err(Unhandled::Invalid(reason)) => {
-                let (code, reason) = self.explain(input, framed, reason);
+                let (code, reason) = self.explain(input, reason);
                 self.refuse(conn, code, &reason);
             }
         }
@@ -179,8 +184,8 @@ impl AnyNode<'_> {
     /// Returns why input that does not parse is refused. It is too long if a longer text were valid,
     /// here or for some peer that takes only shorter ones.
     #[cold]
-    fn explain(&self, input: &[u8], framed: bool, reason: String) -> (ErrorCode, String) {
-        let parses = |limits: &Limits| self.protocol.parses(limits, input, framed);
+    fn explain(&self, input: Input<'_>, reason: String) -> (ErrorCode, String) {
+        let parses = |limits: &Limits| self.protocol.parses(limits, input);
         if let Some((limits, reason)) = self.mesh.reason_for_text()
             && parses(&limits)
         {
@@ -258,4 +263,12 @@ impl AnyNode<'_> {
         let until = until.filter(|_| waits).map(|until| until.max(soonest));
         self.out.timers.set(Timer::Stall, until);
     }
+}
+
+/// Returns a line as input. It needs no check for UTF-8 if it is a slice of `text`.
+fn line<'a>(line: &'a [u8], text: &'a str) -> Input<'a> {
+    let start = line.as_ptr().addr().wrapping_sub(text.as_ptr().addr());
+    let checked = text.get(start..start.wrapping_add(line.len()));
+    let valid = checked.or_else(|| str::from_utf8(line).ok());
+    valid.map_or(Input::Garbled(line), Input::Line)
 }

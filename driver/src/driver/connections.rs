@@ -322,7 +322,6 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
 
 /// Collects the pieces for one send, and returns their number. The array is filled in place:
 /// returning it would cost as much as sending a small message.
-#[inline]
 fn fill<'a>(
     slices: &mut [IoSlice<'a>; MAX_PIECES],
     pieces: impl Iterator<Item = &'a [u8]>,

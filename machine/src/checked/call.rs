@@ -89,7 +89,6 @@ pub(super) struct Before {
 
 impl<M: Machine> Checked<M> {
     /// Ends a call that may produce output.
-    #[inline]
     pub(super) fn end_call(&mut self) {
         self.drained = false;
         if self.checks.thorough {
@@ -122,7 +121,6 @@ impl<M: Machine> Checked<M> {
         }
     }
 
-    #[inline]
     pub(super) fn begin_call(
         &mut self,
         now: Instant,
@@ -145,7 +143,6 @@ impl<M: Machine> Checked<M> {
     }
 
     /// Checks the answer to a call. Returns whether the call took effect.
-    #[inline]
     pub(super) fn check_result(
         &mut self,
         call: Call,
@@ -223,7 +220,6 @@ impl<M: Machine> Checked<M> {
 
 impl<M> Checked<M> {
     /// Returns why the driver may not read from the connection, if so.
-    #[inline]
     pub(super) fn check_read(&mut self, conn: Conn) -> Option<InvalidCall> {
         match self.table.get(conn) {
             None => InvalidCall::DEAD,

@@ -28,7 +28,6 @@ impl<M: Machine> Machine for Checked<M> {
         }
     }
 
-    #[inline]
     fn handle_accepted(
         &mut self,
         now: Instant,
@@ -78,7 +77,6 @@ impl<M: Machine> Machine for Checked<M> {
         }
     }
 
-    #[inline]
     fn handle_dialled(
         &mut self,
         now: Instant,
@@ -106,7 +104,6 @@ impl<M: Machine> Machine for Checked<M> {
         answer
     }
 
-    #[inline]
     fn handle_bytes(&mut self, now: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse> {
         let call = Call::Bytes(conn, bytes.len());
         let invalid = self.check_read(conn);
@@ -117,7 +114,6 @@ impl<M: Machine> Machine for Checked<M> {
         answer
     }
 
-    #[inline]
     fn handle_sent(&mut self, now: Instant, conn: Conn, count: usize) -> Result<(), ApiMisuse> {
         let call = Call::Sent(conn, count);
         let thorough = self.checks.thorough;
@@ -254,7 +250,6 @@ impl<M: Machine> Machine for Checked<M> {
         answer
     }
 
-    #[inline]
     fn handle_timeout(&mut self, now: Instant) {
         let before = self.before(now);
         let next = self.checks.thorough.then(|| self.machine.poll_timeout());
@@ -295,7 +290,6 @@ impl<M: Machine> Machine for Checked<M> {
         }
     }
 
-    #[inline]
     fn poll(&mut self) -> Option<Action<Self::Event>> {
         let action = self.machine.poll();
         match &action {

@@ -193,7 +193,6 @@ impl<M> Checked<M> {
     /// Returns the first 64 breaches since the start or the last
     /// [`take_breaches`](Self::take_breaches).
     #[must_use]
-    #[inline]
     pub fn breaches(&self) -> &[Breach] {
         &self.breaches
     }
@@ -217,7 +216,6 @@ impl<M> Checked<M> {
     }
 
     /// Begins a call. Returns whether the machine is running.
-    #[inline]
     fn enter(&mut self, now: Instant, call: &'static str) -> bool {
         if now > self.now {
             self.now = now;
@@ -232,7 +230,6 @@ impl<M> Checked<M> {
     }
 
     /// Begins a call that is only valid while the machine is running.
-    #[inline]
     fn enter_running(&mut self, now: Instant, call: &'static str) -> bool {
         let runs = self.enter(now, call);
         if !runs {

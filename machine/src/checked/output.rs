@@ -13,7 +13,6 @@ const MAX_ACTIONS: u32 = 4_000_000;
 
 impl<M: Machine> Checked<M> {
     /// Checks that an action names an open connection.
-    #[inline]
     pub(super) fn check_open(&mut self, conn: Conn, what: &str) {
         if self.table.get(conn).is_none() && !self.ended_undrained.contains(&conn) {
             let detail = format!("{what}({conn}): the connection is not open");
@@ -28,7 +27,6 @@ impl<M: Machine> Checked<M> {
     }
 
     /// Checks an action that was polled.
-    #[inline]
     pub(super) fn check_action(&mut self, action: &Action<M::Event>) {
         if let Some(call) = self.no_effect_call.take() {
             let detail = format!("{call} led to {}", named(action));
@@ -117,7 +115,6 @@ impl<M: Machine> Checked<M> {
     }
 
     /// Checks the machine when it has no more output.
-    #[inline]
     pub(super) fn check_drained(&mut self) {
         self.no_effect_call = None;
         if core::mem::replace(&mut self.drained, true) {

@@ -72,7 +72,6 @@ impl Table {
         Some(Conn::new(u32::try_from(slot).ok()?, generation))
     }
 
-    #[inline]
     pub(super) fn stage(&self, conn: Conn) -> Stage {
         match self.entries.get(conn.slot()) {
             Some(entry) if entry.generation == Some(conn.generation()) => entry.stage,
@@ -81,7 +80,6 @@ impl Table {
     }
 
     /// Returns the entry of a connection that is not dead.
-    #[inline]
     pub(super) fn get(&mut self, conn: Conn) -> Option<&mut Entry> {
         let entry = self.entries.get_mut(conn.slot())?;
         (entry.generation == Some(conn.generation()) && entry.stage != Stage::Dead).then_some(entry)

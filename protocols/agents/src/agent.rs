@@ -248,8 +248,6 @@ pub struct Turn<'a> {
     /// The only attributes that the agent may ask for, if the harness checks that.
     pub(crate) declared: Option<&'a [&'a str]>,
     pub(crate) outputs: &'a mut Vec<Output>,
-    /// Whether this replica does anything with a reply: another one's client gets it from that one.
-    pub(crate) is_heard: bool,
 }
 
 /// The unique [id](Turn::id) of a message. It prints as one word of at most 64 characters.

@@ -122,7 +122,6 @@ impl<A: Agent> Alone<A> {
             attributes: &self.attributes,
             outputs: &mut outputs,
             declared: self.checks_attributes.then_some(A::ATTRIBUTES),
-            is_heard: true,
         };
         self.agent.handle(&mut turn, message);
         self.index += 1;

@@ -841,7 +841,6 @@ impl Reference {
             attributes: &settings.attributes,
             outputs: &mut outputs,
             declared: None,
-            is_heard: true,
         };
         spec.kind
             .handle(&spec.name, &mut *life.agent, &mut turn, &observed.message);

@@ -1,17 +1,13 @@
 //! How a client's request ends.
 
-use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 
-/// An answer on its way to a client.
-pub(crate) type Text = Cow<'static, [u8]>;
-
 /// What a client is sent: nothing if an agent has no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
-    Text(Option<Text>),
+    Text(Option<Vec<u8>>),
     Error(ErrorCode, String),
     /// Nothing, now or later: the agent has not kept the address.
     OneWay,
@@ -27,6 +23,6 @@ impl Reply {
     }
 
     pub(crate) fn text(text: impl Into<Vec<u8>>) -> Self {
-        Self::Text(Some(Text::Owned(text.into())))
+        Self::Text(Some(text.into()))
     }
 }

@@ -353,7 +353,6 @@ impl Agents {
     }
 
     /// Does what replicas want.
-    #[inline]
     fn grant(&mut self, cx: &mut Cx<'_>) {
         if !self.wishes.has_none() {
             self.grant_some(cx);

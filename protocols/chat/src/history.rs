@@ -49,7 +49,6 @@ struct Entry {
 const SERVERS: u32 = 1 << 30;
 
 impl Entry {
-    #[inline]
     const fn new(notification: Notification) -> Self {
         let (kind, server, number) = match notification {
             Notification::Delivered { sender, length } => (0, sender, length),
@@ -100,7 +99,6 @@ impl Hash for History {
 }
 
 impl History {
-    #[inline]
     pub(crate) fn push(&mut self, notification: Notification) {
         let entry = Entry::new(notification);
         match self.entries.get_mut(self.next) {
@@ -112,18 +110,6 @@ impl History {
         } else {
             self.next + 1
         };
-    }
-
-    #[inline]
-    pub(crate) fn push_times(&mut self, notification: Notification, count: usize) {
-        let end = self.next + count;
-        match self.entries.get_mut(self.next..end) {
-            Some(oldest) if end < HISTORY => {
-                oldest.fill(Entry::new(notification));
-                self.next = end;
-            }
-            _ => (0..count).for_each(|_| self.push(notification)),
-        }
     }
 
     /// Returns the last `count` lines, or as many of them as fit into `bytes`. `log` must end with
@@ -187,20 +173,6 @@ mod tests {
         }
         assert_eq!(last(9, whole.len() - 1), whole["delivered 1 a,b\n".len()..]);
         assert_eq!(last(9, 3), "");
-    }
-
-    #[test]
-    fn pushing_many_is_pushing_each() {
-        for count in [1, 100, 333] {
-            let (mut many, mut each, log) =
-                (History::default(), History::default(), Log::default());
-            for peer in 0..(2 * HISTORY / count + 2) as u32 {
-                many.push_times(Notification::Up(peer), count);
-                (0..count).for_each(|_| each.push(Notification::Up(peer)));
-            }
-            let [many, each] = [many, each].map(|it| it.last(&log, usize::MAX, usize::MAX));
-            assert!(many == each, "{count}");
-        }
     }
 
     #[test]

@@ -179,7 +179,6 @@ impl Chat {
     }
 
     /// Appends a text and sends it to watchers; returns false if the log is full.
-    #[inline]
     fn record(&mut self, cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) -> bool {
         if self.log.len_with(text) > self.limit {
             if !self.full {
@@ -230,37 +229,7 @@ impl Chat {
     }
 }
 
-/// Appends a peer's messages to the log and the history, and calls `appended` with each.
-#[inline(always)]
-fn append_run(
-    log: &mut Log,
-    history: &mut History,
-    peer: u32,
-    run: &mut Run<'_>,
-    mut appended: impl FnMut(&[u8]),
-) {
-    let mut last = 0;
-    while let Some(text) = run.next() {
-        let (length, delivered) = (text.len(), Notification::delivered(peer, text.len()));
-        log.append(text);
-        history.push(delivered);
-        appended(text);
-        // After two texts of one length, more of them are likely.
-        if core::mem::replace(&mut last, length) == length {
-            let count = log.fill(length, |free| {
-                let count = run.join_into(length, b',', free);
-                for place in free.chunks_exact(1 + length).take(count) {
-                    appended(&place[1..]);
-                }
-                count
-            });
-            history.push_times(delivered, count);
-        }
-    }
-}
-
 /// Tells checkers and watchers of a text that was appended to the log.
-#[inline(always)]
 fn report(cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) {
     if cx.observes()
         && let Ok(text) = core::str::from_utf8(text)
@@ -271,7 +240,6 @@ fn report(cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) {
     publish(cx, Notification::delivered(sender, text.len()), text);
 }
 
-#[inline(always)]
 fn publish(cx: &mut Cx<'_>, notification: Notification, text: &[u8]) {
     if cx.has_subscribers() {
         cx.publish(&[&notification.head(), text, b"\n"]);
@@ -279,7 +247,6 @@ fn publish(cx: &mut Cx<'_>, notification: Notification, text: &[u8]) {
 }
 
 /// Sends a line to the current watchers and records it for later ones.
-#[inline(always)]
 fn notify(history: &mut History, cx: &mut Cx<'_>, notification: Notification, text: &[u8]) {
     history.push(notification);
     publish(cx, notification, text);
@@ -324,7 +291,6 @@ impl Protocol for Chat {
         command::longest_delivered(limits.text)
     }
 
-    #[inline]
     fn parse<'a>(limits: &Limits, line: &'a str) -> Result<Command<'a>, String> {
         command::parse(line, limits.text)
     }
@@ -354,7 +320,6 @@ impl Protocol for Chat {
         );
     }
 
-    #[inline]
     fn message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -375,14 +340,13 @@ impl Protocol for Chat {
         if self.log.len() + run.max_bytes() as u64 > self.limit || !self.gaps.is_empty() {
             return;
         }
-        let (log, history) = (&mut self.log, &mut self.history);
-        // Decided once for the run, which keeps the usual loop short.
-        if cx.observes() || cx.has_subscribers() {
-            append_run(log, history, peer, run, |text| {
-                report(cx, peer, Some(conn), text)
-            });
-        } else {
-            append_run(log, history, peer, run, |_| {});
+        let is_watched = cx.observes() || cx.has_subscribers();
+        for text in run {
+            self.log.append(text);
+            self.history.push(Notification::delivered(peer, text.len()));
+            if is_watched {
+                report(cx, peer, Some(conn), text);
+            }
         }
     }
 

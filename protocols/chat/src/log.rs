@@ -65,33 +65,18 @@ impl Log {
     }
 
     /// Appends a text.
-    #[inline(always)]
     pub(crate) fn append(&mut self, text: &[u8]) {
-        let write = |free: &mut [u8]| match free.get_mut(..=text.len()) {
-            Some([comma, place @ ..]) => {
-                *comma = b',';
-                place.copy_from_slice(text);
-                1
-            }
-            _ => 0,
-        };
-        if self.fill(text.len(), write) == 0 {
+        if let Some(block) = self.blocks.last_mut()
+            && let Some([comma, entry @ ..]) = block.free().get_mut(..=text.len())
+        {
+            *comma = b',';
+            entry.copy_from_slice(text);
+            block.len += 1 + text.len();
+            self.len += 1 + text.len() as u64;
+            self.count += 1;
+        } else {
             self.append_in_pieces(text);
         }
-    }
-
-    /// Appends texts of `length` bytes, unless the log is empty. `write` puts as many as it likes into the
-    /// rest of the last block, each after a comma, and returns their number. So does this.
-    #[inline(always)]
-    pub(crate) fn fill(&mut self, length: usize, write: impl FnOnce(&mut [u8]) -> usize) -> usize {
-        let Some(block) = self.blocks.last_mut() else {
-            return 0;
-        };
-        let count = write(block.free());
-        block.len += count * (1 + length);
-        self.len += (count * (1 + length)) as u64;
-        self.count += count as u64;
-        count
     }
 
     #[cold]
@@ -157,8 +142,6 @@ impl Log {
         }
     }
 
-    // Kept out of the usual case, which would otherwise save registers for it.
-    #[inline(never)]
     fn large_piece(&self, from: u64, length: usize) -> &[u8] {
         let index = LARGE / SMALL - 1 + (from / LARGE as u64) as usize;
         let at = (from % LARGE as u64) as usize;
@@ -224,19 +207,11 @@ mod tests {
             let mut texts = vec![vec![b'x'; first]];
             texts.extend((0..5 * LARGE / 2 / length).map(|at| vec![at as u8; length]));
             let whole = texts.join(&b',');
-            for (memory, run) in [(GIVES, 1), (GIVES, 100), (REFUSES, 100)] {
-                let (mut log, mut rest) = (Log::default(), texts.iter());
+            for memory in [GIVES, REFUSES] {
+                let mut log = Log::default();
                 log.use_memory(memory);
-                while let Some(text) = rest.next() {
+                for text in &texts {
                     log.append(text);
-                    log.fill(length, |free| {
-                        let places = free.chunks_exact_mut(1 + length).take(run - 1);
-                        let write = |(place, text): (&mut [u8], &Vec<u8>)| {
-                            place.copy_from_slice(&[b",", &text[..]].concat());
-                            1
-                        };
-                        places.zip(&mut rest).map(write).sum()
-                    });
                 }
                 assert_eq!(
                     (log.len(), log.count()),

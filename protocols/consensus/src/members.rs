@@ -73,12 +73,10 @@ pub enum InitialQuorum {
 }
 
 impl Quorums for InitialQuorum {
-    #[inline]
     fn has_begun(&self, members: &Members) -> bool {
         *self == Self::Majority || members.has_all_disks()
     }
 
-    #[inline]
     fn size(&self, members: &Members) -> usize {
         match self.has_begun(members) {
             true => members.0.len() / 2 + 1,
@@ -115,7 +113,6 @@ impl Members {
 
     /// Returns the identity of a member's disk; 0 if it is not known yet.
     #[must_use]
-    #[inline]
     pub fn disk(&self, id: u32) -> Option<u64> {
         // Usually all servers are members.
         match self.0.get(id as usize) {
@@ -148,7 +145,6 @@ impl Members {
         self.0.retain(|(other, _)| *other != id);
     }
 
-    #[inline]
     pub(crate) fn has_all_disks(&self) -> bool {
         self.0.iter().all(|(_, disk)| *disk != 0)
     }

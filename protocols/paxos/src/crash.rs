@@ -84,7 +84,6 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Returns whether the server ends instead of carrying out an output. If it is to crash at this step, and
     /// a message to all serves a command of its own clients, only the given peers get that.
-    #[inline]
     pub(crate) fn crashes_at(&mut self, cx: &mut Cx<'_>, output: &Output<Value>) -> bool {
         if self.crashes.points.is_empty() || self.crashes.exiting {
             return self.crashes.exiting;

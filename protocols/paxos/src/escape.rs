@@ -9,27 +9,12 @@ use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Returns whether all bytes are of a kind. A piece of a fixed length, without an early exit, takes a few
-/// vector instructions; the last one overlaps, so that no bytes are left to a slow loop.
-#[inline(always)]
-fn are_all(bytes: &[u8], is: impl Fn(u8) -> bool) -> bool {
-    #[inline(always)]
-    fn in_pieces<const N: usize>(bytes: &[u8], is: impl Fn(u8) -> bool) -> bool {
-        let holds = |piece: &[u8; N]| piece.iter().fold(true, |all, byte| all & is(*byte));
-        let (pieces, rest) = bytes.as_chunks();
-        pieces.iter().all(holds) && (rest.is_empty() || bytes.last_chunk().is_some_and(holds))
-    }
-    match bytes.len() {
-        64.. => in_pieces::<64>(bytes, is),
-        16.. => in_pieces::<16>(bytes, is),
-        _ => bytes.iter().all(|byte| is(*byte)),
-    }
-}
-
 /// Returns whether `bytes` need no escaping, which is the usual case. They are ASCII then.
-#[inline]
 fn is_plain(bytes: &[u8]) -> bool {
-    are_all(bytes, |byte| byte.is_ascii_graphic() & (byte != b'%'))
+    // Without an early exit, the compiler vectorises the loop.
+    bytes.iter().fold(true, |plain, &byte| {
+        plain & byte.is_ascii_graphic() & (byte != b'%')
+    })
 }
 
 /// Splits off everything before the first space. Words are short, so a plain loop is faster than a
@@ -63,7 +48,6 @@ fn split_bytes(mut rest: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Parses a word, and removes it and the space behind it.
-#[inline(always)]
 pub(crate) fn next_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     // One comparison for each byte of a usual word: the space and the newline are below the `%`.
     let end = bytes.iter().position(|byte| *byte <= b'%')?;
@@ -86,7 +70,6 @@ fn next_rare_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
 }
 
 /// Parses the last word, which may contain spaces.
-#[inline]
 pub(crate) fn last_word(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     let Some(rest) = bytes.strip_prefix(b"\n") else {
         return unescape(bytes);
@@ -125,7 +108,6 @@ fn escaped_char_len(char: char) -> usize {
 }
 
 /// Returns the length of `bytes` after escaping, spaces included.
-#[inline]
 pub(crate) fn escaped_len(bytes: &[u8]) -> usize {
     match is_plain(bytes) {
         true => bytes.len(),
@@ -192,11 +174,11 @@ fn hex(byte: u8, text: &mut String) {
 
 /// Returns the bytes that a text stands for, or `None` if a `%` is not followed by two hexadecimal
 /// digits. `%-` stands for no bytes, because a line loses the spaces at its end.
-#[inline]
 pub(crate) fn unescape(text: &[u8]) -> Option<Cow<'_, [u8]>> {
-    match are_all(text, |byte| byte != b'%') {
-        true => Some(text.into()),
-        false => replace_escapes(text).map(Cow::Owned),
+    if text.contains(&b'%') {
+        replace_escapes(text).map(Cow::Owned)
+    } else {
+        Some(text.into())
     }
 }
 

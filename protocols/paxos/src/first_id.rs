@@ -35,7 +35,6 @@ pub(crate) fn encode(first_id: Option<u64>) -> Vec<u8> {
 }
 
 /// Removes a valid prefix from `bytes`, and returns its first id.
-#[inline]
 pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
     let mut rest = bytes.strip_prefix(b"#")?;
     let first_id = number(&mut rest).filter(|first_id| RANGE.contains(first_id))?;

@@ -68,7 +68,6 @@ enum Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    #[inline(always)]
     fn parse(command: &'a [u8]) -> Option<Self> {
         if let Some(mut rest) = command.strip_prefix(b"put ") {
             let (key, value) = (next_word(&mut rest)?, last_word(rest)?);

@@ -8,7 +8,6 @@ const SAFE_DIGITS: usize = 19;
 
 /// Parses a number of digits only, and the space after it. Every command is parsed several times on
 /// its way, so this makes a single pass.
-#[inline]
 pub(crate) fn number(bytes: &mut &[u8]) -> Option<u64> {
     let mut number: u64 = 0;
     for (at, &byte) in bytes.iter().enumerate() {
@@ -29,13 +28,11 @@ pub(crate) fn number(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Like [`number`], for those that may be long: one loop for all of them is already in the processor's caches.
-#[inline(never)]
 pub(crate) fn long_number(bytes: &mut &[u8]) -> Option<u64> {
     number(bytes)
 }
 
 /// Parses a field that has only digits.
-#[inline]
 pub(crate) fn whole_number<T: TryFrom<u64>>(field: &[u8]) -> Option<T> {
     let number = field.iter().try_fold(0_u64, |number, byte| {
         let digit = Some(byte.wrapping_sub(b'0')).filter(|digit| *digit <= 9)?;
@@ -45,7 +42,6 @@ pub(crate) fn whole_number<T: TryFrom<u64>>(field: &[u8]) -> Option<T> {
 }
 
 /// Appends a number and a space.
-#[inline]
 pub(crate) fn push_number(out: &mut Vec<u8>, number: u64) {
     let digit = |place: u64| b'0' + (number / place % 10) as u8;
     // The usual lengths of commands need no loop and no call.

@@ -66,7 +66,6 @@ impl StateMachine for OrderedChat {
     const WATCH_ARGUMENTS: bool = true;
     const INDEXES_PAST: bool = true;
 
-    #[inline]
     fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
         match line.strip_prefix("broadcast ") {
             None if line == "get" => Ok(Request::Read(Consistency::ReadYourWrites, String::new())),
@@ -91,7 +90,6 @@ impl StateMachine for OrderedChat {
         }
     }
 
-    #[inline]
     fn apply(&mut self, origin: Origin, command: &str) -> Reply {
         if self.text.len() + command.len() >= MAX_SIZE {
             return Reply::Client(format!("error {}", Self::FULL).into());

@@ -310,7 +310,6 @@ std::thread_local! {
 }
 
 /// Counts a step in tests, which so measure what a call costs without a clock.
-#[inline]
 fn count_step() {
     #[cfg(test)]
     STEPS.set(STEPS.get() + 1);

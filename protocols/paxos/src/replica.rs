@@ -23,7 +23,6 @@ const MISSING: &str = "files are missing, because the log refers to a snapshot o
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Does what the protocol that decides slots asks for, and what follows from that.
-    #[inline]
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>) {
         while let Some(output) = self.consensus.poll() {
             self.carry_out(cx, output);

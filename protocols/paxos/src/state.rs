@@ -40,7 +40,6 @@ impl Streams {
     }
 
     /// Returns whether a command takes effect now, and records that it did.
-    #[inline]
     pub fn admit<C: ?Sized>(&mut self, entry: &Entry<'_, C>) -> bool {
         let Some(stream) = self.0.get_mut(entry.server as usize) else {
             return false;

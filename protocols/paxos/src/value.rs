@@ -195,7 +195,6 @@ pub(crate) fn number_text(text: &mut &str) -> Option<u64> {
 impl<'a> Iterator for Entries<'a> {
     type Item = Entry<'a, [u8]>;
 
-    #[inline]
     fn next(&mut self) -> Option<Entry<'a, [u8]>> {
         let mut rest = self.bytes;
         let length = usize::try_from(number(&mut rest)?).ok()?;

@@ -24,7 +24,6 @@ impl Clock {
 
     /// Returns what the clock shows at `now`, which must not be before the last change of the
     /// clock.
-    #[inline]
     pub(super) fn local(&self, now: u64) -> Instant {
         let passed = now - self.global;
         if self.ppm == 0 {
@@ -39,7 +38,6 @@ impl Clock {
 
     /// Returns the first moment at which the clock shows `local`, or the moment of the last change
     /// if it showed it before.
-    #[inline]
     pub(super) fn global(&self, local: Instant) -> u64 {
         let ahead = local.as_micros().saturating_sub(self.local);
         if self.ppm == 0 {

@@ -31,7 +31,6 @@ pub fn violation(whose: &str, breach: &Breach) -> Violation {
 
 impl Run<'_> {
     /// Ends the run if a call on a host's machine, or its output, broke the contract.
-    #[inline]
     pub(super) fn check_contract(&self, host: usize) -> Flow {
         let machine = self.machines[host].as_ref();
         match machine.and_then(|machine| machine.breaches().first()) {

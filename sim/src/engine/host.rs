@@ -87,7 +87,6 @@ impl HostState {
     }
 
     /// Returns whether the machine can be called.
-    #[inline]
     pub(super) const fn is_awake(&self) -> bool {
         self.up && !self.paused
     }
@@ -102,7 +101,6 @@ impl HostState {
     }
 
     /// Returns the connection of an open handle.
-    #[inline]
     pub(super) fn slot(&self, conn: Conn) -> Option<Slot> {
         let slot = self.slots.get(conn.slot()).copied().flatten()?;
         (slot.conn == conn).then_some(slot)
@@ -118,7 +116,6 @@ impl HostState {
 
 impl Run<'_> {
     /// Returns the current incarnation of a host, or the last one if it is down.
-    #[inline]
     pub(super) fn who(&self, host: usize) -> Incarnation {
         Incarnation {
             host: Host(u16::try_from(host).unwrap_or(u16::MAX)),
@@ -128,7 +125,6 @@ impl Run<'_> {
 
     /// Returns the machine of a host that is up, and the host's local time. Notes the call, so that
     /// a panic can be attributed to it.
-    #[inline]
     pub(super) fn call(
         &mut self,
         host: usize,
@@ -295,7 +291,6 @@ impl Run<'_> {
     }
 
     /// Performs the machine's actions until there are none left, then updates its timer.
-    #[inline]
     pub(super) fn drain(&mut self, host: usize) -> Flow {
         loop {
             let Some((machine, local)) = self.call(host, "poll") else {
@@ -389,7 +384,6 @@ impl Run<'_> {
     /// Makes sure that an event is queued at or before the machine's next timeout. Each host has
     /// one timer event: if the timeout moved to a later moment, the event finds nothing due and is
     /// armed again.
-    #[inline]
     pub(super) fn rearm(&mut self, host: usize) {
         let Some(machine) = self.machines[host].as_ref() else {
             return;
@@ -423,7 +417,6 @@ impl Run<'_> {
             .push(at.saturating_add(late), Kind::Timer { host, stamp });
     }
 
-    #[inline]
     pub(super) fn timer(&mut self, host: u16, stamp: u32) -> Flow {
         let host = usize::from(host);
         let state = &mut self.hosts[host];

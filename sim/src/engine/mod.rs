@@ -370,14 +370,12 @@ impl<'a> Run<'a> {
     }
 
     /// Returns when the next event is due.
-    #[inline]
     fn next_at(&self) -> u64 {
         self.change_at
             .min(self.queue.next_at().unwrap_or(u64::MAX))
             .min(self.plan.phases.end.as_micros())
     }
 
-    #[inline]
     fn handle_next(&mut self) -> Flow {
         let at = self.queue.next_at().unwrap_or(u64::MAX);
         let end = self.plan.phases.end.as_micros();
@@ -426,7 +424,6 @@ impl<'a> Run<'a> {
         self.change(&plan.events[index as usize].change)
     }
 
-    #[inline]
     fn dispatch(&mut self, kind: Kind) -> Flow {
         match kind {
             Kind::Arrive(at) => match self.find(at) {
@@ -464,14 +461,12 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the index of a link, if it still is the one that the event was meant for.
-    #[inline]
     fn find(&self, at: At) -> Option<usize> {
         let index = at.link as usize;
         let link = &self.links[index];
         (link.used && link.generation == at.generation).then_some(index)
     }
 
-    #[inline]
     fn at(&self, link: usize, side: usize) -> At {
         At {
             link: u32::try_from(link).unwrap_or(u32::MAX),
@@ -482,7 +477,6 @@ impl<'a> Run<'a> {
 
     /// Returns the state of the direction in which a side sends, or `None` if one of the two is a
     /// client.
-    #[inline]
     fn direction(&self, link: usize, side: usize) -> Option<&DirectionState> {
         let link = &self.links[link];
         let from = link.host(side)?;
@@ -491,27 +485,23 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the index of a direction in `directions`.
-    #[inline]
     fn between(&self, from: Host, to: Host) -> usize {
         from.index() * self.hosts.len() + to.index()
     }
 
     /// Returns whether everything that a side sends is blocked.
-    #[inline]
     fn blocked(&self, link: usize, side: usize) -> bool {
         self.direction(link, side)
             .is_some_and(DirectionState::blocked)
     }
 
     /// Returns when something that a side sends now arrives. Draws a choice of that direction.
-    #[inline]
     fn arrival(&mut self, link: usize, side: usize) -> u64 {
         let choice = self.links[link].pipes[side].draw();
         self.flight(link, side, choice)
     }
 
     /// Returns when something that a side sends now arrives, according to `choice`.
-    #[inline]
     fn flight(&self, link: usize, side: usize, choice: Choice) -> u64 {
         let net = &self.plan.net;
         let (latency, jitter) = match self.direction(link, side) {

@@ -77,19 +77,16 @@ impl Queue {
         }
     }
 
-    #[inline]
     pub(super) fn push(&mut self, at: u64, kind: Kind) {
         let sequence = self.sequence;
         self.sequence += 1;
         self.heap.push(Entry { at, sequence, kind });
     }
 
-    #[inline]
     pub(super) fn next_at(&self) -> Option<u64> {
         self.heap.peek().map(|entry| entry.at)
     }
 
-    #[inline]
     pub(super) fn pop(&mut self) -> Option<Kind> {
         self.heap.pop().map(|entry| entry.kind)
     }

@@ -14,13 +14,11 @@ use std::fmt::{self, Write};
 pub(super) struct Digest(u64);
 
 impl Digest {
-    #[inline]
     fn word(&mut self, word: u64) {
         let x = (self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = x ^ (x >> 29);
     }
 
-    #[inline]
     fn bytes(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64);
         // Long inputs are hashed in four independent lanes, as the multiplications of a single
@@ -57,25 +55,20 @@ impl Digest {
         }
     }
 
-    #[inline]
     fn who(who: Incarnation) -> u64 {
         (u64::from(who.number) << 16) + u64::from(who.host.0)
     }
 
-    #[inline]
     fn conn(conn: Conn) -> u64 {
         ((conn.slot() as u64) << 32) + u64::from(conn.generation())
     }
 
     /// Adds the kind of an event, the peer it belongs to and its link.
-    #[inline]
     fn head(&mut self, kind: u64, peer: u64, link: u64) {
         self.word((kind << 56) + peer);
         self.word(link);
     }
 
-    // Inlined, so that each caller contains only the arm for its own event.
-    #[inline(always)]
     fn event(&mut self, now: u64, event: &Event<'_, AnyEvent>) {
         const NO_LINK: u64 = u64::MAX;
         self.word(now);
@@ -238,7 +231,6 @@ impl<'a> EventReporter<'a> {
         self.digest.map_or(0, |digest| digest.0)
     }
 
-    #[inline(always)]
     pub(super) fn report(
         &mut self,
         now: u64,

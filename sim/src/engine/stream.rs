@@ -126,7 +126,6 @@ impl Run<'_> {
     }
 
     /// Makes sure that an event is queued for the arrival of the next piece that `side` sent.
-    #[inline]
     pub(super) fn arm(&mut self, link: usize, side: usize) {
         let now = self.now;
         let pipe = &mut self.links[link].pipes[side];
@@ -270,7 +269,6 @@ impl Run<'_> {
 
     /// Notifies a waiting writer after the reader took bytes that `side` sent. As on Linux, a third
     /// of the buffer must be free.
-    #[inline]
     pub(super) fn notify_writer(&mut self, link: usize, side: usize) {
         let pipe = &self.links[link].pipes[side];
         if pipe.writer_waits && pipe.is_writable() {

@@ -31,7 +31,6 @@ impl DirectionState {
     }
 
     /// Returns whether a cut or a clog blocks the direction.
-    #[inline]
     pub(crate) const fn blocked(&self) -> bool {
         self.cut || self.clogged
     }

@@ -119,7 +119,6 @@ impl Link {
     }
 
     /// Returns the host of a side, or `None` for a client.
-    #[inline]
     pub(crate) fn host(&self, side: usize) -> Option<Host> {
         match self.sides[side].peer {
             Peer::Host(who) => Some(who.host),

@@ -79,14 +79,12 @@ impl Pipe {
         self.severed = false;
     }
 
-    #[inline]
     pub(crate) fn draw(&mut self) -> Choice {
         let index = self.drawn;
         self.drawn += 1;
         self.choice.at(index)
     }
 
-    #[inline]
     pub(crate) fn room(&self) -> usize {
         self.capacity.saturating_sub(self.bytes.len() - self.head)
     }
@@ -98,7 +96,6 @@ impl Pipe {
     }
 
     /// Appends bytes to the stream. `schedule` then sets their arrival time.
-    #[inline]
     pub(crate) fn append(&mut self, bytes: &[u8]) {
         if self.head == self.bytes.len() {
             self.bytes.clear();
@@ -113,7 +110,6 @@ impl Pipe {
 
     /// Schedules the next `len` appended bytes to arrive at `at`, or with the bytes before them if
     /// those arrive later.
-    #[inline]
     pub(crate) fn schedule(&mut self, at: u64, len: usize) {
         self.last_at = self.last_at.max(at);
         let at = self.last_at;
@@ -139,7 +135,6 @@ impl Pipe {
     }
 
     /// Returns when the next piece, or the end of the stream, arrives.
-    #[inline]
     pub(crate) fn next_at(&self) -> Option<u64> {
         match self.chunks.front() {
             Some(chunk) => Some(chunk.at),
@@ -153,7 +148,6 @@ impl Pipe {
     }
 
     /// Returns how many unread bytes have arrived by `now`, at most `limit`.
-    #[inline]
     pub(crate) fn arrived(&self, now: u64, limit: usize) -> usize {
         let mut total = 0;
         for chunk in &self.chunks {
@@ -176,13 +170,11 @@ impl Pipe {
     }
 
     /// Returns the first `count` unread bytes.
-    #[inline]
     pub(crate) fn front(&self, count: usize) -> &[u8] {
         &self.bytes[self.head..self.head + count]
     }
 
     /// Removes the first `count` unread bytes.
-    #[inline]
     pub(crate) fn consume(&mut self, count: usize) {
         self.head += count;
         self.read += count as u64;

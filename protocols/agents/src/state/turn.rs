@@ -7,10 +7,9 @@ use crate::directory::Agent;
 use crate::format::Format;
 use crate::letter::{Mail, Party};
 use crate::probe::Probe;
-use crate::reply::{Reply, Text};
+use crate::reply::Reply;
 use crate::settings::Settings;
 use crate::trace;
-use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
@@ -82,8 +81,6 @@ impl State {
             attributes: &self.settings.attributes,
             outputs: &mut effects.outputs,
             declared: None,
-            is_heard: effects.batch.is_some()
-                || steady.is_none_or(|(server, ..)| server == effects.server),
         };
         let Agent { kind, name, .. } = scope.agent;
         match kind.handle(name, bucket.agent_mut(), &mut turn, message) {
@@ -139,7 +136,7 @@ impl State {
                     if is_one_way {
                         Reply::OneWay
                     } else {
-                        Reply::Text(answer.map(to_keep))
+                        Reply::Text(answer)
                     },
                 ));
             }
@@ -168,7 +165,6 @@ impl State {
     }
 
     /// Does what a bucket asked for in its turn. Returns the answer to a client that sent the message.
-    #[inline(never)]
     fn carry_out(
         &mut self,
         scope: Scope<'_>,
@@ -367,7 +363,6 @@ pub(crate) fn read(
         attributes: &settings.attributes,
         outputs: &mut outputs,
         declared: None,
-        is_heard: true,
     };
     if spec.kind.handle(&spec.name, agent, &mut turn, message) == Outcome::Panicked {
         return None;
@@ -377,12 +372,4 @@ pub(crate) fn read(
         Output::Send(..) | Output::Wake(..) => None,
     });
     answers.reduce(|lines, line| [lines, line].join(&b'\n'))
-}
-
-/// Frees the usual answer at once: allocators are slow when hundreds of tiny blocks wait together.
-fn to_keep(answer: Vec<u8>) -> Text {
-    match answer == b"ok" {
-        true => Cow::Borrowed(b"ok"),
-        false => Cow::Owned(answer),
-    }
 }

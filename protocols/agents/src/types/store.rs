@@ -172,16 +172,6 @@ impl Store {
     }
 }
 
-/// The last piece overlaps. `core` would check up to 31 bytes at the end one by one.
-fn is_ascii(bytes: &[u8]) -> bool {
-    let Some(last) = bytes.last_chunk::<16>() else {
-        return bytes.is_ascii();
-    };
-    let pieces = bytes.as_chunks().0.iter().chain([last]);
-    pieces.fold(0, |all, piece| all | u128::from_le_bytes(*piece)) & u128::from_le_bytes([0x80; 16])
-        == 0
-}
-
 impl Agent for Store {
     const MESSAGES: &'static [&'static str] = &[
         "put NAME 1..9",
@@ -192,17 +182,6 @@ impl Agent for Store {
     ];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
-        // Every replica would parse this twice: it is the same in the store's own log, and sets no timer.
-        if message.starts_with(b"put ") && message.len() <= MAX_COMMAND && is_ascii(message) {
-            self.0.set_first_id(turn);
-            let (index, Machine(store)) = (turn.index(), &mut self.0);
-            if let Reply::Client(answer) = store.apply_bytes(Origin { index, server: 0 }, message) {
-                if turn.is_heard {
-                    turn.reply(answer.into_owned());
-                }
-                return;
-            }
-        }
         self.0.handle(turn, message);
     }
 
@@ -250,17 +229,6 @@ mod tests {
         assert_eq!(store.ask("get a"), ["value 1"]);
         assert_eq!(store.ask("scan"), ["pairs 1 of 1 a 1"]);
         assert!(store.ask("incr a")[0].starts_with("error \"incr a\": expected put"));
-    }
-
-    #[test]
-    fn other_bytes_than_ascii_are_found_at_every_position() {
-        for length in 0..50 {
-            assert!(is_ascii(&alloc::vec![0x7f; length]));
-            for at in 0..length {
-                let bytes = Vec::from_iter((0..length).map(|it| u8::from(it == at) << 7));
-                assert!(!is_ascii(&bytes), "{at} of {length}");
-            }
-        }
     }
 
     #[test]

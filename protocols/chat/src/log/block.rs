@@ -35,7 +35,6 @@ impl Block {
         Self { storage, len: 0 }
     }
 
-    #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
         match &self.storage {
             Storage::Heap(bytes) => &bytes[..self.len],
@@ -44,7 +43,6 @@ impl Block {
     }
 
     /// Returns the bytes that are not used yet.
-    #[inline(always)]
     pub(super) fn free(&mut self) -> &mut [u8] {
         match &mut self.storage {
             Storage::Heap(bytes) => &mut bytes[self.len..],

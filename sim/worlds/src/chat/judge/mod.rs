@@ -369,7 +369,6 @@ impl Judge {
 }
 
 impl<M: Chat> Observer<M> for Judge {
-    #[inline]
     fn observe(&mut self, context: &Context<'_, M>, event: &Event<'_, NodeEvent>) -> Judgement {
         let (now, step) = (context.now, context.step);
         if !self.unjudged.is_empty()

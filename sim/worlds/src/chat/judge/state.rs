@@ -228,7 +228,6 @@ impl Handles {
         self.0[conn.slot()] = Some((conn, link, side));
     }
 
-    #[inline]
     pub(super) fn get(&self, conn: Conn) -> Option<(usize, usize)> {
         let (held, link, side) = self.0.get(conn.slot()).copied().flatten()?;
         (held == conn).then_some((link, side))
