@@ -19,6 +19,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 
@@ -26,8 +27,10 @@ HERE = os.path.dirname(os.path.realpath(__file__))     # resolves symbolic links
 sys.path.insert(1, os.path.join(HERE, "lab"))
 
 import installed                            # noqa: E402
+import journal                              # noqa: E402
 import texts                                # noqa: E402
 from expected_logs import ExpectedLogs      # noqa: E402
+from master import as_init, seconds         # noqa: E402
 from texts import shown, shown_pair         # noqa: E402
 
 KEPT = os.path.join(HERE, "test_output")
@@ -37,6 +40,7 @@ ERROR_PREFIXES = (b"Invalid command: ", b"Invalid pid: ", b"Invalid port: ", b"I
                   b"Master or testcase error!", b"Timeout!")
 GRACE = 30          # seconds beyond master.py's own limit before it is killed
 SHOWN_LINES = 40    # how many lines of a difference are shown
+KEPT_BYTES = 16 << 20   # how much of the beginning of standard error is kept, and at most of its end
 DISOBEYED = 3       # master.py ends with this status after a server did not crash when it was told to
 
 HELP = """\
@@ -120,6 +124,7 @@ class Case(object):
         self.faults = []
         self.note = None
         self.stderr = []        # standard error, if something was wrong
+        self.cause = None       # the first error of master.py, if something was wrong
 
     def read(self, ending):
         """Returns the text of a file of this case, or None if there is no such file."""
@@ -169,22 +174,34 @@ class Case(object):
         until = now() + self.options.timeout + GRACE
         try:
             with open(os.path.join(self.folder, self.name + ".input"), "rb") as source, \
-                    open(paths[0], "w+b") as out, open(paths[1], "w+b") as err:
-                with SPAWNING:
-                    master = subprocess.Popen(self.command(), stdin=source, stdout=out, stderr=err,
-                                              env=self.environment(host))
+                    open(paths[0], "w+b") as out, open(paths[1], "a+b") as err, \
+                    tempfile.TemporaryFile(dir=self.kept) as records:
+                err.truncate(0)
+                master = self.spawn(host, records, stdin=source, stdout=out, stderr=err)
                 pause = 0.002
                 while master.poll() is None:
                     if stopping.is_set() or now() > until:
                         self.end(master)
                         self.faults.append("master.py did not finish and was terminated")
+                    trim(err.fileno())
                     time.sleep(pause)
                     pause = min(2 * pause, 0.02)
-                for stream in (out, err):
+                for stream in (out, err, records):
                     stream.seek(0)
-                self.judge(master.returncode, out.read(), err.read())
+                self.judge(master.returncode, out.read(), err.read(), journal.Journal(records.read()))
         finally:
             holder.close()
+
+    def spawn(self, host, records, **streams):
+        """Starts master.py, which writes its journal to the file `records`."""
+        command, environment = self.command(), self.environment(host)
+        with SPAWNING:
+            inherited = fcntl.fcntl(records, fcntl.F_DUPFD, 3)      # unlike the original, it survives exec
+            try:
+                environment[journal.VARIABLE] = str(inherited)
+                return subprocess.Popen(command, env=environment, close_fds=False, **streams)
+            finally:
+                os.close(inherited)
 
     @staticmethod
     def end(master):
@@ -197,7 +214,7 @@ class Case(object):
             master.kill()
             master.wait()
 
-    def judge(self, status, out, err):
+    def judge(self, status, out, err, told):
         expected = self.read(".output")
         if expected is None:
             self.faults.append("%s.output is missing beside %s.input" % (self.label, self.label))
@@ -209,7 +226,7 @@ class Case(object):
                 self.faults.append("the blanks at the ends of lines differ")
         errors = self.read(".errors")
         if errors is not None:
-            reported = [line.rstrip() for line in err.split(b"\n") if line.startswith(ERROR_PREFIXES)]
+            reported = [line.rstrip() for line in told.errors if line.startswith(ERROR_PREFIXES)]
             wanted = texts.lines(errors)
             if len(wanted) != len(reported) or not all(map(bytes.startswith, reported, wanted)):
                 self.faults.extend(difference(wanted, reported, "errors expected", "errors reported"))
@@ -222,7 +239,29 @@ class Case(object):
             if self.options.strict:
                 self.faults.append(self.note)
         if self.faults or self.note:
-            self.stderr = [shown(line) for line in err.split(b"\n") if line][:SHOWN_LINES]
+            # The master's errors have their own share of the lines, so that no server crowds them out.
+            own = set(told.errors)
+            others = [line for line in err.split(b"\n") if line and line not in own]
+            self.stderr = excerpt(others) + excerpt(told.errors)
+            if errors is None:
+                hint = [line.strip() for line in told.errors[1:2] if line.startswith(b" ")]
+                self.cause = u" ".join(shown(line) for line in told.errors[:1] + hint)
+
+
+def trim(descriptor):
+    """Cuts the middle out of a growing log. The courses discard what servers print, so some print without
+    end, and would otherwise die at the sandbox's limit on a file."""
+    if os.fstat(descriptor).st_size > 2 * KEPT_BYTES:
+        os.ftruncate(descriptor, KEPT_BYTES)
+        os.write(descriptor, b"\n... output left out ...\n")
+
+
+def excerpt(lines):
+    """Returns the first and the last lines of a log, as text."""
+    half = SHOWN_LINES // 2
+    if len(lines) > SHOWN_LINES + 1:
+        lines = lines[:half] + [b"... %d lines left out ..." % (len(lines) - SHOWN_LINES)] + lines[-half:]
+    return [shown(line) for line in lines]
 
 
 def difference(expected, printed, one, other):
@@ -375,15 +414,18 @@ def arguments(argv):
                         help="a case without NAME.errors is also wrong if master.py exits with a"
                              " status other than 0, and blanks at the ends of lines count")
     parser.add_argument("--time", type=float, metavar="SECONDS",
-                        help="how long a case may take (default: CHATROOM_TIMEOUT, or 120, or 60 for submissions)")
+                        help="how long a case may take (default: CHATROOM_TIMEOUT, or 120)")
     parser.add_argument("--no-build", action="store_true", help="do not build the lab's own servers first")
     marking = parser.add_argument_group("marking servers that others wrote")
-    marking.add_argument("--submission", action="append", metavar="DIR|ZIP|LIST",
-                         help="a folder with ./build, ./process and ./stopall, a ZIP file of one, or a text file"
-                              " that lists them, one a line; may be given several times")
+    marking.add_argument("--submission", action="append", metavar="DIR|ARCHIVE|LIST",
+                         help="a folder with ./build, ./process and ./stopall, a ZIP or tar file of one, or a text"
+                              " file that lists them, one a line; may be given several times")
     marking.add_argument("--reference", action="store_true", help="also mark the lab's own servers")
     marking.add_argument("--fail-fast", action="store_true",
                          help="skip the other cases of a submission after its first wrong one")
+    marking.add_argument("--connect-after", type=seconds, metavar="SECONDS",
+                         help="the pause between ./process and the connection to it (default: 3 as in the courses,"
+                              " and 2 in the lab chain)")
     marking.add_argument("--points", metavar="FILE",
                          help="lines `CASE POINTS`; CASE may be a pattern (default: DIR/points, or 1 for each case)")
     marking.add_argument("--marks", metavar="FILE", help="also write the points to a CSV file, one row a submission")
@@ -403,9 +445,10 @@ def arguments(argv):
     if not options.submission and (options.reference or options.fail_fast or options.points or options.report
                                    or options.marks):
         parser.error("--reference, --fail-fast, --points, --report and --marks need --submission")
+    if options.connect_after and not options.submission:
+        parser.error("--connect-after needs --submission")
     try:
-        options.timeout = options.time or float(
-            os.environ.get("CHATROOM_TIMEOUT") or (60 if options.submission else 120))
+        options.timeout = options.time or float(os.environ.get("CHATROOM_TIMEOUT") or 120)
     except ValueError:
         parser.error("CHATROOM_TIMEOUT must be a number of seconds")
     try:
@@ -512,8 +555,6 @@ def main(argv):
 
 
 if __name__ == "__main__":
-    if os.getpid() == 1:
-        import master
-        master.as_init()
+    as_init()
     with installed.RewordedExit():
         sys.exit(main(sys.argv[1:]))

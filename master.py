@@ -30,6 +30,8 @@ HERE = os.path.dirname(os.path.realpath(__file__))     # resolves symbolic links
 sys.path.insert(1, os.path.join(HERE, "lab"))
 
 import installed    # noqa: E402
+import journal  # noqa: E402
+import process_tree     # noqa: E402
 import texts    # noqa: E402
 
 BINARY = os.path.join(HERE, "target", "release", "chatroom")
@@ -41,6 +43,9 @@ FIRST_PAUSE = 0.001     # the first pause of a wait without a result, in seconds
 LAST_PAUSE = 0.016      # each further pause is twice as long, up to this
 REPLY_LIMIT = 10.0      # the time limit for a reply with --fail-fast
 CRASH_LIMIT = 1.0       # how long `crash` waits for the others to notice
+CONNECT_AFTER = 3.0     # how long the courses' masters wait between ./process and their connection
+DETACH_LIMIT = 1.0      # how long the master looks for a server that ./process has put in the background
+LINGER_LIMIT = 0.5      # how long the processes of a crashed server may outlive its connection
 END_LIMIT = 2.0         # how long servers have to end before they are killed
 STDERR_LIMIT = 2.0      # how long a write to standard error may take
 STOPALL_LIMIT = 10.0    # how long ./stopall may take before it is killed
@@ -360,9 +365,10 @@ class Lines(object):
 
 class Replies(Lines):
     """Splits what a server sends: into lines, or into payloads that follow their length, as some
-    years' courses had them (`10-ack commit`). No line of a lab begins with a digit."""
+    years' courses had them (`10-ack commit`). No line of a lab begins with a digit. White space between
+    replies is skipped, and so is a newline at the end of a payload."""
 
-    HEAD = re.compile(br"\s*([0-9]{1,9})(-?)")
+    HEAD = re.compile(br"\s*(?:([0-9]{1,9})(-|\Z))?")
 
     def __init__(self):
         Lines.__init__(self)
@@ -370,21 +376,33 @@ class Replies(Lines):
 
     def feed(self, data):
         data, self.frame = self.frame + data, b""
-        while not any(self.pieces):
-            head = self.HEAD.match(data)
-            if head is None or not head.group(2) and head.end() < len(data):
-                break
-            end = head.end() + int(head.group(1))
-            if len(data) < end or not head.group(2):
-                self.frame = data
-                return
-            self.complete.append(data[head.end():end])
-            data = data[end:]
-        Lines.feed(self, data)
+        at = 0
+        while at < len(data):
+            if not any(self.pieces):
+                head = self.HEAD.match(data, at)
+                at = head.end()
+                if head.group(1):
+                    at += int(head.group(1))
+                    if len(data) < at or not head.group(2):
+                        self.frame = data[head.start(1):]
+                        return
+                    payload = data[head.end():at].rstrip(b"\r\n")
+                    if payload:
+                        self.complete.append(payload)
+                    continue
+            end = data.find(b"\n", at) + 1 or len(data)
+            if at < end:
+                Lines.feed(self, data[at:end])
+            at = end
 
     def take_partial(self):
         rest, self.frame = self.frame, b""
         return Lines.take_partial(self) + rest
+
+
+def kind_of(reply):
+    """Returns the first word of a reply."""
+    return re.match(br"\s*(\S*)", reply).group(1)
 
 
 def dial(host, port, until):
@@ -424,6 +442,7 @@ class Connection(object):
         self.lines = Replies()
         self.ended = None
         self.broadcasts = []    # the script's lines of those sent since the last reply: each may still be refused
+        self.probed = False     # the next `alive` answers the master's own question, not the script's
         self.socket = dial(host, port, until)
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -468,6 +487,13 @@ class Connection(object):
             ready(self.socket, until)
             self.fill()
         return self.lines.complete.popleft()
+
+    def is_closed(self):
+        """Whether the connection has ended. Reads nothing."""
+        try:
+            return bool(self.ended) or not retry_on_eintr(self.socket.recv, 1, socket.MSG_PEEK)
+        except socket.error as error:
+            return error.errno not in (errno.EAGAIN, errno.EWOULDBLOCK)
 
 
 class SharedNetwork(object):
@@ -529,6 +555,17 @@ class Server(object):
             held.close()
             setattr(self, kind, None)
 
+    def send_probe(self, until):
+        self.connection("probe", until).send(b"alive\n", until)
+
+    def read_probe(self, until):
+        """Returns the answer to `send_probe`, which is empty if that failed."""
+        return self.probe.line(until) if self.probe else b""
+
+    def kill(self):
+        self.signal(signal.SIGKILL)
+        retry_on_eintr(self.process.wait)
+
     def signal(self, which):
         try:
             os.killpg(self.process.pid, which)
@@ -557,6 +594,75 @@ class Server(object):
         return "signal %d" % -status if status < 0 else "status %d" % status
 
 
+class ForeignServer(Server):
+    """A server that others wrote, of which only as much is expected as under the courses' masters.
+
+    It gets one connection, and it may outlive its ./process.
+    """
+
+    def __init__(self, command, host, process, network, mark):
+        Server.__init__(self, command, host, process, network)
+        self.tree = process_tree.ProcessTree(process.pid, mark)
+        self.starting = True    # it has been neither connected to nor signalled
+        self.gone = False       # no process is left
+        self.closed_at = None   # when the server was seen to have closed its connection
+
+    def send_probe(self, until):
+        held = self.connection("command", until)
+        if not held.probed:
+            held.probed = True
+            held.send(b"alive\n", until)
+
+    def read_probe(self, until):
+        held, others = self.command, []
+        if held is None:
+            return b""
+        try:
+            while True:
+                line = held.line(until)
+                if kind_of(line) == b"alive" or len(others) >= len(held.broadcasts):
+                    held.probed = False
+                    return line
+                others.append(line)     # it refuses a broadcast, which the next request reports
+        finally:
+            held.lines.complete.extendleft(reversed(others))
+
+    def drop(self, kind):
+        self.check_connection()
+        Server.drop(self, kind)
+
+    def check_connection(self):
+        if self.command is not None:
+            self.starting = False
+            self.closed_at = (self.closed_at or now()) if self.command.is_closed() else None
+
+    def kill(self):
+        def killed():
+            self.signal(signal.SIGKILL)     # again each time, for processes that were forked meanwhile
+            return not self.group_exists()
+        poll(killed, now() + END_LIMIT)
+        retry_on_eintr(self.process.wait)
+
+    def signal(self, which):
+        self.starting = False
+        if not self.gone:
+            self.tree.signal(which)
+
+    def ended(self):
+        """Whether all its processes have ended. Also kills the threads and helpers that a crash left."""
+        self.check_connection()
+        may_have_crashed = self.armed or self.process.poll() is not None
+        if may_have_crashed and self.closed_at and now() >= self.closed_at + LINGER_LIMIT:
+            self.kill()
+        return not self.group_exists()
+
+    def group_exists(self):
+        if not self.gone and self.process.poll() is not None:
+            detaching = self.starting and self.process.returncode == 0
+            self.gone = not poll(self.tree.is_alive, now() + (DETACH_LIMIT if detaching else 0))
+        return not self.gone
+
+
 def views(servers, until, listed):
     """Returns what each server believes alive: {id: set of ids}, with None for no answer. `listed` returns
     the ids in an answer."""
@@ -564,15 +670,13 @@ def views(servers, until, listed):
     try:
         for server in servers:
             try:
-                server.connection("probe", until).send(b"alive\n", until)
+                server.send_probe(until)
             except (Disconnected, TimedOut, socket.error):
                 server.drop("probe")
         for server in servers:
             answers[server.pid] = None
-            if server.probe is None:
-                continue
             try:
-                answers[server.pid] = listed(server.probe.line(until))
+                answers[server.pid] = listed(server.read_probe(until))
             except (Disconnected, TimedOut):
                 # A late answer must not be taken for the answer to the next question.
                 server.drop("probe")
@@ -608,11 +712,17 @@ class Master(object):
     least_port = 10000
     identifying_verbs = ("alive", "broadcast")  # a script that uses one is of this lab
     lists_peers = True              # `alive` lists the servers that a server is linked with
+    connect_after = CONNECT_AFTER
 
     def __init__(self, options, signals):
         self.host = os.environ.get("CHATROOM_HOST") or "127.0.0.1"
         self.options = options
         self.foreign = options.servers != HERE      # others wrote the servers
+        self.probes = not (self.foreign and options.no_probes)  # `start` and `crash` may ask `alive`
+        if options.connect_after is not None or not self.foreign:
+            self.connect_after = options.connect_after or 0
+        self.journal = journal.Writer()
+        self.spawned = 0        # how often ./process was run
         self.signals = signals
         self.interactive = os.isatty(0) and os.isatty(1)
         self.errors = standard_error()
@@ -652,7 +762,10 @@ class Master(object):
     def fail(self, message, hint="", status=1):
         self.status = max(self.status, status)
         hint = ": ".join((["line %d" % self.at] if self.at else []) + ([hint] if hint else []))
-        self.print_stderr(message, *(["  " + installed.reworded(hint)] if hint else []))
+        lines = [message] + (["  " + installed.reworded(hint)] if hint else [])
+        for line in lines:
+            self.journal.record(journal.ERROR, line)
+        self.print_stderr(*lines)
 
     def debug(self, message):
         if self.options.debug:
@@ -665,13 +778,18 @@ class Master(object):
         forced = True
         try:
             try:
+                self.journal.record(journal.STARTED)
                 self.execute_all(lines)
                 forced = False
             except TimedOut:
                 self.fail("Timeout!", "the run took more than %g s" % self.options.timeout)
             self.signals.ignore()
+            self.journal.record(journal.STATUS, str(self.status))
         except Signalled as signalled:
             forced, self.status = True, 128 + signalled.number
+        except (Exception, SystemExit) as error:
+            self.journal.record(journal.FAILURE, "master.py failed: %r" % error)
+            raise
         finally:
             try:
                 self.signals.ignore()
@@ -684,6 +802,12 @@ class Master(object):
     def prepare(self):
         """Prepares the run before the first command."""
 
+    def remove_state(self):
+        """Removes the state of an earlier script that was killed. The ./stopall of others may kill every
+        Python, this one too, so it only runs after the script, as in the courses."""
+        if not self.foreign:
+            self.stop_all()
+
     def parse(self, line):
         return parse(line, self.least_port)
 
@@ -693,6 +817,7 @@ class Master(object):
             import relays
             self.relays = relays.Relays(self.host, self.base_port())
         except (OSError, IOError) as error:
+            self.journal.record(journal.FAILURE, "links cannot be cut here: %s" % error)
             self.fail("links cannot be cut here: %s" % error,
                       "this needs Linux, and root or unprivileged user namespaces")
 
@@ -802,6 +927,16 @@ class Master(object):
         if end > self.deadline:
             raise TimedOut()
 
+    def wait_until(self, condition, until):
+        """Waits for `condition()`, and returns False after `until`. A lab whose servers speak unasked
+        handles that meanwhile."""
+        return poll(condition, until)
+
+    def idle(self, seconds, unless=lambda: False):
+        """Makes one of the pauses of the courses' masters."""
+        if not self.wait_until(unless, self.limit(seconds)) and now() >= self.deadline:
+            raise TimedOut()
+
     def limit(self, seconds):
         return min(now() + seconds, self.deadline)
 
@@ -855,11 +990,8 @@ class Master(object):
             raise LabError(("Invalid port: %d" % port).encode("ascii"),
                            "something already listens on %s:%d: stop it or use another"
                            " port%s" % (self.host, port, self.another_host()))
-        self.compare_sizes(command)
         began = now()
-        with self.signals:      # a server that is started must also be recorded
-            server = self.servers[pid] = self.spawn(command)
-        self.n = command.n
+        server = self.launch(command)
         unconfirmed = set()
         until = self.limit(self.options.start_limit)
 
@@ -874,7 +1006,7 @@ class Master(object):
                 server.connection("command", until)
             except socket.error:
                 return False
-            if not self.lists_peers:
+            if not (self.lists_peers and self.probes):
                 return True
             running = [s for s in self.awake() if s.pid in self.connected(pid)]
             if not unconfirmed:
@@ -899,7 +1031,19 @@ class Master(object):
             why = "it does not list every running server"
         else:
             why = "not listed by %s" % names(unconfirmed - set([pid]))
-        self.fail("server %d is not operational after %g s: %s" % (pid, self.options.start_limit, why))
+        self.fail("server %d is not operational after %g s: %s"
+                  % (pid, self.connect_after + self.options.start_limit, why))
+
+    def launch(self, command):
+        """Runs ./process, and returns its server when it is time to connect. Servers that others wrote
+        may choose their role by what they have heard from their peers until then."""
+        self.compare_sizes(command)
+        with self.signals:      # a server that is started must also be recorded
+            server = self.servers[command.pid] = self.spawn(command)
+        self.n = command.n
+        if self.connect_after:
+            self.idle(self.connect_after, unless=server.ended)
+        return server
 
     def taken(self, port):
         """Whether something listens on a port, which would be mistaken for the new server."""
@@ -938,17 +1082,25 @@ class Master(object):
         alone = self.relays.lock if self.relays else SharedNetwork()
         own_session = {"preexec_fn": os.setsid} if PY2 else {"start_new_session": True}
         program = os.path.join(self.options.servers, "process")
+        self.spawned += 1
+        mark = "%s-%d" % (self.mark, self.spawned)
+        environment = dict(self.environment(), **{process_tree.MARK: mark})
         try:
             with open(os.devnull, "r+b") as null, alone, network:
                 # Our sockets close on exec, so the child need not look for descriptors to close.
                 process = Process(
                     self.signals,
-                    [program] + self.arguments(command),
+                    self.command_line(program) + self.arguments(command),
                     stdin=null, stdout=2 if self.options.debug or self.options.server_output else null,
-                    cwd=self.folder(), env=self.environment(), close_fds=False, **own_session)
+                    cwd=self.folder(), env=environment, close_fds=False, **own_session)
+            if self.foreign:
+                return ForeignServer(command, self.host, process, network, mark)
             return Server(command, self.host, process, network)
         except OSError as error:
             raise LabError(b"Master or testcase error!", "%s: %s" % (program, why_not_run(program, error)))
+
+    def command_line(self, program):
+        return texts.command_line(program) if self.foreign else [program]
 
     def folder(self):
         """Returns the folder in which others' programs expect to run. Ours run anywhere, and the
@@ -986,7 +1138,10 @@ class Master(object):
                     self.aborted = True
                     raise LabError(b"Timeout!", "server %d has not answered `%s` within %g s"
                                    % (pid, request.decode("ascii"), REPLY_LIMIT))
-                if line.split(b" ", 1)[0] == kind:
+                if connection.probed and kind_of(line) == b"alive":
+                    connection.probed = False
+                    continue
+                if kind_of(line) == kind:
                     connection.broadcasts = []
                     return line
                 # A line of another kind may refuse an earlier broadcast. If there was none, it is
@@ -1032,8 +1187,7 @@ class Master(object):
                            "cannot connect to server %d on port %d: %s" % (pid, server.address[1], error))
 
     def kill(self, server):
-        server.signal(signal.SIGKILL)
-        retry_on_eintr(server.process.wait)
+        server.kill()
 
     def crash(self, command):
         server = self.server(command.pid, awake=False)
@@ -1041,7 +1195,7 @@ class Master(object):
         with self.signals:
             self.kill(server)
             self.forget(server)
-        unaware = set(s.pid for s in self.awake() if self.lists_peers)
+        unaware = set(s.pid for s in self.awake() if self.lists_peers and self.probes)
         until = self.limit(CRASH_LIMIT)
 
         def noticed():
@@ -1060,6 +1214,8 @@ class Master(object):
         else:
             self.fail("server %d is still listed after %g s by %s"
                       % (command.pid, CRASH_LIMIT, names(unaware)))
+        if self.foreign and self.lists_peers:
+            self.idle(until - now())
 
     # Shutdown
 
@@ -1090,10 +1246,11 @@ class Master(object):
         for server in servers:
             left = server.process.poll() is None
             if server.group_exists():
-                server.signal(signal.SIGKILL)
-                retry_on_eintr(server.process.wait)
-            # One that was told to crash may have closed its links, but not ended yet.
-            if not (forced or left or server.armed) and server.process.poll() not in (0, -signal.SIGTERM):
+                server.kill()
+            # One that was told to crash may have closed its links, but not ended yet. The courses ask
+            # for no orderly shutdown: Java, for one, exits with 143.
+            excused = forced or left or server.armed or self.foreign
+            if not excused and server.process.poll() not in (0, -signal.SIGTERM):
                 self.fail("Master or testcase error!",
                           "server %d ended with %s after SIGTERM" % (server.pid, server.exit_status()))
             self.forget(server)
@@ -1110,8 +1267,8 @@ class Master(object):
             return
         try:
             with open(os.devnull, "r+b") as null:
-                stopall = subprocess.Popen([program], stdin=null, stdout=2, close_fds=False, cwd=self.folder(),
-                                           env=dict(os.environ, **{MARK: self.mark}))
+                stopall = subprocess.Popen(self.command_line(program), stdin=null, stdout=2, close_fds=False,
+                                           cwd=self.folder(), env=dict(os.environ, **{MARK: self.mark}))
         except OSError as error:
             self.fail("%s: %s" % (program, why_not_run(program, error)))
             return
@@ -1217,6 +1374,11 @@ def arguments(argv):
                              " than %g s to reply" % REPLY_LIMIT)
     parser.add_argument("--start-limit", type=seconds, metavar="SECONDS", default="3",
                         help="how long a server may take to become operational (default 3)")
+    parser.add_argument("--connect-after", type=seconds, metavar="SECONDS",
+                        help="the pause between ./process and the connection to it, after which --start-limit"
+                             " begins (default: none, or with --servers 3 as in the courses, and 2 in the lab chain)")
+    parser.add_argument("--no-probes", action="store_true",
+                        help="with --servers: do not ask `alive` to check the grid after `start` and `crash`")
     options = parser.parse_args(argv)
     if options.help:
         parser.epilog = HELP % labs_module().choose(options, b"").commands

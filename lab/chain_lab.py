@@ -7,10 +7,9 @@ replica at a position. Our servers say when their chain is repaired; those of ot
 from __future__ import print_function
 
 import re
-import signal
 
 from master import (BLANKS, DISOBEYED, FAULTS, FAULT_COMMANDS, REPLY_LIMIT, Command, LabError, Master, TimedOut,
-                    names, now, number, poll, retry_on_eintr)
+                    names, now, number, poll)
 
 PAUSE = 2.0         # how long servers that others wrote have after each command, as in the course
 DIE_LIMIT = 2.0     # how long a replica may take to crash
@@ -45,11 +44,13 @@ class Chain(Master):
     identifying_verbs = ("addReplica", "snapshot", "crashAfterReceiving", "crashAfterSending")
     lists_peers = False
     least_port = 1024
+    connect_after = PAUSE
 
     def __init__(self, options, signals):
         Master.__init__(self, options, signals)
         self.next_id = 0
         self.chain = []         # ids, from head to tail
+        self.joined = []        # ids of others' replicas that are awake, from the last to join to the first
         self.armed = {}         # id: the command
         self.replies = {}       # (id, first word): the rest of the last such line
         self.last_verb = None
@@ -93,6 +94,8 @@ class Chain(Master):
                 held.fill()
             while held is not None and held.lines.complete:
                 line = held.lines.complete.popleft().strip(BLANKS)
+                if self.foreign and not line.startswith(b"error"):
+                    line = b" ".join(line.split()[:2])      # the course's master reads no further
                 kind, _, rest = line.partition(b" ")
                 if kind in (b"ack", b"resp", b"snapshot", b"status", b"error"):
                     self.replies[server.pid, kind] = rest.strip(BLANKS)
@@ -144,6 +147,14 @@ class Chain(Master):
         return all(chain and set(chain) == self.connected(pid) and all(chains[it] == chain for it in chain)
                    for pid, chain in chains.items())
 
+    def expected_chain(self):
+        """Returns the chain of servers that cannot be asked for it. A replica joins as the head, also after a
+        pause. In a partition the side of the newest counts, as with ours."""
+        awake = [server.pid for server in reversed(self.awake())]
+        self.joined = [pid for pid in awake if pid not in self.joined] + [pid for pid in self.joined if pid in awake]
+        reachable = self.connected(awake[0]) if awake else ()
+        return [pid for pid in self.joined if pid in reachable]
+
     def before(self, command):
         """Waits until the last command has had its effect, and finds the chain. Only several cuts
         together make a partition, so nothing is expected between them."""
@@ -152,7 +163,7 @@ class Chain(Master):
         self.last_verb = command.verb
         if self.foreign:
             self.wait(lambda: now() >= self.settled_at, PAUSE + 1)
-            self.chain = [server.pid for server in reversed(self.awake())]
+            self.chain = self.expected_chain()
         elif not self.wait(self.is_repaired, REPAIR_LIMIT):
             self.fail("%s have not formed a chain after %g s" % (names(s.pid for s in self.awake()), REPAIR_LIMIT))
 
@@ -173,11 +184,11 @@ class Chain(Master):
 
     def await_crash(self, server, command):
         """Waits until a replica has ended as it was told, and kills it if it does not."""
+        server.armed = True
         if not self.wait(server.ended, DIE_LIMIT):
             self.fail("server %d still runs %g s after `%s` and is killed"
                       % (server.pid, DIE_LIMIT, command.decode("ascii")), status=DISOBEYED)
-            server.signal(signal.SIGKILL)
-            retry_on_eintr(server.process.wait)
+            server.kill()
         self.forget(server)
         self.armed.pop(server.pid, None)
 

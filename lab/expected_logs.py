@@ -23,14 +23,21 @@ class ExpectedLogs(object):
     def matches(cls, text):     # type: (bytes) -> bool
         return text.strip().startswith(b"{")
 
+    def invalid(self):          # type: () -> str | None
+        """Returns what is wrong with the expected output itself."""
+        for line in filter(None, lines(self.text)):
+            try:
+                group(line)
+            except ValueError:
+                return u"the expected output is not valid: %s: expected a line such as %s" % (shown(line), FORM)
+        return None
+
     def faults(self, out):      # type: (bytes) -> list[str]
         """Returns what is wrong with the output, as a list of lines."""
-        groups = []
-        for line in lines(self.text):
-            try:
-                groups += [group(line)] if line else []
-            except ValueError:
-                return [u"the expected output is not valid: %s: expected a line such as %s" % (shown(line), FORM)]
+        invalid = self.invalid()
+        if invalid:
+            return [invalid]
+        groups = [group(line) for line in lines(self.text) if line]
         logs = [line for line in lines(out) if line]
         wanted = sum(count for count, _, _ in groups)
         faults = [] if len(logs) == wanted else [u"%d logs were printed: expected %d" % (len(logs), wanted)]

@@ -1,19 +1,19 @@
 # -*- coding: utf-8 -*-
-"""What students hand in: folders and ZIP files, and lists of them. Python 2.7 and 3, as grading.py."""
+"""What students hand in: folders and archives, and lists of them. Python 2.7 and 3, as grading.py."""
 from __future__ import print_function
 
+import codecs
 import collections
 import errno
 import os
 import shutil
 import stat
 import sys
-import zipfile
 
-from texts import file_name, label, utf8
+from archives import ENDING, is_archive, is_inside, unpack
+from texts import HEAD_BYTES, file_name, is_script, label, utf8
 
 MOST = 1 << 20          # bytes in a list of submissions or of points
-UNPACKED = 2 << 30      # bytes that the files of an archive may have together
 DEPTH = 8               # how many folders and archives may be around the programs
 PROGRAMS = ("build", "process", "stopall")
 
@@ -31,7 +31,7 @@ def lines_of(path):     # type: (str) -> list[str]
 
 
 def find(given):        # type: (list[str]) -> list[str]
-    """Returns the folders and ZIP files that `--submission` names. Each argument is one of them, or a
+    """Returns the folders and archives that `--submission` names. Each argument is one of them, or a
     file that lists them."""
     found = []
     for path in given:
@@ -41,27 +41,28 @@ def find(given):        # type: (list[str]) -> list[str]
         try:
             lines = [line for line in lines_of(path) if line and not line.startswith("#")]
         except (IOError, OSError) as error:
-            sys.exit("grading.py: --submission %s: %s: expected a folder, a ZIP file, or a text file that lists them"
-                     % (label(path), error.strerror))
+            sys.exit("grading.py: --submission %s: %s: expected a folder, a ZIP or tar file, or a text file that"
+                     " lists them" % (label(path), error.strerror))
         if not lines:
-            sys.exit("grading.py: --submission %s: it lists no submission: expected a folder or a ZIP file in each"
+            sys.exit("grading.py: --submission %s: it lists no submission: expected a folder or an archive in each"
                      " line" % label(path))
         for line in lines:
             listed = os.path.join(os.path.dirname(path), os.path.expanduser(line))
             if not is_submission(listed):
-                sys.exit("grading.py: %s lists %s, which is not a folder or a ZIP file" % (label(path), label(line)))
+                sys.exit("grading.py: %s lists %s, which is not a folder or a ZIP file or a tar file"
+                         % (label(path), label(line)))
             found.append(listed)
     return list(collections.OrderedDict.fromkeys(map(os.path.realpath, found)))
 
 
 def is_submission(path):    # type: (str) -> bool
-    return os.path.isdir(path) or os.path.isfile(path) and zipfile.is_zipfile(path)
+    return os.path.isdir(path) or is_archive(path)
 
 
 def names(paths):       # type: (list[str]) -> list[str]
     """Returns the parts in which the paths differ: `alice` and `bob` for class/alice/lab1 and
     class/bob/lab1."""
-    bare = [path[:-len(".zip")] if path.lower().endswith(".zip") else path for path in paths]
+    bare = [ENDING.sub("", path) for path in paths]
     if len(set(bare)) == len(paths):
         paths = bare
     if len(paths) == 1:
@@ -79,22 +80,49 @@ def copy(path, folder):     # type: (str, str) -> str
     programs. Raises ValueError if the archive is broken, or IOError or OSError."""
     if os.path.isdir(path):
         shutil.copytree(path, folder, symlinks=True, ignore=special)
+        detach(folder, path)
     else:
         unpack(path, folder)
     for _ in range(DEPTH):
-        if os.path.lexists(os.path.join(folder, "process")):
+        inner = None if has_programs(folder) else unwrap(folder)
+        if inner is None:
             break
-        inside = [name for name in os.listdir(folder) if not name.startswith(".") and name != "__MACOSX"]
-        only = os.path.join(folder, inside[0]) if len(inside) == 1 else ""
-        if os.path.isfile(only) and zipfile.is_zipfile(only):
-            unpack(only, only + ".unpacked")
-            only += ".unpacked"
-        if not os.path.isdir(only) or os.path.islink(only):
-            break
-        folder = only
-    for program in PROGRAMS:
-        restore(os.path.join(folder, program))
+        folder = inner
+    restore_programs(folder)
     return folder
+
+
+def has_programs(folder):   # type: (str) -> bool
+    """Whether a folder has ./process, or a ./build that may make it."""
+    return any(os.path.isfile(os.path.join(folder, name)) for name in ("build", "process"))
+
+
+def unwrap(folder):     # type: (str) -> str | None
+    """Returns the one folder in this one that may have the programs, unpacked if it is an archive."""
+    inside = [os.path.join(folder, name) for name in os.listdir(folder)
+              if not name.startswith(".") and name != "__MACOSX"]
+    inside = [path for path in inside if not os.path.islink(path)]
+    if len(inside) > 1:     # a report may lie beside it
+        inside = [path for path in inside if has_programs(path)] or [path for path in inside if ENDING.search(path)]
+    if len(inside) != 1 or not is_submission(inside[0]):
+        return None
+    if os.path.isdir(inside[0]):
+        return inside[0]
+    unpack(inside[0], inside[0] + ".unpacked")
+    return inside[0] + ".unpacked"
+
+
+def detach(folder, original):   # type: (str, str) -> None
+    """Makes a copy writable, and turns its links into the original into links into the copy."""
+    for parent, folders, files in os.walk(folder):
+        os.chmod(parent, os.stat(parent).st_mode | 0o700)
+        for path in [os.path.join(parent, name) for name in folders + files]:
+            if not os.path.islink(path):
+                os.chmod(path, os.stat(path).st_mode | 0o600)
+            elif os.path.isabs(os.readlink(path)) and is_inside(path, original):
+                target = os.path.relpath(os.path.realpath(path), os.path.realpath(original))
+                os.remove(path)
+                os.symlink(os.path.join(folder, target), path)
 
 
 def special(folder, found):     # type: (str, list[str]) -> list[str]
@@ -103,23 +131,13 @@ def special(folder, found):     # type: (str, list[str]) -> list[str]
     return [name for name, mode in modes if not (stat.S_ISREG(mode) or stat.S_ISDIR(mode) or stat.S_ISLNK(mode))]
 
 
-def unpack(path, folder):   # type: (str, str) -> None
-    os.mkdir(folder)
-    try:
-        with zipfile.ZipFile(path) as archive:
-            if sum(member.file_size for member in archive.infolist()) > UNPACKED:
-                raise ValueError("its files are larger than %d GiB" % (UNPACKED >> 30))
-            for member in archive.infolist():
-                if "/" not in member.filename:      # some programs for Windows write its separator
-                    member.filename = member.filename.replace("\\", "/")
-                made = archive.extract(member, folder)
-                mode = member.external_attr >> 16 & 0o777
-                if mode and os.path.isfile(made):
-                    os.chmod(made, mode | 0o600)
-    except (IOError, OSError, ValueError):
-        raise
-    except Exception as error:      # the formats inside have errors of their own, such as zlib.error
-        raise ValueError(str(error))
+def restore_programs(folder):   # type: (str) -> None
+    """Restores the programs, except links out of the folder: no sandbox protects their targets here."""
+    for program in [os.path.join(folder, name) for name in PROGRAMS]:
+        real = os.path.realpath(program)
+        # realpath gives up silently on a loop or on a path that is too long, and leaves links in its result.
+        if real == os.path.realpath(real) and is_inside(real, folder):
+            restore(real)
 
 
 def restore(program):       # type: (str) -> None
@@ -129,7 +147,10 @@ def restore(program):       # type: (str) -> None
         return
     os.chmod(program, os.stat(program).st_mode | 0o755)
     with open(program, "rb") as source:
-        script = source.read() if source.read(2) == b"#!" else b""
-    if script.split(b"\n", 1)[0].endswith(b"\r"):
-        with open(program, "wb") as out:
-            out.write(b"#!" + script.replace(b"\r\n", b"\n"))
+        head = source.read(HEAD_BYTES)
+        from_windows = head.startswith(codecs.BOM_UTF8) or head.split(b"\n", 1)[0].endswith(b"\r")
+        if not (is_script(head) and from_windows):
+            return
+        script = utf8(head + source.read())
+    with open(program, "wb") as out:
+        out.write(script.replace(b"\r\n", b"\n"))

@@ -8,7 +8,6 @@ from __future__ import print_function
 import os
 import re
 import select
-import signal
 import socket
 import stat
 
@@ -21,7 +20,7 @@ from paxos_lab import Paxos
 
 DIE_LIMIT = 2.0     # how long a server may take to end after a command told it to
 SETTLE = 2.0        # how long servers that others wrote have after a command, as in the courses,
-START_SETTLE = 3.0  # and after a start
+START_SETTLE = 2.1  # and after the master has connected
 AHEAD = 1.0             # for how long a script is read from a pipe in advance,
 AHEAD_PIECES = 1000     # in at most so many pieces (of 64 KiB on Linux),
 PEEK = 0.1              # and how long the pipe may be quiet once a command has shown the lab
@@ -107,30 +106,31 @@ class Commit(Master):
         return environment
 
     def prepare(self):
-        """Removes the state of an earlier script that was killed."""
-        self.stop_all()
+        self.remove_state()
 
     # Messages from servers
 
     def handle_line(self, server, line):
         """Handles a line that does not answer a question of the master."""
         fields = line.split()
-        if not fields:
-            return      # the newline after a payload with its length
+        if self.foreign:
+            fields = fields[:2]     # the courses' masters read no further,
+            if len(fields) < 2:     # and skip shorter lines
+                return
         if len(fields) == 2 and fields[0] == b"coordinator" and number(fields[1], 0, 10 ** 9) is not None:
             self.coordinator = int(fields[1])
             self.steps.clear()
-            self.debug(("server %d: %s" % (server.pid, line.decode("ascii"))).encode("ascii"))
+            self.debug(b"server %d: %s" % (server.pid, line))
         elif len(fields) == 2 and fields[0] == b"resp":
             self.urls += 1
             self.show(fields[1])
-        elif line in (b"ack commit", b"ack abort"):
+        elif line in (b"ack commit", b"ack abort") or self.foreign and fields[0] == b"ack":
             # A transaction that commits has all steps, those of participants and those of the
             # coordinator. One that aborts may have none.
-            self.due.update(pid for pid, step in self.steps.items() if line == b"ack commit"
+            self.due.update(pid for pid, step in self.steps.items() if fields[1] == b"commit"
                             and (step in self.words) != (pid == self.coordinator))
             self.steps.clear()
-            self.debug(("server %d: %s" % (server.pid, line.decode("ascii"))).encode("ascii"))
+            self.debug(b"server %d: %s" % (server.pid, line))
         else:
             self.fail(b"Invalid Response: " + line)
         self.awaits_ack = False
@@ -160,10 +160,15 @@ class Commit(Master):
     def wait_for(self, condition):
         """Handles what servers send until `condition()` is true. Raises TimedOut at the end of the
         run."""
+        if not self.wait_until(condition, self.deadline):
+            raise TimedOut()
+
+    def wait_until(self, condition, until):
         while not condition():
-            if now() >= self.deadline:
-                raise TimedOut()
-            self.receive(min(now() + 0.02, self.deadline))
+            if now() >= until:
+                return False
+            self.receive(min(now() + 0.02, until))
+        return True
 
     def await_acks(self):
         """Handles what has arrived, and waits until no acknowledgement is outstanding."""
@@ -252,9 +257,12 @@ class Commit(Master):
 
         def exchange(connection):
             connection.send(command.text + b"\n", self.deadline)
-            while self.urls == before:
-                self.handle_line(server, connection.line(self.deadline))
+            # The courses' masters take the answer from any server.
+            self.wait_for(lambda: self.urls != before or connection.ended)
+            if self.urls == before:
+                raise connection.ended
         self.over_command(server, exchange)
+        self.settle(SETTLE)
 
     def arm(self, command):
         self.await_acks()
@@ -271,10 +279,10 @@ class Commit(Master):
     def kill(self, server):
         """Tells the server to end by itself, and kills it if it does not."""
         self.send(server, b"crash")
+        server.armed = True
         if not poll(server.ended, self.limit(DIE_LIMIT)):
             self.fail("server %d does not end within %g s after `crash`" % (server.pid, DIE_LIMIT), status=DISOBEYED)
-            server.signal(signal.SIGKILL)
-            retry_on_eintr(server.process.wait)
+            server.kill()
 
     def crash(self, command):
         self.await_acks()

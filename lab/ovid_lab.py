@@ -48,8 +48,7 @@ class Ovid(Master):
         self.boxes = {}         # port: address
 
     def prepare(self):
-        """Removes the state of an earlier script that was killed."""
-        self.stop_all()
+        self.remove_state()
 
     def base_port(self):
         return 0

@@ -7,16 +7,17 @@ every wait reads from all servers.
 from __future__ import print_function
 
 import re
-import signal
 import socket
 
 from master import (CRASH_LIMIT, DISOBEYED, FAULTS, FAULT_COMMANDS, Command, Disconnected, LabError, Master, TimedOut,
-                    now, number, pause, poll, retry_on_eintr, still_runs)
+                    now, number, pause, poll, still_runs)
 
 ACK_LIMIT = 2.0         # how long `waitForAck` waits before it sends the message again
 AGREE_LIMIT = 1.0       # servers must agree this long after the last decision,
 LEARN_LIMIT = 3.0       # and this long after one of them started
 LEAVE_LIMIT = 3.0       # how long a server may take to crash at the step that it was told
+RESTART_PAUSE = 2.0     # how long the course's master waits before it starts a server again
+ARM_PAUSE = 0.1         # how long a server that others wrote has to read at which step it is to crash
 
 COMMANDS = """\
   ID start N PORT     start server ID of a grid of N with master port PORT (1024-65535)
@@ -53,13 +54,13 @@ class Paxos(Master):
         self.open = set()       # messages that `get` gives some time to be decided
         self.awaited = {}       # message: the server that it is sent to again, or -1
         self.acknowledged = set()
-        self.settled_at = 0     # when servers that others wrote have had time to start
+        self.started = set()    # servers that have run
+        self.last_verb = None
         self.logs = {}          # server: the last log that it reported
         self.agreed_at = 0      # when all servers must agree
 
     def prepare(self):
-        """Removes the state of an earlier script that was killed."""
-        self.stop_all()
+        self.remove_state()
 
     def parse(self, line):
         fields = line.split()
@@ -103,7 +104,8 @@ class Paxos(Master):
                 server.drop("command")
 
     def handle_line(self, server, line):
-        ack = re.match(br"ack ([0-9]+) [0-9]+\s*\Z", line)
+        # The course's master does not read the slot.
+        ack = re.match(br"ack\s+([0-9]+)(\s|\Z)" if self.foreign else br"ack ([0-9]+) [0-9]+\s*\Z", line)
         if ack:
             message = ack.group(1)
             if message not in self.acknowledged:
@@ -111,7 +113,7 @@ class Paxos(Master):
             self.acknowledged.add(message)
             self.open.discard(message)
             self.awaited.pop(message, None)
-        elif re.match(br"chatLog( |\Z)", line):
+        elif re.match(br"chatLog(\s|\Z)", line):
             self.logs[server.pid] = line
         elif line.strip():
             self.fail(b"Invalid Response: " + line)
@@ -123,12 +125,21 @@ class Paxos(Master):
             return condition()
         return poll(check, min(until, self.deadline))
 
+    wait_until = wait
+
     def before(self, command):
-        """Waits for what `waitForAck` has named. Others' servers also get the time to start that they
-        have in the course."""
-        self.wait(lambda: now() >= self.settled_at, self.deadline)
+        """Waits for what `waitForAck` has named. Others' servers also get the pauses that they have in the
+        course."""
         if command.verb not in ("start", "wait_for_ack"):
+            until = now() + ACK_LIMIT if self.foreign and self.awaited else 0
             self.await_acks()
+            if until:
+                self.idle(until - now())
+        if self.foreign and command.verb == "start" and command.pid in self.started:
+            self.idle(RESTART_PAUSE)
+        if self.foreign and command.verb == "chat_log" and self.last_verb != "chat_log":
+            self.idle(AGREE_LIMIT)
+        self.last_verb = command.verb
 
     def await_acks(self):
         try:
@@ -170,18 +181,14 @@ class Paxos(Master):
         self.start_server(command)
         if self.sent:       # otherwise there is nothing to learn
             self.agreed_at = max(self.agreed_at, now() + LEARN_LIMIT)
-        if self.foreign:
-            self.settled_at = now() + LEARN_LIMIT
+        self.started.add(command.pid)
 
     def start_server(self, command):
         """Starts a server and connects to it."""
         if self.taken(command.port):
             raise LabError(("Invalid port: %d" % command.port).encode("ascii"),
                            "something already listens on %s:%d" % (self.host, command.port))
-        self.compare_sizes(command)
-        with self.signals:      # a server that is started must also be recorded
-            server = self.servers[command.pid] = self.spawn(command)
-        self.n = command.n
+        server = self.launch(command)
         until = self.limit(self.options.start_limit)
 
         def connected():
@@ -198,8 +205,9 @@ class Paxos(Master):
                 return False
 
         if not self.wait(connected, until):
+            self.aborted = self.options.fail_fast
             self.fail("server %d does not accept connections on port %d after %g s"
-                      % (command.pid, command.port, self.options.start_limit))
+                      % (command.pid, command.port, self.connect_after + self.options.start_limit))
 
     def msg(self, command):
         self.send(command.pid, command.text)
@@ -239,16 +247,24 @@ class Paxos(Master):
     def crash(self, command):
         server = self.server(command.pid)
         self.send(command.pid, b"crash")
-        if not self.wait(server.ended, self.limit(CRASH_LIMIT)):
+        server.armed = True
+        seconds = LEAVE_LIMIT if self.foreign else CRASH_LIMIT
+        if not self.wait(server.ended, self.limit(seconds)):
             self.fail("server %d still runs %g s after `crash` and is killed"
-                      % (command.pid, CRASH_LIMIT), status=DISOBEYED)
-            server.signal(signal.SIGKILL)
-            retry_on_eintr(server.process.wait)
+                      % (command.pid, seconds), status=DISOBEYED)
+            server.kill()
         self.forget(server)
 
     def arm(self, command):
         # The step must belong to the next message, not to an earlier one that this server handles
         # late.
+        if self.foreign:
+            # It is not asked for its log: no script of the course asks for an empty one.
+            self.idle(self.agreed_at - now())
+            self.send(command.pid, command.text)
+            self.servers[command.pid].armed = True
+            self.idle(ARM_PAUSE)
+            return
         while now() < min(self.agreed_at, self.deadline):
             words = self.ask_log(command.pid)[len(b"chatLog "):].split(b",")
             if len([word for word in words if word]) >= len(self.acknowledged):

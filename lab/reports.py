@@ -47,9 +47,14 @@ def row(result):
 
 
 def reason(result):
-    """Returns what is wrong in one line: the first fault, or the first lines of a difference."""
-    if result.unmarked:
-        return result.unmarked
+    """Returns what is wrong in one line, with the first error of master.py."""
+    if result.verdict == "not run":
+        return result.unmarked or "skipped after a wrong case"
+    return "; ".join(filter(None, [first_fault(result), result.cause]))
+
+
+def first_fault(result):
+    """Returns the first fault, or the first lines of a difference."""
     if not result.faults or not result.faults[0].startswith("--- "):
         return result.faults[0] if result.faults else ""
     lines = result.faults[2:]
@@ -109,7 +114,7 @@ def junit(results):
         case = xml.SubElement(by_name[name], "testcase", classname=name, name=fit(result.name),
                               time="%.3f" % result.seconds)
         if result.verdict == "not run":
-            xml.SubElement(case, "skipped")
+            xml.SubElement(case, "skipped", message=fit(reason(result)))
         elif result.verdict != "correct":
             failure = xml.SubElement(case, "failure", type=result.verdict, message=fit(reason(result)))
             failure.text = fit("\n".join(result.faults))

@@ -18,10 +18,12 @@ import threading
 import handed_in
 import reports
 import sandbox
+from expected_logs import ExpectedLogs
 from grading import (HERE, SPAWNING, Addresses, Case, all_cases, make_folder, now, print_text, run_all, run_folder,
                      say_where, show_faults, shown)
 from handed_in import lines_of, names
-from texts import file_name, label, raw
+from master import STOPALL_LIMIT
+from texts import command_line, file_name, label, raw
 
 BUILD_SECONDS = 600
 BUILD_MEMORY = 4096     # MiB
@@ -39,6 +41,10 @@ def why(error):
     return error.args[0] if isinstance(error, NotRun) else label(str(error))
 
 
+def last_line(output):
+    return shown(output.strip().rpartition(b"\n")[2])
+
+
 class Submission(object):
     """A folder or an archive that was handed in."""
 
@@ -46,6 +52,7 @@ class Submission(object):
         self.name, self.path, self.options = label(name), path, options
         self.kept = kept
         self.work = path        # where it is built and run
+        self.scratch = None     # a hidden folder that is removed after marking
         self.hidden = []
         self.broken = None      # why it cannot be run
         self.unmarked = None    # why we could not run it
@@ -55,48 +62,67 @@ class Submission(object):
 
     def prepare(self, scratch):
         """Copies and builds the submission."""
+        self.scratch = scratch
         if self.path == HERE:
             return      # grading.py has already built it
         try:
-            self.work = handed_in.copy(self.path, os.path.join(scratch, os.path.basename(self.kept)))
-            if not os.path.exists(os.path.join(self.work, "process")):
+            self.copy()
+            if not self.broken and self.has("build"):
+                self.build()
+            if not self.broken and not self.has("process"):
                 inside = [label(name) for name in sorted(os.listdir(self.work))[:SHOWN_FILES]]
                 self.broken = ["./process is missing", u"there is: " + u", ".join(inside or ["nothing"])]
-            elif os.path.exists(os.path.join(self.work, "build")):
-                self.build()
-        except ValueError as error:
-            self.broken = [u"it cannot be unpacked: %s" % error]
+            if not self.broken and self.has("stopall"):
+                self.execute("stopall", STOPALL_LIMIT)      # state that was handed in would be in every case
         except shutil.Error as error:
             self.unmarked = u"it cannot be copied: %s" % label(str(error.args[0][0][2]))
-        except (NotRun, OSError, IOError) as error:
+        except Exception as error:
             self.unmarked = why(error)
 
+    def has(self, program):
+        return os.path.isfile(os.path.join(self.work, program))
+
+    def copy(self):
+        try:
+            self.work = handed_in.copy(self.path, os.path.join(self.scratch, os.path.basename(self.kept)))
+        except ValueError as error:
+            self.broken = [u"it cannot be unpacked: %s" % why(error)]
+
     def build(self):
-        path = os.path.join(self.kept, "build.txt")
-        command = self.sandboxed(["./build"], "--network", "--write", self.work,
-                             memory=BUILD_MEMORY, processes=BUILD_PROCESSES)
-        with open(path, "w+b") as out:
+        status, said = self.execute("build", BUILD_SECONDS, "--network")
+        if status == 0:
+            handed_in.restore_programs(self.work)   # it may have made them
+            return
+        self.check_sandbox()
+        verdict = "did not end within %d s" % BUILD_SECONDS if status is None else "failed with status %d" % status
+        self.broken = ["./build " + verdict] + [shown(line) for line in said.split(b"\n") if line][-BUILD_LINES:]
+
+    def execute(self, program, seconds, *more):
+        """Runs a program that may change the copy. Returns its status, or None after so many seconds, and its
+        output."""
+        interpreter = command_line(os.path.join(self.work, program))[:-1]
+        command = self.sandboxed(interpreter + ["./" + program], "--write", self.work, *more,
+                                 memory=BUILD_MEMORY, processes=BUILD_PROCESSES)
+        until = now() + seconds
+        with open(os.path.join(self.kept, program + ".txt"), "w+b") as out, open(os.devnull) as null:
             with SPAWNING:
-                build = subprocess.Popen(command, cwd=self.work, stdin=open(os.devnull), stdout=out, stderr=out)
-            timer = threading.Timer(BUILD_SECONDS, build.kill)
+                running = subprocess.Popen(command, cwd=self.work, stdin=null, stdout=out, stderr=out, close_fds=True)
+            timer = threading.Timer(seconds, running.kill)
             timer.start()
-            status = build.wait()
+            status = running.wait()
             timer.cancel()
-            if status == sandbox.UNUSABLE:
-                self.check_sandbox()
-            if status:
-                out.seek(0)
-                lines = [shown(line) for line in out.read().split(b"\n") if line][-BUILD_LINES:]
-                why = "within %d s" % BUILD_SECONDS if status < 0 else "with status %d" % status
-                self.broken = [("./build did not end " if status < 0 else "./build failed ") + why] + lines
+            if status < 0 and now() < until:
+                raise NotRun(u"the sandbox of ./%s was killed by signal %d" % (program, -status))
+            out.seek(0)
+            return None if status < 0 else status, out.read()
 
     def check_sandbox(self):
         """Raises NotRun if the sandbox fails: a build may have ended with the same status."""
-        probe = subprocess.Popen(self.sandboxed(["true"], "--write", self.work), stdout=subprocess.PIPE,
-                                 stderr=subprocess.STDOUT)
+        command = self.sandboxed(["true"], "--write", self.work, memory=BUILD_MEMORY, processes=BUILD_PROCESSES)
+        probe = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         said = probe.communicate()[0]
-        if probe.returncode == sandbox.UNUSABLE:
-            raise NotRun(shown(said.strip()))
+        if probe.returncode:
+            raise NotRun(last_line(said) or u"the sandbox ended with status %d" % probe.returncode)
 
     def sandboxed(self, command, *more, **limits):
         """Returns a command line that runs `command` in a sandbox."""
@@ -122,20 +148,24 @@ class SubmissionCase(Case):
         self.skipped = False
         self.unmarked = None    # why it could not be run
         self.seconds = 0.0
+        self.copied = None      # the copy of its configuration
 
     def command(self):
         command = Case.command(self) + ["--servers", self.submission.work, "--fail-fast", "--server-output"]
-        return self.submission.sandboxed(command, "--copy", self.submission.work)
+        if not self.options.strict:     # only then does it count what probes find
+            command.append("--no-probes")
+        if self.options.connect_after:
+            command.extend(["--connect-after", str(self.options.connect_after)])
+        more = ["--copy", os.path.dirname(self.copied)] if self.configuration() else []
+        return self.submission.sandboxed(command, "--copy", self.submission.work, *more)
 
     def configuration(self):
-        """Returns a copy of the configuration in the submission's folder, since the cases are hidden."""
+        """Returns a copy of the configuration in a folder of its own, since the cases are hidden."""
         original = Case.configuration(self)
-        if original is None:
-            return None
-        path = os.path.join(self.submission.work, os.path.basename(original))
-        if not os.path.exists(path):
-            shutil.copy(original, path)
-        return path
+        if original and not self.copied:
+            self.copied = os.path.join(tempfile.mkdtemp(dir=self.submission.scratch), os.path.basename(original))
+            shutil.copyfile(original, self.copied)
+        return self.copied
 
     def environment(self, host):
         # Each sandbox has a private loopback network. Without sandboxes, cases run one after
@@ -164,12 +194,37 @@ class SubmissionCase(Case):
         if self.faults:
             self.submission.failed = True
 
-    def judge(self, status, out, err):
-        if status == sandbox.UNUSABLE:      # never of master.py
-            raise NotRun(shown(err.strip()))
-        Case.judge(self, status, out, err)
+    def judge(self, status, out, err, told):
+        failure = self.fault_of_case() or fault_of_master(status, err, told)
+        if failure:
+            raise NotRun(failure)
         if status == sandbox.EXCEEDED:
-            self.faults.extend(line for line in self.stderr if line.startswith("sandbox.py: "))
+            said = re.findall(b"sandbox.py: killed: .*", err)
+            self.faults.append(shown(said[-1]) if said else u"the case used too much memory or too many processes")
+        elif status > 128 and told.status is not None:
+            status = told.status    # ./stopall has killed the master, whose work was done
+        Case.judge(self, status, out, err, told)
+        invalid = [line for line in told.errors if line.startswith(b"Invalid command: ")]
+        if invalid and self.faults and self.read(".errors") is None:
+            raise NotRun(u"%s.input: %s" % (self.label, shown(invalid[0])))
+
+    def fault_of_case(self):
+        """Returns why no server can pass this case, or None."""
+        expected = self.read(".output")
+        if expected is None:
+            return u"%s.output is missing beside %s.input" % (self.label, self.label)
+        return ExpectedLogs(expected).invalid() if ExpectedLogs.matches(expected) else None
+
+
+def fault_of_master(status, err, told):
+    """Returns why master.py did not give the servers their chance, or None. A mark needs its word that it did."""
+    if not told.started:
+        return last_line(err) or u"master.py did not start: status %d" % status
+    if status == sandbox.EXCEEDED:
+        return None
+    if told.failures:
+        return shown(told.failures[0])
+    return u"master.py was stopped during the script: status %d" % status if told.status is None else None
 
 
 class Result(object):
@@ -188,6 +243,7 @@ class Result(object):
         wrong = [run for run in taken if run.faults]
         self.faults = wrong[0].faults if wrong else []
         self.stderr = wrong[0].stderr if wrong else []
+        self.cause = wrong[0].cause if wrong else None
 
     def line(self):
         more = ": " + self.unmarked if self.unmarked else ""
@@ -228,6 +284,8 @@ def kept_folders(kept, parts):
     """Returns a folder for the output of each submission."""
     found = []
     for part in parts:
+        if part in ("", ".", ".."):     # as from `...zip`
+            part = "_" + part
         # A file name has at most 255 bytes, and gets endings.
         path = whole = os.path.join(kept, file_name(raw(part.replace(os.sep, "_"))[:200]))
         number = 1

@@ -10,6 +10,7 @@ import unicodedata
 MARKS = ((codecs.BOM_UTF8, "utf-8"), (codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 
 MAX_FILE = 256 << 20    # the largest script or expected output, in bytes
+HEAD_BYTES = 256        # how much of a program shows whether it is a script
 
 SHOWN_CHARS = 160   # how many characters of a line are shown,
 BEFORE_CHARS = 40   # of which this many stand before the place where two long lines differ
@@ -59,6 +60,20 @@ def utf8(data):     # type: (bytes) -> bytes
 def lines(data):    # type: (bytes) -> list[bytes]
     """Returns the lines of a text without the blanks at their ends, which editors add and remove."""
     return [line.rstrip() for line in data.strip().split(b"\n")] if data.strip() else []
+
+
+def is_script(head):    # type: (bytes) -> bool
+    """Whether the first bytes of a program are text. Shells decide by the first line too."""
+    return b"\0" not in head.split(b"\n", 1)[0]
+
+
+def command_line(program):      # type: (str) -> list[str]
+    """Returns how a shell would run a program: a text without `#!`, even an empty one, is a script for sh."""
+    if not os.path.isfile(program) or not os.access(program, os.R_OK | os.X_OK):
+        return [program]
+    with open(program, "rb") as source:
+        head = source.read(HEAD_BYTES)
+    return ["/bin/sh", program] if is_script(head) and not head.startswith(b"#!") else [program]
 
 
 def odd_character(line):    # type: (bytes) -> tuple[str, bytes]

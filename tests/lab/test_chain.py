@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 from bench import Bench
+from test_submissions import needs_sandbox
 
 # The pauses that others' servers get are those of the course, seconds long.
 HURRIED = """
@@ -12,7 +13,7 @@ sys.path.insert(0, %r)
 import master
 master.labs_module()
 import chain_lab
-chain_lab.PAUSE = 0.05
+chain_lab.PAUSE = chain_lab.Chain.connect_after = 0.05
 chain_lab.DIE_LIMIT = 1.0
 sys.exit(master.main(sys.argv[1:]))
 """
@@ -55,6 +56,15 @@ class Foreign(Bench):
         script = (b"addReplica 1024\naddReplica 10001\naddReplica 10002\nadd a A\nget a\ncrash 0\nadd b B\n"
                   b"crash 1\nget a\nsnapshot\n")
         self.assertEqual(self.play(script), (0, b"0\n1\n1,b\n", b""))
+
+    def test_a_replica_that_was_paused_returns_as_the_head(self):
+        script = b"addReplica 10000\naddReplica 10001\n0 pause\n0 resume\nget a\n"
+        self.assertEqual(self.play(script), (0, b"1\n", b""))
+
+    @needs_sandbox
+    def test_commands_go_to_the_side_of_the_newest_replica(self):
+        script = b"addReplica 10000\naddReplica 10001\n0 cut 1\nget a\n0 heal 1\nget a\n"
+        self.assertEqual(self.play(script), (0, b"1\n0\n", b""))
 
     def test_a_crash_that_did_not_happen_is_an_error(self):
         status, out, err = self.play(b"addReplica 10000\naddReplica 10001\ncrashAfterSending 1\nadd a A\nget a\n")

@@ -11,7 +11,7 @@ import sys
 sys.path.insert(0, %r)
 import master
 labs = master.labs_module()
-labs.SETTLE = labs.START_SETTLE = 0.1
+labs.SETTLE = labs.START_SETTLE = labs.Commit.connect_after = 0.1
 labs.DIE_LIMIT = 0.3
 sys.exit(master.main(sys.argv[1:]))
 """

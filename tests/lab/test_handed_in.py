@@ -1,11 +1,15 @@
 # -*- coding: utf-8 -*-
-"""Tests how submissions are found and unpacked: folders, ZIP files, lists of them."""
+"""Tests how submissions are found and unpacked: folders, archives, lists of them."""
+import io
 import os
+import stat
 import subprocess
+import tarfile
 import zipfile
 
 from bench import Bench, ROOT
 
+import archives
 import handed_in
 import submissions
 
@@ -21,6 +25,20 @@ class Archives(Bench):
                 member.filename = inside    # the constructor would change separators
                 member.external_attr = mode << 16
                 archive.writestr(member, content)
+        return self.path(name)
+
+    def tar(self, name, members, mode="w"):
+        """Makes a tar file of (name, type, content or target) in the test's folder."""
+        with tarfile.open(self.path(name), mode) as archive:
+            for inside, kind, content in members:
+                member = tarfile.TarInfo(inside)
+                member.type = kind
+                if member.isfile():
+                    member.size = len(content)
+                    archive.addfile(member, io.BytesIO(content))
+                else:
+                    member.linkname = content
+                    archive.addfile(member)
         return self.path(name)
 
     def run_copy(self, name):
@@ -52,6 +70,71 @@ class Archives(Bench):
             archive.seek(200)
             archive.write(b"damaged")
         self.assertRaises(ValueError, handed_in.copy, path, self.path("copy"))
+
+    def test_each_kind_of_tar_file_can_be_run(self):
+        with open(self.archive("lib.jar", [("A.class", b"x", 0)]), "rb") as source:
+            jar = source.read()
+        members = [(".", tarfile.DIRTYPE, ""), ("./report.pdf", tarfile.REGTYPE, b""),
+                   ("./ann/process", tarfile.SYMTYPE, "run"), ("./ann/first", tarfile.REGTYPE, SCRIPT),
+                   ("./ann/run", tarfile.LNKTYPE, "./ann/first"), ("./ann/pipe", tarfile.FIFOTYPE, ""),
+                   ("./ann/lib.jar", tarfile.REGTYPE, jar)]
+        for name, mode in (("ann.tar", "w"), ("ann.tar.gz", "w:gz"), ("ann.TGZ", "w:gz"), ("ann", "w")):
+            self.assertEqual(handed_in.names(handed_in.find([self.tar(name, members, mode)])), ["ann"])
+            self.assertEqual(self.run_copy(name)[1], b"7\n", name)
+        os.mkdir(self.path("upload"))
+        self.tar("upload/ann.tar", members)
+        self.assertEqual(self.run_copy("upload")[1], b"7\n")
+
+    def test_a_tar_file_writes_only_to_its_folder(self):
+        self.tar("up.tar", [(name, tarfile.REGTYPE, SCRIPT) for name in ("../out", self.path("out"), "process")])
+        self.assertEqual(self.run_copy("up.tar")[1], b"7\n")
+        for number, members in enumerate((
+                [("link", tarfile.SYMTYPE, self.folder), ("link/out", tarfile.REGTYPE, b"x")],
+                [("link", tarfile.SYMTYPE, self.folder), ("link/out", tarfile.SYMTYPE, "x")],
+                [("process", tarfile.LNKTYPE, self.path("master.py"))])):
+            self.assertRaises(ValueError, handed_in.copy, self.tar("one.tar", members), self.path(str(number)))
+        self.assertFalse(os.path.lexists(self.path("out")))
+
+    def test_a_truncated_upload_does_not_stop_the_class(self):
+        for size in (0, 20, 30000):
+            path = self.tar("one.tgz", [("process", tarfile.REGTYPE, os.urandom(60000))], "w:gz")
+            with open(path, "r+b") as archive:
+                archive.truncate(size)
+            self.assertEqual(len(handed_in.find([path])), 1)
+            self.assertRaises(ValueError, handed_in.copy, path, self.path(str(size)))
+
+    def test_a_tar_file_has_limits(self):
+        path = self.tar("one.tar", [(name, tarfile.REGTYPE, b"x") for name in "abc"])
+        for limit in ("MAX_BYTES", "MAX_MEMBERS"):
+            usual = getattr(archives, limit)
+            setattr(archives, limit, 2)
+            try:
+                self.assertRaises(ValueError, handed_in.copy, path, self.path(limit))
+            finally:
+                setattr(archives, limit, usual)
+
+    def test_a_link_out_of_a_submission_changes_nothing(self):
+        self.write("private", b"#!/bin/sh\r\n", 0o600)
+        os.mkdir(self.path("one"))
+        for program in handed_in.PROGRAMS:
+            os.symlink(self.path("private"), self.path("one", program))
+        for path in (self.path("one"), self.tar("one.tar", [("process", tarfile.SYMTYPE, "../private")]),
+                     self.archive("one.zip", [("process", b"../private", stat.S_IFLNK)])):
+            handed_in.copy(path, path + ".copy")
+            found = os.stat(self.path("private"))
+            self.assertEqual((stat.S_IMODE(found.st_mode), found.st_size), (0o600, 11))
+
+    def test_a_link_into_the_original_leads_into_the_copy(self):
+        os.mkdir(self.path("one"))
+        self.write("one/run", SCRIPT)
+        os.symlink(self.path("one", "run"), self.path("one", "process"))
+        self.assertEqual(self.run_copy("one")[1], b"7\n")
+        self.assertFalse(os.access(self.path("one", "run"), os.X_OK))
+
+    def test_a_link_to_the_archive_of_another_is_not_unpacked(self):
+        os.mkdir(self.path("one"))
+        os.symlink(self.archive("bob.zip", [("process", SCRIPT, 0)]), self.path("one", "mine.zip"))
+        self.assertEqual(os.listdir(handed_in.copy(self.path("one"), self.path("copy"))), ["mine.zip"])
 
     def test_a_socket_that_a_server_left_is_not_copied(self):
         os.mkdir(self.path("one"))
@@ -88,6 +171,9 @@ class Lists(Bench):
             self.assertEqual(handed_in.names(paths), names)
         self.assertEqual(submissions.kept_folders("/k", ["a_b", "a/b", "a_b-2"]), ["/k/a_b", "/k/a_b-2", "/k/a_b-2-2"])
         self.assertEqual(submissions.kept_folders("/k", ["x" * 250 + "/y"]), ["/k/" + "x" * 200])
+
+    def test_no_name_leads_out_of_the_output(self):
+        self.assertEqual(submissions.kept_folders("/k", handed_in.names(["/a/...zip"])), ["/k/_.."])
 
     def test_one_folder_hides_a_class(self):
         paths = ["/srv/class/s%d/lab" % number for number in range(1000)]

@@ -174,7 +174,7 @@ class Commands(Bench):
         shutil.copy(FAKE, self.path("theirs"))
         self.write("theirs/process", '#!/bin/sh\nexec "%s" fake_server.py "$@"\n' % sys.executable, 0o755)
         self.write("theirs/stopall", "#!/bin/sh\n: >stopped\n", 0o755)
-        status, out, err = self.master(PAIR + b"1 alive\n", ["--servers", self.path("theirs")])
+        status, out, err = self.master(PAIR + b"1 alive\n", ["--servers", self.path("theirs"), "--connect-after", ".1"])
         self.assertEqual((status, out, err), (0, b"alive 0,1\n", b""))
         self.assertTrue(os.path.exists(self.path("theirs", "stopped")))
 

@@ -158,7 +158,7 @@ class Marks(Bench):
 
     def mark(self, *arguments):
         return self.run_tool("grading.py", [self.path("cases"), "--submission", self.path("list"), "--jobs", "4"]
-                             + list(arguments))
+                             + ["--connect-after", "0.1"] + list(arguments))
 
     def setUp(self):
         Bench.setUp(self)
@@ -174,7 +174,7 @@ class Marks(Bench):
     def test_every_submission_gets_a_verdict_quickly(self):
         self.submit("good", self.foreign)
         self.submit("cheats", "cat '%s' >&2; sleep 600" % self.path("cases", "alone.output"))
-        self.submit("detaches", '(setsid %s &) >/dev/null 2>&1' % self.foreign)
+        self.submit("detaches", '(setsid %s &) >/dev/null 2>&1' % self.foreign[len("exec "):])
         self.submit("unbuilt", self.foreign, "echo no compiler; exit 3")
         self.write("list", "# the class\nclass/good\nclass/cheats\nclass/detaches\nclass/unbuilt\n")
         reports = [self.path("marks." + kind) for kind in ("csv", "json", "xml")]
@@ -184,7 +184,7 @@ class Marks(Bench):
         self.assertLess(time.time() - began, 60)
         text = out.decode("utf-8")
         for line in ("good            2/2  3.5 of 3.5", "cheats          0/2  0 of 3.5",
-                     "detaches        0/2  0 of 3.5",
+                     "detaches        2/2  3.5 of 3.5",
                      "unbuilt         0/2  0 of 3.5  ./build failed with status 3", "    no compiler"):
             self.assertIn(line + "\n", text)
         self.assertIn("it does not accept connections on port 10000", text)
@@ -193,9 +193,9 @@ class Marks(Bench):
         self.assertEqual([(row["submission"], row["case"], row["verdict"], row["points"]) for row in rows[:2]],
                          [("good", "alone", "correct", "1"), ("good", "speaks", "correct", "2.5")])
         with open(reports[1]) as source:
-            self.assertEqual([row["verdict"] for row in json.load(source)], ["correct"] * 2 + ["wrong"] * 6)
+            self.assertEqual([row["verdict"] for row in json.load(source)], (["correct"] * 2 + ["wrong"] * 2) * 2)
         suites = xml.parse(reports[2]).getroot()
-        self.assertEqual([suite.get("failures") for suite in suites], ["0", "2", "2", "2"])
+        self.assertEqual([suite.get("failures") for suite in suites], ["0", "2", "0", "2"])
 
     def table(self, path):
         """Returns the rows of a CSV file, which begins with a byte order mark for spreadsheets."""
@@ -217,7 +217,7 @@ class Marks(Bench):
                 out.write(("#!/bin/sh\n%s\n" % self.foreign).encode("utf-8"))
         paths = [os.path.join(self.path("class").encode("utf-8"), name) for name in names]
         reports = [self.path("cases." + kind) for kind in ("csv", "json", "xml")]
-        status, out, err = self.run_tool("grading.py", [self.path("cases"), "--case", "alone", "--jobs", "4"] + [
+        status, out, err = self.run_tool("grading.py", [self.path("cases"), "--case", "alone", "--jobs", "7"] + [
             word for path in paths for word in ("--submission", path)] + [
             word for path in reports for word in ("--report", path)] + ["--marks", self.path("marks.csv")], HOME="/tmp")
         self.assertEqual(status, 0, out + err)
