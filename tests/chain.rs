@@ -75,3 +75,14 @@ fn replies_may_follow_their_length() {
     master.reader.read_exact(&mut replies).unwrap();
     assert_eq!(server::text(&replies), expected);
 }
+
+#[test]
+fn the_chat_frames_its_replies_like_a_chain() {
+    let server = Server::new(host(), 0, 1, "--framing length");
+    let mut master = server.master();
+    master.send("alive\nget\nbroadcast é\nget\nwatch 1\nbroadcast b");
+    let expected = "7-alive 09-messages 11-messages é14-delivered 0 é13-delivered 0 b";
+    let mut replies = vec![0; expected.len()];
+    master.reader.read_exact(&mut replies).unwrap();
+    assert_eq!(server::text(&replies), expected);
+}

@@ -176,7 +176,7 @@ pub(crate) struct Clients {
     /// The maximum length of a line in bytes.
     longest: usize,
     /// Whether every reply is a frame: see [`Protocol::frames_replies`](crate::Protocol::frames_replies).
-    frames_replies: bool,
+    pub(crate) frames_replies: bool,
     /// Why the protocol refuses, unless it says so itself.
     pub(crate) error_code: ErrorCode,
     /// Indexed by slot; `None` if the slot does not hold a client.

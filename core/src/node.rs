@@ -158,6 +158,15 @@ impl<P: Protocol> Node<P> {
         self
     }
 
+    /// Frames every reply, for a protocol that has no option for it and asks
+    /// [`Context::frames_replies`](crate::Context::frames_replies) instead.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_framed_replies(mut self) -> Self {
+        self.inner.clients.frames_replies = true;
+        self
+    }
+
     /// Makes the server ignore how old its files and those of its peers are, and speak version 0 of its
     /// protocol, which leaves fewer orders of events to search. Must be called before anything else.
     #[doc(hidden)]

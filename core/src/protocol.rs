@@ -631,6 +631,13 @@ impl<E> Context<'_, E> {
         self.clients.backpressured(client)
     }
 
+    /// Returns whether every reply is a frame: see [`Protocol::frames_replies`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn frames_replies(&self) -> bool {
+        self.clients.frames_replies
+    }
+
     /// Returns whether a client uses frames: see [`Protocol::FRAMES`].
     #[must_use]
     pub fn is_framed(&self, client: Conn) -> bool {

@@ -17,7 +17,7 @@ macro_rules! protocols {
     ($user:ident) => {
         $user! {
             /// The chat room: broadcasts in FIFO order.
-            Chat: "chat", Chat, ["order", "max-log", "record"], chat, chat;
+            Chat: "chat", Chat, ["order", "max-log", "record", "framing"], chat, chat;
 
             /// Atomic commit: a playlist that all servers change together.
             Commit: "commit", Commit, ["commit", "pipeline", "vote", "framing", "state"], commit, commit;

@@ -104,8 +104,18 @@ pub fn check_options(matches: &ArgMatches, in_file: impl Fn(&str) -> bool) -> Re
 
 fn chat(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
     let options = serve.settings.chat();
+    let mut non_default = settings::non_default_chat(&options);
+    if serve.framing == Frame::Length {
+        if serve.record.is_some() {
+            return Err(Failure::usage(
+                "--record conflicts with --framing length, since a replay answers in lines",
+                "remove one of the two",
+            ));
+        }
+        non_default.push("--framing length".to_owned());
+    }
     let service = Service::<Chat> {
-        non_default: settings::non_default_chat(&options),
+        non_default,
         ..Service::new(options)
     };
     serve.serve(service, only_check)

@@ -235,7 +235,7 @@ pub struct Serve {
         default_value = "command"
     )]
     pub(crate) vote: VoteBy,
-    /// How replies to masters are delimited (--protocol commit, paxos and chain, and --order total).
+    /// How replies to masters are delimited (--protocol chat, commit, paxos and chain).
     #[arg(
         long,
         env = "CHATROOM_FRAMING",
@@ -484,7 +484,10 @@ impl Serve {
             _ => {}
         }
         let server = Node::<P>::new(config.clone()).map_err(config_failure)?;
-        let server = server.with_memory(chatroom_driver::huge_pages);
+        let mut server = server.with_memory(chatroom_driver::huge_pages);
+        if self.framing == Frame::Length {
+            server = server.with_framed_replies();
+        }
         let server = match &self.record {
             None => server.boxed(),
             Some(path) => {

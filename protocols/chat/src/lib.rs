@@ -242,7 +242,26 @@ fn report(cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) {
 
 fn publish(cx: &mut Cx<'_>, notification: Notification, text: &[u8]) {
     if cx.has_subscribers() {
-        cx.publish(&[&notification.head(), text, b"\n"]);
+        let head = notification.head();
+        if cx.frames_replies() {
+            let length = format!("{}-", head.len() + text.len());
+            cx.publish(&[length.as_bytes(), &head, text]);
+        } else {
+            cx.publish(&[&head, text, b"\n"]);
+        }
+    }
+}
+
+/// Sends whole lines to a client, each as a frame if the server frames its replies.
+fn reply_lines(cx: &mut Cx<'_>, client: Conn, lines: &[u8]) {
+    if !cx.frames_replies() {
+        cx.reply(client, lines);
+        return;
+    }
+    for line in lines.split_inclusive(|byte| *byte == b'\n') {
+        let payload = &line[..line.len() - 1];
+        cx.reply(client, format!("{}-", payload.len()).as_bytes());
+        cx.reply(client, payload);
     }
 }
 
@@ -352,6 +371,11 @@ impl Protocol for Chat {
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
         match command {
+            Command::Get if cx.frames_replies() => {
+                let length = "messages ".len() as u64 + self.log.len();
+                cx.reply(client, format!("{length}-messages ").as_bytes());
+                cx.reply_shared(client, 0, self.log.len());
+            }
             Command::Get => {
                 cx.reply(client, b"messages ");
                 cx.reply_shared(client, 0, self.log.len());
@@ -366,7 +390,7 @@ impl Protocol for Chat {
                 // The list contains this server's id, so the line ends with a comma.
                 line.pop();
                 line.push(b'\n');
-                cx.reply(client, &line);
+                reply_lines(cx, client, &line);
             }
             Command::Broadcast(text) => {
                 if self.record(cx, self.id, None, text.as_bytes()) {
@@ -378,7 +402,7 @@ impl Protocol for Chat {
             }
             Command::Watch { history } => {
                 let lines = self.history.last(&self.log, history, self.max_history);
-                cx.reply(client, &lines);
+                reply_lines(cx, client, &lines);
                 cx.subscribe(client);
             }
             Command::Crash => {
@@ -392,7 +416,7 @@ impl Protocol for Chat {
         let (fields, texts, bytes) = (cx.status(), self.texts(), self.bytes());
         let unready = cx.readiness(self);
         let line = format!("status {fields} texts={texts} bytes={bytes}{unready}\n");
-        cx.reply(client, line.as_bytes());
+        reply_lines(cx, client, line.as_bytes());
     }
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
