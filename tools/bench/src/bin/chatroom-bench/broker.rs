@@ -89,16 +89,19 @@ impl Broker {
 
     /// Publishes `count` texts at once. The CPU time includes that of the subscribers.
     pub(crate) fn fan_out(&self, files: &Path, case: Case, count: usize) -> Res<FanOut> {
-        let (bytes, broker) = (case.bytes, self.start(files)?);
+        let broker = self.start(files)?;
         let subscribers = (0..case.n).map(|_| self.connect(true));
         let subscribers = subscribers.collect::<Res<_>>()?;
         let mut publisher = self.connect(false)?;
-        let text = format!("{:x<bytes$}", char::from(MARK));
-        let one = match self.kind {
-            Kind::Nats => format!("PUB c {bytes}\r\n{text}\r\n"),
-            Kind::Redis => format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n${bytes}\r\n{text}\r\n"),
+        let publish = |number| {
+            let bytes = crate::text::length(number, case.bytes);
+            let text = format!("{:x<bytes$}", char::from(MARK));
+            match self.kind {
+                Kind::Nats => format!("PUB c {bytes}\r\n{text}\r\n"),
+                Kind::Redis => format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n${bytes}\r\n{text}\r\n"),
+            }
         };
-        let all = one.repeat(count);
+        let all: String = (0..count).map(publish).collect();
         let cpu = Cpu::of(&[pid(&broker), Pid::this()])?;
         warm_memory(all.len() * case.n);
         floor::deliver(&cpu, subscribers, MARK, count, count * case.n, || {

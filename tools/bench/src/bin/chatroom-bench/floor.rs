@@ -52,16 +52,15 @@ fn pair() -> Res<(TcpStream, TcpStream)> {
 /// One thread keeps `count` lines of `bytes` and writes them to each of `peers` sockets, in large
 /// batches; a thread for each socket reads, counts and keeps them.
 pub(crate) fn fan_out(peers: usize, bytes: usize, count: usize) -> Res<FanOut> {
-    let mut line = vec![b'x'; bytes];
-    line.push(b'\n');
-    let lines = (BATCH / line.len()).max(1);
-    let batch = line.repeat(lines);
+    let lines = (BATCH / (bytes + 1)).max(1);
+    let line = |number| "x".repeat(crate::text::length(number, bytes)) + "\n";
+    let batch = (0..lines).map(line).collect::<String>().into_bytes();
     let rounds = count.div_ceil(lines);
     let pairs: Vec<_> = (0..peers).map(|_| pair()).collect::<Res<_>>()?;
     let (mut near, far): (Vec<_>, Vec<_>) = pairs.into_iter().unzip();
     let (mut own, count) = (Sink::default(), rounds * lines);
     let deliveries = count * (peers + 1);
-    warm_memory(deliveries * line.len());
+    warm_memory(deliveries * (bytes + 1));
     deliver(&Cpu::own(), far, b'\n', count, deliveries, || {
         for _ in 0..rounds {
             own.keep(&batch);

@@ -53,7 +53,7 @@ struct Options {
     /// Grid sizes; above 16 only start and rest are measured
     #[arg(long, value_delimiter = ',', default_value = "3,8,16,64")]
     n: Vec<usize>,
-    /// Lengths of the texts whose throughput is measured
+    /// Mean lengths of the messages whose throughput is measured
     #[arg(long, value_delimiter = ',', default_value = "16,64,1024")]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(text::SHORTEST as u64..=65_536))]
     bytes: Vec<usize>,
