@@ -226,6 +226,7 @@ impl Clients {
     }
 
     /// Returns the client of a connection; `None` if it is gone, even if another has its slot.
+    #[inline]
     pub(crate) fn get_mut(&mut self, conn: Conn) -> Option<&mut Client> {
         let client = self.clients.get_mut(conn.slot())?.as_mut();
         client.filter(|client| client.conn == conn)

@@ -43,6 +43,7 @@ impl SendLog {
     }
 
     /// Appends a line: the prefix, the body and a newline.
+    #[inline]
     pub(crate) fn append_line(&mut self, prefix: &[u8], body: &[u8]) {
         let length = prefix.len() + body.len() + 1;
         if self.blocks.is_empty() {

@@ -16,6 +16,7 @@ impl Clients {
     /// Gives a place to a client that has sent a valid command. If all are taken, the client waits
     /// until one is free or [`PLACE_TIMEOUT`] has passed. Returns whether its commands can be
     /// executed: a client that will send no more needs no place.
+    #[inline]
     pub(crate) fn request_place(&mut self, out: &mut Outputs, conn: Conn) -> bool {
         let served = |client: &&mut Client| client.placed || client.finished;
         if let Some(client) = self.get_mut(conn).filter(served) {

@@ -19,6 +19,7 @@ use memchr::memchr;
 
 impl Mesh {
     /// Sends `body` to every peer that is up.
+    #[inline]
     pub(crate) fn broadcast(&mut self, out: &mut Outputs, body: &[u8]) {
         self.count += 1;
         if self.up == 0 && self.retaining == 0 {
@@ -56,6 +57,7 @@ impl Mesh {
     /// Disconnects the peers that lag more than the limit. The last message, of `last` bytes, is no
     /// reason by itself if it is longer than that: a server with a higher limit may have sent it. If it went to
     /// one `receiver`, the others are left alone, since they may still be reading such a message.
+    #[inline]
     fn drop_laggards(&mut self, out: &mut Outputs, receiver: Option<u32>, last: u64) {
         let lag = self.limits.lag as u64;
         if self.max_queued() > lag {
@@ -117,6 +119,7 @@ impl Mesh {
     /// # Panics
     /// If the body is empty or too long. With debug assertions, also if it is not UTF-8, unless the
     /// protocol sends any bytes.
+    #[inline]
     pub(crate) fn is_line(&self, body: &[u8]) -> bool {
         let most = self.limits.message();
         assert!(

@@ -121,6 +121,7 @@ impl<P: Protocol> Typed<P> {
         event.expect("each placeholder is queued with its event")
     }
 
+    #[inline]
     fn parse<'a>(limits: &Limits, input: Input<'a>) -> Result<P::Command<'a>, String> {
         match input {
             Input::Line(line) => P::parse(limits, line),

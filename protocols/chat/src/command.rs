@@ -37,6 +37,7 @@ pub(crate) const fn longest_delivered(text: usize) -> usize {
 ///
 /// # Errors
 /// A description of the fault in one line, for an `error` reply.
+#[inline]
 pub(crate) fn parse(line: &str, text_limit: usize) -> Result<Command<'_>, String> {
     if let Some(text) = line.strip_prefix("broadcast ")
         && text.len() <= text_limit

@@ -179,6 +179,7 @@ impl Chat {
     }
 
     /// Appends a text and sends it to watchers; returns false if the log is full.
+    #[inline]
     fn record(&mut self, cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) -> bool {
         if self.log.len_with(text) > self.limit {
             if !self.full {
@@ -191,7 +192,9 @@ impl Chat {
         self.log.append(text);
         let delivered = Notification::delivered(sender, text.len());
         self.history.push(delivered);
-        report(cx, sender, conn, text);
+        if is_watched(cx) {
+            report(cx, sender, conn, text);
+        }
         true
     }
 
@@ -271,6 +274,11 @@ fn notify(history: &mut History, cx: &mut Cx<'_>, notification: Notification, te
     publish(cx, notification, text);
 }
 
+/// Returns whether the driver or a client wants to hear of each delivered message.
+const fn is_watched(cx: &Cx<'_>) -> bool {
+    cx.observes() || cx.has_subscribers()
+}
+
 impl Protocol for Chat {
     const WORD: &'static str = "msg";
     const RESUMES: bool = true;
@@ -310,6 +318,7 @@ impl Protocol for Chat {
         command::longest_delivered(limits.text)
     }
 
+    #[inline]
     fn parse<'a>(limits: &Limits, line: &'a str) -> Result<Command<'a>, String> {
         command::parse(line, limits.text)
     }
@@ -359,14 +368,13 @@ impl Protocol for Chat {
         if self.log.len() + run.max_bytes() as u64 > self.limit || !self.gaps.is_empty() {
             return;
         }
-        let is_watched = cx.observes() || cx.has_subscribers();
-        for text in run {
-            self.log.append(text);
+        let is_watched = is_watched(cx);
+        self.log.extend(run.inspect(|text| {
             self.history.push(Notification::delivered(peer, text.len()));
             if is_watched {
                 report(cx, peer, Some(conn), text);
             }
-        }
+        }));
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {

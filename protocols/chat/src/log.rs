@@ -65,18 +65,41 @@ impl Log {
     }
 
     /// Appends a text.
+    #[inline]
     pub(crate) fn append(&mut self, text: &[u8]) {
-        if let Some(block) = self.blocks.last_mut()
-            && let Some([comma, entry @ ..]) = block.free().get_mut(..=text.len())
-        {
-            *comma = b',';
-            entry.copy_from_slice(text);
-            block.len += 1 + text.len();
-            self.len += 1 + text.len() as u64;
-            self.count += 1;
-        } else {
-            self.append_in_pieces(text);
+        self.extend([text].into_iter());
+    }
+
+    /// Appends messages.
+    pub(crate) fn extend<'a>(&mut self, mut messages: impl Iterator<Item = &'a [u8]>) {
+        while let Some(overflowing) = self.fill_block(&mut messages) {
+            self.append_in_pieces(overflowing);
         }
+    }
+
+    /// Appends messages to the last block, and returns the first one that does not fit.
+    fn fill_block<'a>(
+        &mut self,
+        messages: &mut impl Iterator<Item = &'a [u8]>,
+    ) -> Option<&'a [u8]> {
+        let Some(block) = self.blocks.last_mut() else {
+            return messages.next();
+        };
+        let free = block.free();
+        let (mut used, mut overflowing) = (0, None);
+        for message in messages {
+            let Some([comma, entry @ ..]) = free.get_mut(used..used + 1 + message.len()) else {
+                overflowing = Some(message);
+                break;
+            };
+            *comma = b',';
+            entry.copy_from_slice(message);
+            used += 1 + message.len();
+            self.count += 1;
+        }
+        block.len += used;
+        self.len += used as u64;
+        overflowing
     }
 
     #[cold]
@@ -207,11 +230,11 @@ mod tests {
             let mut texts = vec![vec![b'x'; first]];
             texts.extend((0..5 * LARGE / 2 / length).map(|at| vec![at as u8; length]));
             let whole = texts.join(&b',');
-            for memory in [GIVES, REFUSES] {
+            for (memory, run) in [(GIVES, 1), (GIVES, 100), (REFUSES, 100)] {
                 let mut log = Log::default();
                 log.use_memory(memory);
-                for text in &texts {
-                    log.append(text);
+                for batch in texts.chunks(run) {
+                    log.extend(batch.iter().map(Vec::as_slice));
                 }
                 assert_eq!(
                     (log.len(), log.count()),
