@@ -326,6 +326,6 @@ fn timer_is_never_late_and_not_much_too_early() {
         armed + early,
         armed + early + 1,
     ];
-    let served = deadlines.map(|it| serves(Instant::from_micros(armed), Instant::from_micros(it)));
+    let served = deadlines.map(|at| serves(Instant::from_micros(armed), Instant::from_micros(at)));
     assert_eq!(served, [false, true, true, false, false]);
 }

@@ -4,9 +4,9 @@ use chatroom_driver::testing::Runtime;
 use chatroom_driver::{Addresses, Error, Observer, Outcome, Stop};
 use chatroom_machine::Machine;
 
-struct Smol<const HAS_DEPUTY: bool>;
+struct Smol;
 
-impl<const HAS_DEPUTY: bool> Runtime for Smol<HAS_DEPUTY> {
+impl Runtime for Smol {
     fn run<M, O>(
         machine: M,
         addresses: Addresses,
@@ -17,17 +17,9 @@ impl<const HAS_DEPUTY: bool> Runtime for Smol<HAS_DEPUTY> {
         M: Machine + Send,
         O: Observer<M> + Send,
     {
-        match HAS_DEPUTY {
-            true => chatroom_runtime_smol::run_with_deputy(machine, addresses, observer, stop),
-            false => chatroom_runtime_smol::run(machine, addresses, observer, stop),
-        }
+        chatroom_runtime_smol::run(machine, addresses, observer, stop)
     }
 }
 
-chatroom_driver::suite!(Smol<true>);
-chatroom_driver::storage_suite!(Smol<true>);
-
-/// Without files the two do the same.
-mod without_a_deputy {
-    chatroom_driver::storage_suite!(super::Smol<false>);
-}
+chatroom_driver::suite!(Smol);
+chatroom_driver::storage_suite!(Smol);
