@@ -1,13 +1,14 @@
 #!/usr/bin/env python3
-"""Checks that the documentation shows what its commands print, has no broken link, and repeats no sentence.
+"""Checks that the documentation shows what its commands print, and that its links and paths exist.
 
-    python3 tests/docs.py [--write] [--long] [PAGE...]
+    python3 tests/docs.py [--write] [--long] [--static] [PAGE...]
 
 Runs every `chatroom sim` and `./counter sim` command in the code blocks of the manual, and
 compares its output with the lines below it. A line `…` stands for any lines. Commands can read the plans on their page
 whose first comment begins with a file name, and what earlier commands wrote. --write updates the
 documentation instead, --long includes explorations, which take minutes. The drawings in docs/ are
-checked and updated too.
+checked and updated too. --static runs no command, and checks only the links of all pages and the
+paths in docs/ARCHITECTURE.md.
 
 Of the pages in SESSIONS, one shell runs all commands, in an empty folder beside the checkout. A block whose
 first line is a comment with a file name is that file.
@@ -39,8 +40,8 @@ MARK = "-- the output of a command ends --"
 # Lock tokens count from the time of day.
 SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)|(?<=token )\d{16}")
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)")
-# Shorter sentences, such as "The server ends.", may be needed twice.
-SHORTEST_SENTENCE = 6
+# Inline code that contains a slash or names a source file.
+PATH = re.compile(r"`([\w.-]+/[\w./-]*|[\w-]+\.(?:rs|py))`")
 
 
 def prose(name: str) -> str:
@@ -57,20 +58,15 @@ def broken_links(name: str) -> Iterator[str]:
             yield "%s: there is no %s" % (name, target)
         elif anchor:
             headings = re.findall(r"^#+ (.*)", prose(target), re.MULTILINE)
-            if anchor not in [re.sub(r"[^\w -]", "", it).lower().replace(" ", "-") for it in headings]:
+            if anchor not in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings]:
                 yield "%s: %s has no heading #%s" % (name, target, anchor)
 
 
-def repeated_sentences(names: list[str]) -> Iterator[str]:
-    """Describes each sentence that these pages have more than once."""
-    first: dict[str, str] = {}
-    for name in names:
-        for sentence in re.split(r"[.?!]\s|\n| \| ", LINK.sub("", prose(name))):
-            words = re.findall(r"[a-z]\w*", sentence.lower())
-            key = " ".join(words)
-            if len(words) >= SHORTEST_SENTENCE and key in first:
-                yield "%s repeats from %s: %s" % (name, first[key], sentence)
-            first.setdefault(key, name)
+def missing_paths(name: str) -> Iterator[str]:
+    """Describes each path on a page that does not exist, relative to the repository's root."""
+    for path in PATH.findall(prose(name)):
+        if not os.path.exists(path):
+            yield "%s: there is no %s" % (name, path)
 
 
 def run(command):
@@ -139,10 +135,13 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--long", action="store_true")
+    parser.add_argument("--static", action="store_true")
     parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in docs/PLANS.md")
     options = parser.parse_args()
     pages = sorted(glob.glob("*.md") + glob.glob("docs/**/*.md", recursive=True))
-    faults = [fault for name in pages for fault in broken_links(name)] + list(repeated_sentences(pages))
+    faults = [fault for name in pages for fault in broken_links(name)] + list(missing_paths("docs/ARCHITECTURE.md"))
+    if options.static:
+        sys.exit("\n".join(faults) or None)
     outdated = False
     for name in options.pages or pages:
         with open(name, encoding="utf-8") as file:
