@@ -33,12 +33,12 @@ impl FromStr for Address {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::{Origin, Place};
+    use crate::agent::{BucketAddress, Origin};
     use alloc::string::ToString;
 
     #[test]
     fn addresses_are_words() {
-        let place = Place {
+        let bucket = BucketAddress {
             agent: u64::MAX,
             bucket: 1_023,
         };
@@ -47,7 +47,7 @@ mod tests {
             incarnation: 1 << 40,
             request: 7,
         };
-        for origin in [Origin::Timer, client, Origin::Agent(place, "stock".into())] {
+        for origin in [Origin::Timer, client, Origin::Agent(bucket, "stock".into())] {
             let address = Address::new(origin);
             let text = address.to_string();
             assert!(!text.contains(' '));

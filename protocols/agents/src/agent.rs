@@ -138,12 +138,12 @@ pub(crate) enum Origin {
         request: u64,
     },
     /// An agent, which receives answers at this port.
-    Agent(Place, Box<str>),
+    Agent(BucketAddress, Box<str>),
 }
 
 /// One state of an agent: all of it, or one of the buckets of a sharded one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Place {
+pub(crate) struct BucketAddress {
     /// The identity that the table gives the agent.
     pub(crate) agent: u64,
     pub(crate) bucket: u16,
@@ -176,8 +176,8 @@ impl Address {
             Origin::Client {
                 server, request, ..
             } => format!("request {request} at server {server}"),
-            Origin::Agent(place, _) => {
-                format!("agent {:x}, bucket {}", place.agent, place.bucket)
+            Origin::Agent(address, _) => {
+                format!("agent {:x}, bucket {}", address.agent, address.bucket)
             }
         }
     }
@@ -195,9 +195,9 @@ impl Address {
                 out.number(*incarnation);
                 out.number(*request);
             }
-            Origin::Agent(place, port) => {
+            Origin::Agent(address, port) => {
                 out.push(2);
-                place.write(out);
+                address.write(out);
                 out.bytes(port.as_bytes());
             }
         }
@@ -211,13 +211,13 @@ impl Address {
                 incarnation: from.number()?,
                 request: from.number()?,
             },
-            2 => Origin::Agent(Place::read(from)?, from.text()?.into()),
+            2 => Origin::Agent(BucketAddress::read(from)?, from.text()?.into()),
             _ => return None,
         }))
     }
 }
 
-impl Place {
+impl BucketAddress {
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         out.number(self.agent);
         out.number(self.bucket.into());
@@ -238,7 +238,7 @@ pub struct Turn<'a> {
     /// The format of the log at this message.
     pub(crate) format: Format,
     /// The bucket that handles the message, and the epoch in which its state began.
-    pub(crate) place: Place,
+    pub(crate) address: BucketAddress,
     pub(crate) epoch: u64,
     pub(crate) index: u64,
     pub(crate) now: Duration,
@@ -253,7 +253,7 @@ pub struct Turn<'a> {
 /// The unique [id](Turn::id) of a message. It prints as one word of at most 64 characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TurnId {
-    place: Place,
+    address: BucketAddress,
     epoch: u64,
     index: u64,
 }
@@ -261,11 +261,15 @@ pub struct TurnId {
 impl fmt::Display for TurnId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
-            place,
+            address,
             epoch,
             index,
         } = self;
-        write!(f, "{:x}-{epoch:x}-{}-{index}", place.agent, place.bucket)
+        write!(
+            f,
+            "{:x}-{epoch:x}-{}-{index}",
+            address.agent, address.bucket
+        )
     }
 }
 
@@ -300,7 +304,7 @@ impl Turn<'_> {
     #[must_use]
     pub const fn id(&self) -> TurnId {
         TurnId {
-            place: self.place,
+            address: self.address,
             epoch: self.epoch,
             index: self.index,
         }
@@ -508,7 +512,7 @@ impl AgentType {
     {
         Self {
             service: Some(|list, name| list.with::<P>(name, P::Options::default())),
-            ..Self::of::<Elsewhere>(name)
+            ..Self::of::<GroupPlaceholder>(name)
         }
     }
 
@@ -655,9 +659,9 @@ fn is_error(message: &[u8]) -> bool {
 
 /// The state of a group agent, which has none here.
 #[derive(Clone, Debug, Default, Hash)]
-struct Elsewhere;
+struct GroupPlaceholder;
 
-impl Agent for Elsewhere {
+impl Agent for GroupPlaceholder {
     const MESSAGES: &'static [&'static str] = &[];
 
     fn handle(&mut self, turn: &mut Turn<'_>, _: &[u8]) {

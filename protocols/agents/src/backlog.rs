@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use chatroom_core::PEER_TEXT;
 
 /// How many bytes a lane sends before the next one's turn.
-const TURN: usize = 16 << 10;
+const QUANTUM: usize = 16 << 10;
 /// How many agents may each have one answer to a catch-up request waiting.
 const MAX_CATCH_UPS: usize = 4;
 /// How many bytes at the start of a parcel or proposal contain all of its numbers, and so identify it.
@@ -26,7 +26,7 @@ const HEADER: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     Replicas { agent: u64 },
-    Parcels { agent: u64 },
+    Envelopes { agent: u64 },
 }
 
 /// A replica's request whose answer may be large.
@@ -148,7 +148,7 @@ impl Backlog {
             self.lanes.remove(&lane);
             self.turns.pop_front();
             self.turn_bytes = 0;
-        } else if self.turn_bytes >= TURN {
+        } else if self.turn_bytes >= QUANTUM {
             self.turns.rotate_left(1);
             self.turn_bytes = 0;
         }
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
     use alloc::vec;
 
-    const LAG: usize = 16 * TURN;
+    const LAG: usize = 16 * QUANTUM;
 
     /// Returns the first byte of each item.
     fn drain(backlog: &mut Backlog) -> Vec<u8> {
@@ -220,9 +220,9 @@ mod tests {
     fn a_flood_is_bounded_has_no_copies_and_delays_others_by_one_turn() {
         let mut backlog = Backlog::default();
         for number in 0..100 {
-            backlog.offer(Lane::Parcels { agent: 1 }, vec![number / 2; TURN], LAG);
+            backlog.offer(Lane::Envelopes { agent: 1 }, vec![number / 2; QUANTUM], LAG);
         }
-        backlog.offer(Lane::Parcels { agent: 2 }, vec![99], LAG);
+        backlog.offer(Lane::Envelopes { agent: 2 }, vec![99], LAG);
         assert_eq!(drain(&mut backlog), [0, 99, 1, 2, 3, 4]);
         assert!(backlog.is_empty());
     }

@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 /// The length in bytes of the pieces in which anything long is sent.
-pub(crate) const PIECE: usize = 32 << 10;
+pub(crate) const CHUNK_SIZE: usize = 32 << 10;
 
 pub(crate) trait Write {
     fn number(&mut self, number: u64);

@@ -104,9 +104,10 @@ impl fmt::Display for Mistake {
             value,
             problem,
         } = self;
-        match value.is_empty() {
-            true => write!(f, "agent.{agent}: {setting}: {problem}"),
-            false => write!(f, "agent.{agent}: {setting} = {value}: {problem}"),
+        if value.is_empty() {
+            write!(f, "agent.{agent}: {setting}: {problem}")
+        } else {
+            write!(f, "agent.{agent}: {setting} = {value}: {problem}")
         }
     }
 }
@@ -180,7 +181,7 @@ impl Composition {
     /// Returns it without its [group agents](AgentType::group), as [`Agents`](crate::Agents) runs it.
     #[must_use]
     pub fn without_groups(&self) -> Self {
-        let others = self.agents.iter().filter(|it| !self.is_group(it));
+        let others = self.agents.iter().filter(|agent| !self.is_group(agent));
         Self {
             agents: others.cloned().collect(),
             ..self.clone()
@@ -199,7 +200,7 @@ impl Composition {
     #[must_use]
     pub fn mistakes(&self, servers: u32) -> Vec<Mistake> {
         // No route leads to a group agent.
-        let reached = self.agents.iter().filter(|it| !self.is_group(it));
+        let reached = self.agents.iter().filter(|agent| !self.is_group(agent));
         let names: BTreeSet<_> = reached.map(|agent| &*agent.name).collect();
         let zones: Vec<_> = (0..servers).map(|id| self.zone(id)).collect();
         let all: BTreeSet<_> = zones.iter().map(|zone| &**zone).collect();
@@ -341,16 +342,17 @@ fn check_replicas(
     if shards == 0 || shards > BUCKETS.into() {
         check.add("shards", shards, format!("expected 1 to {BUCKETS}"));
     }
-    if let Some(server) = { agent.servers.iter() }.find(|id| **id as usize >= zones.len()) {
+    if let Some(server) = agent.servers.iter().find(|id| **id as usize >= zones.len()) {
         let problem = format!("there is no such server: expected 0 to {}", zones.len() - 1);
         check.add("servers", server, problem);
     }
     let given = agent.servers.iter();
     let given: Vec<_> = given.filter_map(|id| zones.get(*id as usize)).collect();
     let own: BTreeSet<_> = given.iter().map(|zone| &***zone).collect();
-    let (may, zones) = match agent.servers.is_empty() {
-        true => (zones.len(), all),
-        false => (given.len(), &own),
+    let (may, zones) = if agent.servers.is_empty() {
+        (zones.len(), all)
+    } else {
+        (given.len(), &own)
     };
     let problem = if agent.voters == 0 {
         "expected at least 1".into()
@@ -380,44 +382,44 @@ mod tests {
         let cases: [(Change, &str); 11] = [
             (|_| {}, ""),
             (
-                |it| it.kind = "lock".into(),
+                |agent| agent.kind = "lock".into(),
                 "agent.a: type = \"lock\": there is no such type: did you mean locks?",
             ),
             (
-                |it| drop(it.attributes.insert("colour".into(), "red".into())),
+                |agent| drop(agent.attributes.insert("colour".into(), "red".into())),
                 "agent.a: attrs.colour = \"red\": there is no such attribute: the type declares none",
             ),
             (
-                |it| drop(it.routes.insert("stock".into(), ["b".into()].into())),
+                |agent| drop(agent.routes.insert("stock".into(), ["b".into()].into())),
                 "agent.a: routes.stock = \"b\": there is no such route: the type declares none",
             ),
             (
-                |it| it.shards = Some(4),
+                |agent| agent.shards = Some(4),
                 "agent.a: shards = 4: no shard can answer \"scan\", which concerns all keys: write \
                  without = [\"scan\"] to do without it, or remove shards",
             ),
             (
-                |it| it.without = ["scan".into()].into(),
+                |agent| agent.without = ["scan".into()].into(),
                 "agent.a: without = \"scan\": only an agent with shards does without messages",
             ),
             (
-                |it| (it.kind, it.local_reads) = ("locks".into(), true),
+                |agent| (agent.kind, agent.local_reads) = ("locks".into(), true),
                 "agent.a: reads = \"local\": each message of the type locks may change the state",
             ),
             (
-                |it| it.voters = 0,
+                |agent| agent.voters = 0,
                 "agent.a: voters = 0: expected at least 1",
             ),
             (
-                |it| it.voters = 3,
+                |agent| agent.voters = 3,
                 "agent.a: voters = 3: two replicas would be in one zone: the servers are in 2 (east, west)",
             ),
             (
-                |it| it.voters = 4,
+                |agent| agent.voters = 4,
                 "agent.a: voters = 4: only 3 servers may have a replica",
             ),
             (
-                |it| it.servers = [0, 3].into(),
+                |agent| agent.servers = [0, 3].into(),
                 "agent.a: servers = 3: there is no such server: expected 0 to 2",
             ),
         ];

@@ -60,7 +60,9 @@ pub(crate) fn write_message(out: &mut Vec<u8>, message: &Message<Bytes>) {
                 status.quorate,
                 status.knows_leader,
             ];
-            let flags = { (0u64..).zip(flags) }.map(|(at, is_set)| u64::from(is_set) << at);
+            let flags = (0u64..)
+                .zip(flags)
+                .map(|(at, is_set)| u64::from(is_set) << at);
             simple(1, &[flags.sum(), status.frontier]);
             if let Some(ballot) = status.leading {
                 write_ballot(out, ballot);

@@ -1,10 +1,10 @@
 //! One version of the table, as a server looks things up in it.
 
-use crate::agent::{AgentType, Key, Place};
+use crate::agent::{AgentType, BucketAddress, Key};
 use crate::format::Format;
 use crate::keys::{GroupId, bucket_of};
 use crate::settings::{Settings, Target};
-use crate::table::{Group, Listed, Register, TABLE, Table};
+use crate::table::{Group, Register, TABLE, Table, TableEntry};
 use crate::types::Respelled;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -87,8 +87,8 @@ impl Directory {
                 .types
                 .push(AgentType::of::<Register>(TABLE).built_in());
         }
-        for (listed, settings) in table.agents.iter().zip(table.settings()) {
-            let (index, spec) = (directory.agents.len(), &listed.spec);
+        for (table_entry, settings) in table.agents.iter().zip(table.settings()) {
+            let (index, spec) = (directory.agents.len(), &table_entry.spec);
             // Whether an upgrade still needs the former type depends on each replica's log and peers.
             let kind = directory.kind(&spec.kind).copied().ok_or_else(|| {
                 format!(
@@ -98,7 +98,7 @@ impl Directory {
             })?;
             let agent = Agent {
                 name: spec.name.as_str().into(),
-                id: listed.id,
+                id: table_entry.id,
                 kind,
                 is_suspended: kind
                     .supervisor
@@ -109,13 +109,13 @@ impl Directory {
                 is_sharded: spec.shards.is_some(),
                 first: directory.groups.len(),
             };
-            directory.by_id.insert(listed.id, index);
+            directory.by_id.insert(table_entry.id, index);
             if spec.name == TABLE {
                 directory.register = Some(index);
-            } else if !listed.is_spare() {
+            } else if !table_entry.is_spare() {
                 directory.by_name.insert(Arc::clone(&agent.name), index);
             }
-            for (shard, group) in listed.groups.iter().enumerate() {
+            for (shard, group) in table_entry.groups.iter().enumerate() {
                 directory.groups_by_id.insert(group.id, agent.first + shard);
                 directory.groups.push((index, shard));
                 if group.has_open_chain() {
@@ -147,17 +147,17 @@ impl Directory {
     }
 
     /// Returns the group that had a place when the table was last settled, if there is one.
-    pub(crate) fn home_of(&self, place: Place) -> Option<usize> {
-        let agent = self.agent(place.agent)?;
+    pub(crate) fn home_of(&self, address: BucketAddress) -> Option<usize> {
+        let agent = self.agent(address.agent)?;
         let home = self.table.agents[agent]
             .homes
-            .get(usize::from(place.bucket))?;
+            .get(usize::from(address.bucket))?;
         Some(self.agents[agent].first + usize::from(*home))
     }
 
     /// Returns all groups of an agent while its buckets move, and otherwise none.
     pub(crate) fn resharding(&self, agent: u64) -> Range<usize> {
-        let moves = |it: &usize| !self.table.agents[*it].owners.is_empty();
+        let moves = |index: &usize| !self.table.agents[*index].owners.is_empty();
         self.agent(agent).filter(moves).map_or(0..0, |agent| {
             let first = self.agents[agent].first;
             first..first + self.table.agents[agent].groups.len()
@@ -169,10 +169,10 @@ impl Directory {
     }
 
     pub(crate) fn group(&self, group: usize) -> &Group {
-        &self.listed(group).groups[self.groups[group].1]
+        &self.table_entry(group).groups[self.groups[group].1]
     }
 
-    pub(crate) fn listed(&self, group: usize) -> &Listed {
+    pub(crate) fn table_entry(&self, group: usize) -> &TableEntry {
         &self.table.agents[self.groups[group].0]
     }
 
@@ -182,7 +182,7 @@ impl Directory {
 
     /// Returns the name of a group: that of its agent, with the shard if there may be several.
     pub(crate) fn name_of(&self, group: usize) -> String {
-        self.listed(group).name_of(self.groups[group].1)
+        self.table_entry(group).name_of(self.groups[group].1)
     }
 
     /// Returns the group that decides the versions of the table.
@@ -192,21 +192,21 @@ impl Directory {
 
     /// Returns the place that a message to an agent concerns in the latest format; `None` if it concerns
     /// several, or `key` panics.
-    pub(crate) fn place(&self, agent: usize, message: &[u8]) -> Option<Place> {
+    pub(crate) fn address(&self, agent: usize, message: &[u8]) -> Option<BucketAddress> {
         let agent = &self.agents[agent];
         let bucket = if agent.is_sharded {
             bucket(&agent.kind, &agent.name, Format::LATEST, message)?
         } else {
             0
         };
-        Some(Place {
+        Some(BucketAddress {
             agent: agent.id,
             bucket,
         })
     }
 
     /// Does the same for a message by a route.
-    pub(crate) fn target(&self, target: &Target, message: &[u8]) -> Option<Place> {
+    pub(crate) fn target(&self, target: &Target, message: &[u8]) -> Option<BucketAddress> {
         self.target_in(Format::LATEST, target, message)
     }
 
@@ -216,7 +216,7 @@ impl Directory {
         format: Format,
         target: &Target,
         message: &[u8],
-    ) -> Option<Place> {
+    ) -> Option<BucketAddress> {
         let bucket = if target.is_sharded {
             let agent = self.agent(target.agent).map(|index| &self.agents[index]);
             // A replay may name a type that was upgraded and dropped. Its successor has the same keys.
@@ -230,7 +230,7 @@ impl Directory {
         } else {
             0
         };
-        Some(Place {
+        Some(BucketAddress {
             agent: target.agent,
             bucket,
         })

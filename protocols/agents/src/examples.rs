@@ -62,16 +62,16 @@ fn fill_within(mut rest: &str, choose: &mut impl FnMut(u64) -> u64, reply: &str)
 /// Returns the integer at the start of a text, and what follows it.
 fn split_number(text: &str) -> Option<(i128, &str)> {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
-    let rest = unsigned.trim_start_matches(|letter: char| letter.is_ascii_digit());
+    let rest = unsigned.trim_start_matches(|character: char| character.is_ascii_digit());
     Some((text[..text.len() - rest.len()].parse().ok()?, rest))
 }
 
-fn is_punctuation(letter: char) -> bool {
-    !letter.is_alphanumeric() && letter != '_'
+fn is_punctuation(character: char) -> bool {
+    !character.is_alphanumeric() && character != '_'
 }
 
 fn is_name(word: &str) -> bool {
-    word.starts_with(|letter: char| letter.is_ascii_uppercase())
+    word.starts_with(|character: char| character.is_ascii_uppercase())
         && word
             .bytes()
             .all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit())

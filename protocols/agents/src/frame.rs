@@ -1,9 +1,9 @@
 //! What a frame between two servers consists of.
 
 use crate::codec::{Read, Write};
+use crate::envelope::Envelope;
 use crate::format::Format;
 use crate::keys::GroupId;
-use crate::parcel::Parcel;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -12,11 +12,11 @@ pub(crate) enum Item<'a> {
     /// A message to the receiver's replica of a group.
     Replica(GroupId, &'a [u8]),
     /// A parcel, after the number of servers that have passed it on.
-    Parcel(u8, Parcel),
+    Envelope { hops: u8, envelope: Envelope },
     /// The first item of a session, and again whenever it changes.
     Hello(Hello),
     /// The sender leads a group, whose state has about so many bytes.
-    Leads(GroupId, u64),
+    Leads { group: GroupId, size: u64 },
     /// The sender no longer leads a group.
     Follows(GroupId),
     /// Whether the sender's replica of a group has enough others to elect a leader, and none yet.
@@ -30,11 +30,11 @@ pub(crate) enum Item<'a> {
     },
     /// A piece of the sender's table, and whether it is the last one. It precedes everything that
     /// depends on that version.
-    Table(bool, &'a [u8]),
+    Table { is_last: bool, chunk: &'a [u8] },
     /// A group has these buckets, each after so many moves.
     Holds(GroupId, Vec<(u16, u64)>),
     /// The sender's replicas of these groups have stored what a version of the table waits for.
-    Done(u64, Vec<GroupId>),
+    Done { version: u64, groups: Vec<GroupId> },
     /// The grid has moved on to a format. Precedes everything that is written in it.
     Format(Format),
 }
@@ -44,7 +44,7 @@ pub(crate) enum Item<'a> {
 pub(crate) struct Hello {
     /// The version of its table, and a sum of that.
     pub(crate) version: u64,
-    pub(crate) sum: u64,
+    pub(crate) checksum: u64,
     /// Whether it has all replicas that this version gives it, rather than that of the table alone.
     pub(crate) runs_agents: bool,
     pub(crate) is_ephemeral: bool,
@@ -63,20 +63,20 @@ impl<'a> Item<'a> {
                 out.number(*group);
                 out.bytes(message);
             }
-            Self::Parcel(hops, parcel) => {
+            Self::Envelope { hops, envelope } => {
                 out.extend([1, *hops]);
-                parcel.write(out);
+                envelope.write(out);
             }
             Self::Hello(hello) => {
                 out.push(2);
                 out.number(hello.version);
-                out.number(hello.sum);
+                out.number(hello.checksum);
                 out.extend([hello.runs_agents, hello.is_ephemeral].map(u8::from));
                 out.number(hello.disk);
                 out.bytes(hello.zone.as_bytes());
-                out.list(&hello.types, |out, it| out.bytes(it.as_bytes()));
+                out.list(&hello.types, |out, name| out.bytes(name.as_bytes()));
             }
-            Self::Leads(group, size) => {
+            Self::Leads { group, size } => {
                 out.push(3);
                 out.number(*group);
                 out.number(*size);
@@ -100,9 +100,9 @@ impl<'a> Item<'a> {
                 out.number(*group);
                 out.push((*is_stranded).into());
             }
-            Self::Table(is_last, piece) => {
+            Self::Table { is_last, chunk } => {
                 out.extend([5, u8::from(*is_last)]);
-                out.bytes(piece);
+                out.bytes(chunk);
             }
             Self::Holds(group, buckets) => {
                 out.push(6);
@@ -116,7 +116,7 @@ impl<'a> Item<'a> {
                 out.push(9);
                 format.write(out);
             }
-            Self::Done(version, groups) => {
+            Self::Done { version, groups } => {
                 out.push(7);
                 out.number(*version);
                 out.numbers(groups);
@@ -127,24 +127,36 @@ impl<'a> Item<'a> {
     pub(crate) fn read(from: &mut &'a [u8]) -> Option<Self> {
         Some(match from.byte()? {
             0 => Self::Replica(from.number()?, from.bytes()?),
-            1 => Self::Parcel(from.byte()?, Parcel::read(from)?),
+            1 => Self::Envelope {
+                hops: from.byte()?,
+                envelope: Envelope::read(from)?,
+            },
             2 => Self::Hello(Hello {
                 version: from.number()?,
-                sum: from.number()?,
+                checksum: from.number()?,
                 runs_agents: from.flag()?,
                 is_ephemeral: from.flag()?,
                 disk: from.number()?,
                 zone: from.text()?.into(),
                 types: from.list(|from| from.text().map(String::from))?,
             }),
-            3 => Self::Leads(from.number()?, from.number()?),
+            3 => Self::Leads {
+                group: from.number()?,
+                size: from.number()?,
+            },
             4 => Self::Follows(from.number()?),
-            5 => Self::Table(from.flag()?, from.bytes()?),
+            5 => Self::Table {
+                is_last: from.flag()?,
+                chunk: from.bytes()?,
+            },
             6 => Self::Holds(
                 from.number()?,
                 from.list(|from| Some((from.small()?, from.number()?)))?,
             ),
-            7 => Self::Done(from.number()?, from.numbers()?),
+            7 => Self::Done {
+                version: from.number()?,
+                groups: from.numbers()?,
+            },
             8 => Self::Elects(from.number()?, from.flag()?),
             9 => Self::Format(Format::read(from)?),
             20 => Self::Stranded {

@@ -8,10 +8,10 @@ mod barrier;
 mod pipeline;
 mod relay;
 
-use crate::agent::{Address, Origin, Place};
+use crate::agent::{Address, BucketAddress, Origin};
 use crate::codec::Write;
-use crate::letter::{Entry, Letter, Party, Position, RESEND};
-use crate::parcel::{Content, Parcel};
+use crate::envelope::{Content, Envelope};
+use crate::message::{AgentMessage, Endpoint, Entry, Position, RESEND_TIMEOUT};
 use crate::reply::Reply;
 use crate::window::{Window, find};
 use alloc::borrow::ToOwned;
@@ -36,17 +36,17 @@ const MAX_IN_FLIGHT: usize = 2_048;
 /// request causes no warning.
 const MAX_GIVEN_UP: usize = 4_096;
 /// The size in bytes beyond which a letter gets no more messages.
-const RUN: usize = 16 << 10;
+const MAX_BATCH_BYTES: usize = 16 << 10;
 /// The room in bytes with which a place begins: to grow step by step costs more than its messages.
-const USUAL: usize = 1_000;
+const INITIAL_CAPACITY: usize = 1_000;
 /// From how many places with messages on their way each place gets its next ones only with the answers to
 /// those. Otherwise a client that alternates between many agents has a slot decided for nearly each message.
-const CROWD: usize = 8;
+const BATCHING_THRESHOLD: usize = 8;
 /// How many messages are worth a letter even then.
-const WORTH: usize = 64;
+const FULL_BATCH: usize = 64;
 /// How many times longer a message may wait while its agent has a leader or elects one: the disks or
 /// links are just slow.
-pub(crate) const WITH_LEADER: u64 = 16;
+pub(crate) const LEADER_TIMEOUT_FACTOR: u64 = 16;
 
 /// What clients may be sent now, each after the number of its request.
 pub(crate) type Replies = Vec<(Conn, u64, Reply)>;
@@ -59,18 +59,18 @@ pub(crate) struct Gateway {
     last: u64,
     pub(crate) clients: BTreeMap<Conn, Client>,
     /// Who sent each request that may still be answered, unless the server itself did, and to which place.
-    requests: Window<(Option<Conn>, Option<Place>)>,
+    requests: Window<(Option<Conn>, Option<BucketAddress>)>,
     /// The replies to the server's own requests.
     pub(crate) own: Vec<(u64, Reply)>,
     /// The last request whose answer this server may have missed, because its replicas changed.
-    doubtful: u64,
-    pub(crate) streams: BTreeMap<Place, Stream>,
+    maybe_missed: u64,
+    pub(crate) streams: BTreeMap<BucketAddress, Stream>,
     /// How many of them have messages that wait.
     busy: usize,
     /// The places with messages that may be due to be sent.
-    pub(crate) unsent: Vec<Place>,
+    pub(crate) unsent: Vec<BucketAddress>,
     /// The last answer of each place that this server was sent.
-    answered: BTreeMap<Place, Position>,
+    answered: BTreeMap<BucketAddress, Position>,
     /// The size of the waiting messages of each agent that has any.
     backlogs: BTreeMap<u64, usize>,
     /// The size of a client's or an agent's backlog beyond which a client that adds to it is throttled.
@@ -89,13 +89,13 @@ pub(crate) struct Gateway {
     /// The latest requests that ended without their answer.
     given_up: BTreeSet<u64>,
     /// When a peer last sent a hello, after which replicas need some round trips to find each other.
-    pub(crate) greeted_at: Instant,
+    pub(crate) last_hello_at: Instant,
     pub(crate) relays: Relays,
 }
 
 /// Whether an agent can decide, as far as this server knows; from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Outlook {
+pub(crate) enum Availability {
     /// It has a leader, or is about to.
     Deciding,
     /// Enough of its servers are up, but they elect nobody.
@@ -129,7 +129,7 @@ pub(crate) struct Stream {
     /// The last tick at which its agent could decide.
     led_at: Instant,
     /// Their texts, from the offset `dropped` among all that it ever had.
-    texts: Vec<u8>,
+    payloads: Vec<u8>,
     dropped: u64,
 }
 
@@ -148,27 +148,27 @@ impl Stream {
     }
 
     fn text(&self, of: &Waiting) -> &[u8] {
-        &self.texts[(of.text.0 - self.dropped) as usize..][..of.text.1]
+        &self.payloads[(of.text.0 - self.dropped) as usize..][..of.text.1]
     }
 
     /// Returns whether anything was sent that still waits.
-    fn is_under_way(&self) -> bool {
+    fn has_in_flight(&self) -> bool {
         self.waiting.len() > self.unsent
     }
 
     /// Removes the message of a request, and returns its length.
     fn remove(&mut self, request: u64) -> Option<usize> {
-        let removed = match find(&self.waiting, request, |it| it.request)? {
+        let removed = match find(&self.waiting, request, |waiting| waiting.request)? {
             0 => self.waiting.pop_front(),
             at => self.waiting.remove(at),
         };
         let (_, length) = removed?.text;
         match self.waiting.front() {
-            None => (self.texts, self.dropped) = (Vec::new(), 0),
+            None => (self.payloads, self.dropped) = (Vec::new(), 0),
             Some(first) => {
                 let unused = (first.text.0 - self.dropped) as usize;
-                if unused > self.texts.len() / 2 {
-                    self.texts.drain(..unused);
+                if unused > self.payloads.len() / 2 {
+                    self.payloads.drain(..unused);
                     self.dropped = first.text.0;
                 }
             }
@@ -227,20 +227,23 @@ impl Gateway {
         self.throttled.retain(|conn, request| {
             // Once its own request has left the agent's backlog it may send another one, so that a flood
             // starves no other client.
-            let is_in_backlog = |place: Place| {
+            let is_in_backlog = |address: BucketAddress| {
                 self.backlogs
-                    .get(&place.agent)
+                    .get(&address.agent)
                     .is_some_and(|size| *size > self.budget / 2)
                     && self
                         .streams
-                        .get(&place)
+                        .get(&address)
                         .is_some_and(|stream| stream.has(*request))
             };
-            let place = self.requests.get(*request).and_then(|(_, place)| *place);
+            let address = self
+                .requests
+                .get(*request)
+                .and_then(|(_, address)| *address);
             let client = self.clients.get(conn);
             let waits = client.is_some_and(|client| {
                 !client.pipeline.has_room()
-                    || place.is_some_and(is_in_backlog)
+                    || address.is_some_and(is_in_backlog)
                     || client.barrier.is_some() && client.pipeline.has_in_flight()
             });
             if !waits {
@@ -259,8 +262,8 @@ impl Gateway {
             return;
         }
         // Those that wait are kept until they took effect, or their time is up.
-        let orphans = self.requests.iter().filter(|(request, (conn, place))| {
-            let stream = || self.streams.get(place.as_ref()?);
+        let orphans = self.requests.iter().filter(|(request, (conn, address))| {
+            let stream = || self.streams.get(address.as_ref()?);
             !conn.is_none_or(&is_open) && !stream().is_some_and(|stream| stream.has(*request))
         });
         for request in Vec::from_iter(orphans.map(|(request, _)| request)) {
@@ -324,7 +327,7 @@ impl Gateway {
         &mut self.client(conn).wants
     }
 
-    fn begin(&mut self, conn: Option<Conn>, place: Option<Place>, length: usize) -> u64 {
+    fn begin(&mut self, conn: Option<Conn>, address: Option<BucketAddress>, length: usize) -> u64 {
         self.last += 1;
         if let Some(conn) = conn {
             let request = self.last;
@@ -334,7 +337,7 @@ impl Gateway {
                 self.throttle(conn);
             }
         }
-        self.requests.push(self.last, (conn, place));
+        self.requests.push(self.last, (conn, address));
         self.last
     }
 
@@ -368,7 +371,7 @@ impl Gateway {
         &mut self,
         now: Instant,
         (conn, message): (Option<Conn>, &[u8]),
-        place: Place,
+        address: BucketAddress,
         has_short_reply: bool,
     ) -> u64 {
         let reserved = if has_short_reply {
@@ -376,25 +379,25 @@ impl Gateway {
         } else {
             self.budget / MAX_IN_FLIGHT
         };
-        let request = self.begin(conn, Some(place), message.len().max(reserved));
-        let backlog = self.backlogs.entry(place.agent).or_default();
+        let request = self.begin(conn, Some(address), message.len().max(reserved));
+        let backlog = self.backlogs.entry(address.agent).or_default();
         *backlog += message.len() + OVERHEAD;
         if let Some(conn) = conn.filter(|_| *backlog > self.budget) {
             self.throttle(conn);
         }
         let epoch = self.incarnation;
-        let stream = self.streams.entry(place).or_insert_with(|| Stream {
+        let stream = self.streams.entry(address).or_insert_with(|| Stream {
             last: Position { epoch, number: 0 },
             waiting: VecDeque::new(),
             unsent: 0,
             sent: Attempt::default(),
             has_progressed: false,
             led_at: Instant::ZERO,
-            texts: Vec::new(),
+            payloads: Vec::new(),
             dropped: 0,
         });
         if stream.waiting.is_empty() {
-            stream.texts.reserve(USUAL);
+            stream.payloads.reserve(INITIAL_CAPACITY);
             self.busy += 1;
             stream.has_progressed = false;
             stream.sent = Attempt::first(now);
@@ -403,60 +406,60 @@ impl Gateway {
         stream.waiting.push_back(Waiting {
             number: stream.last.number,
             request,
-            text: (stream.dropped + stream.texts.len() as u64, message.len()),
+            text: (stream.dropped + stream.payloads.len() as u64, message.len()),
             since: now,
         });
-        stream.texts.extend_from_slice(message);
+        stream.payloads.extend_from_slice(message);
         stream.unsent += 1;
-        if stream.unsent == 1 || stream.unsent == WORTH {
-            self.unsent.push(place);
+        if stream.unsent == 1 || stream.unsent == FULL_BATCH {
+            self.unsent.push(address);
         }
         request
     }
 
     /// Sends what was submitted, as far as it is due.
-    pub(crate) fn flush(&mut self, now: Instant, parcels: &mut Vec<Parcel>) {
-        for place in core::mem::take(&mut self.unsent) {
-            let Some(stream) = self.streams.get_mut(&place) else {
+    pub(crate) fn flush(&mut self, now: Instant, envelopes: &mut Vec<Envelope>) {
+        for address in core::mem::take(&mut self.unsent) {
+            let Some(stream) = self.streams.get_mut(&address) else {
                 continue;
             };
             let count = stream.unsent;
-            if !stream.is_under_way() {
+            if !stream.has_in_flight() {
                 stream.sent = Attempt::first(now);
-            } else if self.busy >= CROWD && count < WORTH {
+            } else if self.busy >= BATCHING_THRESHOLD && count < FULL_BATCH {
                 continue;
             }
-            self.send(place, count, parcels);
+            self.send(address, count, envelopes);
         }
     }
 
     /// Sends the last `count` messages to a place.
-    fn send(&mut self, place: Place, count: usize, parcels: &mut Vec<Parcel>) {
-        let Some(stream) = self.streams.get_mut(&place) else {
+    fn send(&mut self, address: BucketAddress, count: usize, envelopes: &mut Vec<Envelope>) {
+        let Some(stream) = self.streams.get_mut(&address) else {
             return;
         };
         stream.unsent = 0;
-        let stream = &self.streams[&place];
+        let stream = &self.streams[&address];
         let skip = stream.waiting.len().saturating_sub(count);
         let before = skip.checked_sub(1).and_then(|at| stream.waiting.get(at));
-        let mut after = before.map_or(0, |it| it.number);
+        let mut after = before.map_or(0, |waiting| waiting.number);
         let mut waiting = stream.waiting.range(skip..).peekable();
         let others = waiting.len().saturating_sub(1);
-        let mut more = Vec::with_capacity(RUN.min(others * OVERHEAD));
+        let mut more = Vec::with_capacity(MAX_BATCH_BYTES.min(others * OVERHEAD));
         while let Some(first) = waiting.next() {
             let (mut last, body) = (first, stream.text(first));
             more.clear();
-            while body.len() + more.len() < RUN
-                && let Some(next) = waiting.next_if(|it| it.number == last.number + 1)
+            while body.len() + more.len() < MAX_BATCH_BYTES
+                && let Some(next) = waiting.next_if(|waiting| waiting.number == last.number + 1)
             {
                 more.number(next.request - last.request);
                 more.bytes(stream.text(next));
                 last = next;
             }
             let mut entry = Vec::with_capacity(body.len() + more.len() + 64);
-            Entry::Letter(Letter {
-                bucket: place.bucket,
-                from: Party::Server(self.server),
+            Entry::Message(AgentMessage {
+                bucket: address.bucket,
+                from: Endpoint::Server(self.server),
                 at: Position {
                     number: first.number,
                     ..stream.last
@@ -466,23 +469,28 @@ impl Gateway {
                 sender: self.sender(first.request),
                 body,
                 more: (last.number - first.number, &more),
-                wants_mail: self.relays.contains(place.agent),
+                wants_relay: self.relays.contains(address.agent),
             })
             .write(&mut entry);
             after = last.number;
-            parcels.push(Parcel {
-                to: Party::Agent(place),
-                content: Content::Letter(entry),
+            envelopes.push(Envelope {
+                to: Endpoint::Agent(address),
+                content: Content::Entry(entry),
             });
         }
     }
 
     /// Sends everything again that waits for a place.
-    pub(crate) fn send_all(&mut self, now: Instant, place: Place, parcels: &mut Vec<Parcel>) {
-        if let Some(stream) = self.streams.get_mut(&place) {
+    pub(crate) fn send_all(
+        &mut self,
+        now: Instant,
+        address: BucketAddress,
+        envelopes: &mut Vec<Envelope>,
+    ) {
+        if let Some(stream) = self.streams.get_mut(&address) {
             stream.sent = Attempt::first(now);
         }
-        self.send(place, usize::MAX, parcels);
+        self.send(address, usize::MAX, envelopes);
     }
 
     /// Handles answers, each after the incarnation and the number of its request.
@@ -499,9 +507,9 @@ impl Gateway {
     /// Handles an answer that an agent keeps until it is told that it arrived.
     pub(crate) fn receive(
         &mut self,
-        from: Place,
+        from: BucketAddress,
         (at, after): (Position, u64),
-        parcels: &mut Vec<Parcel>,
+        envelopes: &mut Vec<Envelope>,
     ) -> bool {
         let known = self.answered.entry(from).or_default();
         if known.epoch != at.epoch {
@@ -509,9 +517,12 @@ impl Gateway {
             *known = Position { number: 0, ..at };
         }
         let is_new = known.admit(at, after);
-        parcels.push(Parcel {
-            to: Party::Agent(from),
-            content: Content::Took(Party::Server(self.server), *known),
+        envelopes.push(Envelope {
+            to: Endpoint::Agent(from),
+            content: Content::Ack {
+                by: Endpoint::Server(self.server),
+                at: *known,
+            },
         });
         is_new
     }
@@ -524,11 +535,11 @@ impl Gateway {
     }
 
     fn complete_into(&mut self, request: u64, reply: Reply, sends: &mut Replies) {
-        let Some((conn, place)) = self.requests.get(request).copied() else {
+        let Some((conn, address)) = self.requests.get(request).copied() else {
             return;
         };
-        if let Some(place) = place
-            && let Some(stream) = self.streams.get_mut(&place)
+        if let Some(address) = address
+            && let Some(stream) = self.streams.get_mut(&address)
             && let Some(length) = stream.remove(request)
         {
             stream.sent.reset();
@@ -536,10 +547,10 @@ impl Gateway {
             stream.unsent = stream.unsent.min(stream.waiting.len());
             if stream.waiting.is_empty() {
                 self.busy -= 1;
-            } else if !stream.is_under_way() {
-                self.unsent.push(place);
+            } else if !stream.has_in_flight() {
+                self.unsent.push(address);
             }
-            if let btree_map::Entry::Occupied(mut backlog) = self.backlogs.entry(place.agent) {
+            if let btree_map::Entry::Occupied(mut backlog) = self.backlogs.entry(address.agent) {
                 *backlog.get_mut() -= length + OVERHEAD;
                 if *backlog.get() == 0 {
                     backlog.remove();
@@ -615,25 +626,30 @@ impl Gateway {
 
     /// Handles the news of how far this server's messages to a place took effect. Only matters if that
     /// place knows a later epoch, as after a clock went back: then none of them did.
-    pub(crate) fn handle_taken(&mut self, place: Place, at: Position, parcels: &mut Vec<Parcel>) {
-        if let Some(stream) = self.streams.get_mut(&place)
+    pub(crate) fn handle_ack(
+        &mut self,
+        address: BucketAddress,
+        at: Position,
+        envelopes: &mut Vec<Envelope>,
+    ) {
+        if let Some(stream) = self.streams.get_mut(&address)
             && at.epoch > stream.last.epoch
         {
             stream.last.epoch = at.epoch + 1;
-            self.send(place, usize::MAX, parcels);
+            self.send(address, usize::MAX, envelopes);
         }
     }
 
     /// Gives up the messages to a place that took effect up to this position without an answer, because
     /// this server's replica has skipped them.
-    pub(crate) fn skip(&mut self, place: Place, at: Position) -> Replies {
-        let stream = self.streams.get(&place);
+    pub(crate) fn skip(&mut self, address: BucketAddress, at: Position) -> Replies {
+        let stream = self.streams.get(&address);
         let stream = stream.filter(|stream| stream.last.epoch == at.epoch);
         let waiting = stream.into_iter().flat_map(|stream| &stream.waiting);
-        let skipped = waiting.take_while(|it| {
-            it.number <= at.number && !self.relays.covers(place.agent, it.request)
+        let skipped = waiting.take_while(|waiting| {
+            waiting.number <= at.number && !self.relays.covers(address.agent, waiting.request)
         });
-        let skipped: Vec<_> = skipped.map(|it| it.request).collect();
+        let skipped: Vec<_> = skipped.map(|waiting| waiting.request).collect();
         let why = "this server was behind and has missed the answer";
         let error = Reply::Error(ErrorCode::Uncertain, why.into());
         let complete = |request| self.complete(request, error.clone());
@@ -641,28 +657,32 @@ impl Gateway {
     }
 
     /// Lets all messages that wait now be given up as early as if their agents had no leader.
-    pub(crate) const fn doubt(&mut self) {
-        self.doubtful = self.last;
+    pub(crate) const fn mark_replies_maybe_missed(&mut self) {
+        self.maybe_missed = self.last;
     }
 
     /// Gives up all messages to agents that were removed.
     pub(crate) fn forget(&mut self, removed: &BTreeSet<u64>) -> Replies {
-        let is_removed = |place: &Place| removed.contains(&place.agent);
+        let is_removed = |address: &BucketAddress| removed.contains(&address.agent);
         let requests = self.requests.iter();
-        let requests = requests.filter(|(_, (_, place))| place.as_ref().is_some_and(is_removed));
+        let requests =
+            requests.filter(|(_, (_, address))| address.as_ref().is_some_and(is_removed));
         let requests: Vec<_> = requests.map(|(request, _)| request).collect();
         let error = Reply::Error(ErrorCode::Uncertain, "the agent was removed".into());
         let complete = |request| self.complete(request, error.clone());
         let replies = requests.into_iter().flat_map(complete).collect();
-        self.streams.retain(|place, _| !is_removed(place));
-        self.answered.retain(|place, _| !is_removed(place));
+        self.streams.retain(|address, _| !is_removed(address));
+        self.answered.retain(|address, _| !is_removed(address));
         replies
     }
 
     /// Returns the places to which something was sent that waits.
-    pub(crate) fn places(&self) -> Vec<Place> {
-        let waiting = self.streams.iter().filter(|(_, it)| !it.waiting.is_empty());
-        waiting.map(|(place, _)| *place).collect()
+    pub(crate) fn addresses(&self) -> Vec<BucketAddress> {
+        let waiting = self
+            .streams
+            .iter()
+            .filter(|(_, stream)| !stream.waiting.is_empty());
+        waiting.map(|(address, _)| *address).collect()
     }
 
     /// Sends everything again that waits for a place, if that is due, and gives up what has waited for
@@ -670,42 +690,47 @@ impl Gateway {
     pub(crate) fn tick(
         &mut self,
         now: Instant,
-        place: Place,
-        outlook: Outlook,
+        address: BucketAddress,
+        availability: Availability,
         timeout: Duration,
-        parcels: &mut Vec<Parcel>,
+        envelopes: &mut Vec<Envelope>,
     ) -> Replies {
-        let Some(stream) = self.streams.get_mut(&place) else {
+        let Some(stream) = self.streams.get_mut(&address) else {
             return Vec::new();
         };
-        if outlook == Outlook::Deciding {
+        if availability == Availability::Deciding {
             stream.led_at = now;
         }
         // With enough servers up, a moment without a leader is no reason to fail what has waited long.
-        let may_recover = now.since(stream.led_at.max(self.greeted_at)) < timeout;
+        let may_recover = now.since(stream.led_at.max(self.last_hello_at)) < timeout;
         let is_late = |waiting: &&Waiting| {
-            let has_hope = match outlook {
-                Outlook::Deciding => waiting.request > self.doubtful,
-                Outlook::NoLeader => may_recover,
-                Outlook::NoQuorum => false,
+            let may_succeed = match availability {
+                Availability::Deciding => waiting.request > self.maybe_missed,
+                Availability::NoLeader => may_recover,
+                Availability::NoQuorum => false,
             };
-            now.since(waiting.since) >= timeout.times(if has_hope { WITH_LEADER } else { 1 })
+            now.since(waiting.since)
+                >= timeout.times(if may_succeed {
+                    LEADER_TIMEOUT_FACTOR
+                } else {
+                    1
+                })
         };
         let late = stream.waiting.iter().take_while(is_late);
         let late: Vec<_> = late.map(|waiting| waiting.request).collect();
         if core::mem::take(&mut stream.has_progressed) {
             stream.sent = Attempt::first(now);
         }
-        if late.is_empty() && stream.sent.is_late(now, RESEND) {
+        if late.is_empty() && stream.sent.is_late(now, RESEND_TIMEOUT) {
             stream.sent.repeat(now);
-            self.send(place, usize::MAX, parcels);
+            self.send(address, usize::MAX, envelopes);
         }
-        let why = match outlook {
-            Outlook::Deciding => "the agent has not answered in time",
-            Outlook::NoLeader => {
+        let why = match availability {
+            Availability::Deciding => "the agent has not answered in time",
+            Availability::NoLeader => {
                 "the agent has no leader: `chatroom status` shows what its replicas lack"
             }
-            Outlook::NoQuorum => "too few replicas of the agent are up to decide anything",
+            Availability::NoQuorum => "too few replicas of the agent are up to decide anything",
         };
         let error = Reply::Error(ErrorCode::Uncertain, why.into());
         let complete = |request| self.complete(request, error.clone());
@@ -718,51 +743,62 @@ mod tests {
     use super::*;
 
     /// Returns the messages of each letter that is due.
-    fn letters(gateway: &mut Gateway) -> Vec<Vec<u8>> {
-        let mut parcels = Vec::new();
-        gateway.flush(Instant::ZERO, &mut parcels);
-        let texts = |parcel: Parcel| {
-            let Content::Letter(entry) = parcel.content else {
-                panic!("{parcel:?}");
+    fn messages(gateway: &mut Gateway) -> Vec<Vec<u8>> {
+        let mut envelopes = Vec::new();
+        gateway.flush(Instant::ZERO, &mut envelopes);
+        let payloads = |envelope: Envelope| {
+            let Content::Entry(entry) = envelope.content else {
+                panic!("{envelope:?}");
             };
-            let Some(Entry::Letter(mut letter)) = Entry::read(&mut &*entry) else {
+            let Some(Entry::Message(mut message)) = Entry::read(&mut &*entry) else {
                 panic!("{entry:?}");
             };
-            let mut texts = letter.body.to_vec();
-            while letter.advance().is_some() {
-                texts.extend(letter.body);
+            let mut payloads = message.body.to_vec();
+            while message.advance().is_some() {
+                payloads.extend(message.body);
             }
-            texts
+            payloads
         };
-        parcels.into_iter().map(texts).collect()
+        envelopes.into_iter().map(payloads).collect()
     }
 
     fn submit(gateway: &mut Gateway, agent: usize, text: &[u8]) -> u64 {
         let (agent, bucket) = (agent as u64, 0);
-        gateway.submit(Instant::ZERO, (None, text), Place { agent, bucket }, false)
+        gateway.submit(
+            Instant::ZERO,
+            (None, text),
+            BucketAddress { agent, bucket },
+            false,
+        )
     }
 
     #[test]
-    fn in_a_crowd_messages_wait_for_earlier_answers() {
-        for places in [CROWD - 1, CROWD, CROWD + 1] {
+    fn requests_are_batched_while_many_buckets_are_busy() {
+        for addresses in [
+            BATCHING_THRESHOLD - 1,
+            BATCHING_THRESHOLD,
+            BATCHING_THRESHOLD + 1,
+        ] {
             let gateway = &mut Gateway::new(0, 1, &Limits::default());
-            let first: Vec<_> = (0..places).map(|it| submit(gateway, it, b"a")).collect();
-            assert_eq!(letters(gateway).len(), places);
+            let first: Vec<_> = (0..addresses)
+                .map(|agent| submit(gateway, agent, b"a"))
+                .collect();
+            assert_eq!(messages(gateway).len(), addresses);
             submit(gateway, 0, b"b");
-            if places < CROWD {
-                assert_eq!(letters(gateway), [b"b"]);
+            if addresses < BATCHING_THRESHOLD {
+                assert_eq!(messages(gateway), [b"b"]);
                 continue;
             }
-            assert!(letters(gateway).is_empty());
+            assert!(messages(gateway).is_empty());
             submit(gateway, 0, b"c");
             gateway.handle_answers([(1, first[0], Reply::Text(None))].into());
-            assert_eq!(letters(gateway), [b"bc"]);
-            for _ in 1..WORTH {
+            assert_eq!(messages(gateway), [b"bc"]);
+            for _ in 1..FULL_BATCH {
                 submit(gateway, 0, b"d");
-                assert!(letters(gateway).is_empty());
+                assert!(messages(gateway).is_empty());
             }
             submit(gateway, 0, b"d");
-            assert_eq!(letters(gateway), [[b'd'; WORTH]]);
+            assert_eq!(messages(gateway), [[b'd'; FULL_BATCH]]);
         }
     }
 }

@@ -6,7 +6,7 @@ mod tests;
 
 pub use checker::check;
 
-use crate::agent::{Address, Agent, Origin, Output, Place, Turn, echo};
+use crate::agent::{Address, Agent, BucketAddress, Origin, Output, Turn, echo};
 use crate::format::Format;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -70,11 +70,11 @@ impl<A: Agent> Alone<A> {
 
     /// Sends a message as another agent whose route leads to this port, and returns the answers.
     pub fn tell(&mut self, port: &str, message: &str) -> Vec<String> {
-        let place = Place {
+        let address = BucketAddress {
             agent: 1,
             bucket: 0,
         };
-        let sender = Address::new(Origin::Agent(place, "".into()));
+        let sender = Address::new(Origin::Agent(address, "".into()));
         self.handle(port, sender, message.as_bytes())
     }
 
@@ -110,7 +110,7 @@ impl<A: Agent> Alone<A> {
         let (index, mut outputs) = (self.index, Vec::new());
         let mut turn = Turn {
             format: Format::LATEST,
-            place: Place {
+            address: BucketAddress {
                 agent: 0,
                 bucket: 0,
             },

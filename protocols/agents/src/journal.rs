@@ -10,9 +10,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 /// The length of the parts of a snapshot, in bytes.
-const PIECE: usize = 1 << 20;
+const CHUNK_SIZE: usize = 1 << 20;
 /// As how many bytes the smallest checkpoint counts: it takes time too.
-const LEAST: usize = 2 << 10;
+const MIN_CHECKPOINT_COST: usize = 2 << 10;
 
 /// Whose records they are: a replica's, or the server's own.
 pub(crate) type Owner = u64;
@@ -28,7 +28,7 @@ pub(crate) enum ToStore {
     /// between its parts.
     Begin,
     /// A piece of its snapshot.
-    Piece(Vec<u8>),
+    Chunk(Vec<u8>),
     /// Its end, with the length of the snapshot.
     End(usize),
     /// It will not end.
@@ -200,9 +200,9 @@ impl Journal {
                     },
                 );
             }
-            ToStore::Piece(bytes) => {
-                for piece in bytes.chunks(PIECE) {
-                    write(2, piece);
+            ToStore::Chunk(bytes) => {
+                for chunk in bytes.chunks(CHUNK_SIZE) {
+                    write(2, chunk);
                 }
             }
             ToStore::Abandon => drop(self.open.remove(&group)),
@@ -249,7 +249,7 @@ impl Journal {
         }
         let durable = self.deleted.partition_point(|(at, _)| *at < next);
         for (_, owner) in self.deleted.drain(..durable) {
-            self.needed_size -= self.needed.remove(&owner).map_or(0, |it| it.size);
+            self.needed_size -= self.needed.remove(&owner).map_or(0, |needed| needed.size);
         }
         let durable = self.checkpoints.partition_point(|(last, ..)| *last < next);
         for (_, first, group) in self.checkpoints.drain(..durable) {
@@ -286,8 +286,8 @@ impl Journal {
                     .postponed
                     .get(group)
                     .is_none_or(|size| self.size / 2 > *size)
-                && !self.checkpoints.iter().any(|(.., it)| it == group)
-                && !self.deleted.iter().any(|(_, it)| it == group)
+                && !self.checkpoints.iter().any(|(.., owner)| owner == group)
+                && !self.deleted.iter().any(|(_, owner)| owner == group)
         };
         let first = self.needed.iter().min_by_key(|(_, needed)| needed.from);
         if !first.is_some_and(|(group, _)| is_free(group)) {
@@ -298,7 +298,7 @@ impl Journal {
         let mut size = 0;
         let fitting = groups.into_iter().take_while(|(group, needed)| {
             let is_first = size == 0;
-            size += needed.size.max(LEAST);
+            size += needed.size.max(MIN_CHECKPOINT_COST);
             is_first || size <= self.slack / 4 && is_free(group)
         });
         fitting.map(|(group, _)| *group).collect()
@@ -321,10 +321,10 @@ mod tests {
 
     #[test]
     fn undecided_records_cause_no_further_checkpoint() {
-        let mut journal = Journal::new(LEAST);
+        let mut journal = Journal::new(MIN_CHECKPOINT_COST);
         for what in [
             ToStore::Begin,
-            ToStore::Note(alloc::vec![0; 4 * LEAST]),
+            ToStore::Note(alloc::vec![0; 4 * MIN_CHECKPOINT_COST]),
             ToStore::End(1),
         ] {
             store(&mut journal, 0, what);
@@ -335,14 +335,22 @@ mod tests {
 
     #[test]
     fn small_groups_share_a_checkpoints_sync() {
-        let mut journal = Journal::new(16 * LEAST);
-        for (group, size) in (0..).zip([1, 1, 1, 1, 1, 5 * LEAST, 1]) {
+        let mut journal = Journal::new(16 * MIN_CHECKPOINT_COST);
+        for (group, size) in (0..).zip([1, 1, 1, 1, 1, 5 * MIN_CHECKPOINT_COST, 1]) {
             checkpoint(&mut journal, group, size);
         }
         journal.stored(journal.end());
         assert_eq!(journal.oldest(), []);
-        store(&mut journal, 6, ToStore::Note(alloc::vec![0; 40 * LEAST]));
-        for (groups, size) in [(&[0, 1, 2, 3][..], 1), (&[4], 1), (&[5], 5 * LEAST)] {
+        store(
+            &mut journal,
+            6,
+            ToStore::Note(alloc::vec![0; 40 * MIN_CHECKPOINT_COST]),
+        );
+        for (groups, size) in [
+            (&[0, 1, 2, 3][..], 1),
+            (&[4], 1),
+            (&[5], 5 * MIN_CHECKPOINT_COST),
+        ] {
             assert_eq!(journal.oldest(), groups);
             for group in groups {
                 checkpoint(&mut journal, *group, size);

@@ -3,7 +3,7 @@
 use crate::clock::LogClock;
 use crate::codec::Write;
 use crate::format::Format;
-use crate::letter::{Confirmation, Entry, Party, Position};
+use crate::message::{Confirmation, Endpoint, Entry, Position};
 use crate::state::{Audit, Bounds, Scope, State};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -11,15 +11,15 @@ use chatroom_consensus::{Bytes, checksum};
 use chatroom_machine::{Duration, Instant};
 
 /// The size in bytes beyond which a value gets no more entries.
-const VALUE: usize = 48 << 10;
+const MAX_VALUE: usize = 48 << 10;
 /// The size in bytes of all that waits beyond which a leader takes no more letters. Their senders repeat
 /// them.
 const MAX_QUEUE: usize = 4 << 20;
 /// How long the news that something took effect waits for other entries, with which it needs no write of
 /// its own.
-const PATIENCE: Duration = Duration::from_millis(100);
+const ACK_DELAY: Duration = Duration::from_millis(100);
 /// How much of that news waits at most.
-const MAX_TOOK: usize = 256;
+const MAX_ACKS: usize = 256;
 /// While a timer is pending, the time is logged after this fraction of what is left of it, but at most once in
 /// [`MIN_TIME_STEP`]. That much is lost if all replicas restart.
 const TIME_STEPS: u64 = 16;
@@ -31,10 +31,10 @@ pub(crate) struct Proposals {
     queue: VecDeque<Vec<u8>>,
     size: usize,
     /// The last letter of each stream that was queued since this server leads.
-    admitted: BTreeMap<(u16, Party), Position>,
+    admitted: BTreeMap<(u16, Endpoint), Position>,
     /// What the agent sent and took effect, since when that is known.
-    took: BTreeMap<(u16, Party), Position>,
-    took_since: Instant,
+    acks: BTreeMap<(u16, Endpoint), Position>,
+    acks_since: Instant,
     /// The version of the settings that this leader has proposed.
     settings: Option<u64>,
     /// The format that all servers support, and the one that this leader has proposed.
@@ -100,18 +100,19 @@ impl Proposals {
     /// Queues a letter, if it is the next one of its stream. `taken` is the last one that took effect.
     pub(crate) fn admit(
         &mut self,
-        (bucket, from): (u16, Party),
+        (bucket, from): (u16, Endpoint),
         (at, after): (Position, u64),
-        taken: Position,
+        applied: Position,
         entry: Vec<u8>,
     ) {
         if !self.has_room(&entry) {
             return;
         }
         let known = self.admitted.entry((bucket, from)).or_default();
-        *known = match from.is_agent() && known.epoch != at.epoch {
-            true => taken,
-            false => taken.max(*known),
+        *known = if from.is_agent() && known.epoch != at.epoch {
+            applied
+        } else {
+            applied.max(*known)
         };
         if known.admit(at, after) {
             self.push(entry);
@@ -138,37 +139,37 @@ impl Proposals {
     }
 
     /// Notes that what a bucket sent to a party took effect.
-    pub(crate) fn note_taken(&mut self, now: Instant, bucket: u16, by: Party, at: Position) {
-        if self.took.is_empty() {
-            self.took_since = now;
+    pub(crate) fn note_ack(&mut self, now: Instant, bucket: u16, by: Endpoint, at: Position) {
+        if self.acks.is_empty() {
+            self.acks_since = now;
         }
-        let known = self.took.entry((bucket, by)).or_default();
+        let known = self.acks.entry((bucket, by)).or_default();
         *known = (*known).max(at);
     }
 
     /// Returns when the next value is due, if nothing else comes.
     pub(crate) fn due(&self, state: &State) -> Option<Instant> {
-        let took = (!self.took.is_empty()).then(|| self.took_since + PATIENCE);
+        let acks = (!self.acks.is_empty()).then(|| self.acks_since + ACK_DELAY);
         let timer = state.next_timer().filter(|at| *at > self.last);
         let step = |at: u64| ((at - self.last) / TIME_STEPS).max(MIN_TIME_STEP.as_micros());
         let timer =
             timer.and_then(|at| self.clock.when(at.min(self.last.saturating_add(step(at)))));
         let comparison = self.compare_at.filter(|_| !self.is_draining);
-        took.into_iter().chain(timer).chain(comparison).min()
+        acks.into_iter().chain(timer).chain(comparison).min()
     }
 
     /// Returns whether there is anything to propose.
-    pub(crate) fn wait(&self, now: Instant, state: &State, scope: Scope<'_>) -> bool {
+    pub(crate) fn has_pending(&self, now: Instant, state: &State, scope: Scope<'_>) -> bool {
         // One value at a time lets the server send the replies of each before it computes more.
         let frees_turns = self.in_flight.is_empty()
             && (state.has_pending_turns()
-                || state.has_postponed_messages() && !self.took.is_empty());
+                || state.has_postponed_messages() && !self.acks.is_empty());
         (!self.queue.is_empty() || frees_turns) && !self.is_draining
             || self.wants_time
             || self.confirmations(state).next().is_some()
             || self.needs_format(state)
             || self.needs_settings(state, scope)
-            || self.took.len() >= MAX_TOOK
+            || self.acks.len() >= MAX_ACKS
             || self.due(state).is_some_and(|at| at <= now)
     }
 
@@ -190,7 +191,7 @@ impl Proposals {
         let differs =
             || scope.directory.register.is_none() && state.settings != scope.agent.settings;
         self.settings != Some(version)
-            && (!state.has_begun() || state.orders.version < version || differs())
+            && (!state.has_begun() || state.assignment.version < version || differs())
     }
 
     /// Returns the next value to propose. `epoch` is that of a group that has none.
@@ -202,11 +203,11 @@ impl Proposals {
         epoch: u64,
     ) -> Option<Bytes> {
         let log = self.log?;
-        if !self.wait(now, state, scope) {
+        if !self.has_pending(now, state, scope) {
             return None;
         }
         (self.last, self.wants_time) = (self.clock.time(now), false);
-        let mut value = Vec::with_capacity(self.size.min(VALUE) + 64);
+        let mut value = Vec::with_capacity(self.size.min(MAX_VALUE) + 64);
         value.number(self.last);
         let is_audited = self.format.max(state.format) >= Format::V1;
         if is_audited {
@@ -222,8 +223,16 @@ impl Proposals {
         }
         if self.needs_settings(state, scope) {
             self.settings = Some(scope.group.version);
-            let (settings, orders) = (&*scope.agent.settings, scope.listed.orders(scope.group));
-            Entry::Settings(epoch, settings.clone(), orders).write(&mut value);
+            let (settings, assignment) = (
+                &*scope.agent.settings,
+                scope.table_entry.assignment(scope.group),
+            );
+            Entry::Settings {
+                epoch,
+                settings: settings.clone(),
+                assignment,
+            }
+            .write(&mut value);
         }
         if let Some(bounds) = self
             .bounds
@@ -238,15 +247,15 @@ impl Proposals {
         {
             Entry::CompareStates.write(&mut value);
         }
-        while let Some(((bucket, by), at)) = self.took.pop_first() {
-            Entry::Took(bucket, by, at).write(&mut value);
+        while let Some(((bucket, by), at)) = self.acks.pop_first() {
+            Entry::Ack { bucket, by, at }.write(&mut value);
         }
         while !self.is_draining
             && let Some(entry) = self.queue.pop_front()
         {
             self.size -= entry.len();
             value.extend_from_slice(&entry);
-            if value.len() >= VALUE {
+            if value.len() >= MAX_VALUE {
                 break;
             }
         }

@@ -10,7 +10,7 @@ mod reads;
 
 pub use progress::{Dependency, Pending};
 
-use crate::agent::{Address, AnyAgent, Origin, Output, Place, Turn};
+use crate::agent::{Address, AnyAgent, BucketAddress, Origin, Output, Turn};
 use crate::composition::{Composition, Mistake};
 use crate::directory::{Agent, Directory};
 use crate::event::AgentsEvent;
@@ -46,7 +46,7 @@ pub struct Reference {
     groups: BTreeMap<GroupId, Group>,
     /// The servers that have lost a disk.
     lost_disks: BTreeSet<u32>,
-    buckets: BTreeMap<Place, Bucket>,
+    buckets: BTreeMap<BucketAddress, Bucket>,
     gateways: BTreeMap<(u32, u64), Gateway>,
     /// The version of the table that each running server has.
     known: BTreeMap<u32, Arc<Directory>>,
@@ -107,11 +107,11 @@ struct Group {
 }
 
 /// One bucket of an agent: a life for each epoch.
-type Bucket = Vec<Life>;
+type Bucket = Vec<History>;
 
 /// An agent from its first message on.
 #[derive(Debug)]
-struct Life {
+struct History {
     epoch: u64,
     agent: Box<dyn AnyAgent>,
     /// Its last settings, after their version.
@@ -124,9 +124,9 @@ struct Life {
     /// By time and order, after the number of the event.
     timers: BTreeMap<(Duration, u64), (u64, Vec<u8>)>,
     timers_set: u64,
-    sent: BTreeMap<Place, Sent>,
+    sent: BTreeMap<BucketAddress, Sent>,
     /// The number of the next message from each epoch of each sender.
-    next: BTreeMap<(Place, u64), u64>,
+    next: BTreeMap<(BucketAddress, u64), u64>,
     /// The last request of each server's incarnation.
     requests: BTreeMap<(u32, u64), u64>,
 }
@@ -156,7 +156,7 @@ struct Gateway {
     /// The requests of each client that are not answered, in order.
     clients: BTreeMap<Conn, VecDeque<u64>>,
     /// The newest state that each client was told about, of places with local reads.
-    told: BTreeMap<(Conn, Place), Seen>,
+    told: BTreeMap<(Conn, BucketAddress), Seen>,
     /// Whether the process has ended.
     is_over: bool,
 }
@@ -165,7 +165,7 @@ struct Gateway {
 type Seen = (u64, u64);
 
 /// Who answered, and how many states its group had lost before.
-type Author = (Place, usize);
+type Author = (BucketAddress, usize);
 
 #[derive(Debug)]
 struct Request {
@@ -174,7 +174,7 @@ struct Request {
     advanced: u64,
     client: Conn,
     /// The agent that had the name which the client chose, for its server.
-    agent: Option<(Arc<str>, Place)>,
+    agent: Option<(Arc<str>, BucketAddress)>,
     message: Vec<u8>,
     /// Whether the client was sent an error. The message may take effect nevertheless.
     is_over: bool,
@@ -231,13 +231,14 @@ fn check(
     steps: impl IntoIterator<Item = u64>,
     text: impl FnOnce() -> String,
 ) -> Result<(), Fault> {
-    match holds {
-        true => Ok(()),
-        false => Err(Fault {
+    if holds {
+        Ok(())
+    } else {
+        Err(Fault {
             property,
             text: text(),
             steps: steps.into_iter().collect(),
-        }),
+        })
     }
 }
 
@@ -293,22 +294,24 @@ impl Reference {
 
     fn add_version(&mut self, step: u64, directory: Arc<Directory>) {
         for group in 0..directory.groups.len() {
-            let it = directory.group(group);
-            let known = self.groups.entry(it.id).or_insert_with(|| Group {
+            let placed = directory.group(group);
+            let known = self.groups.entry(placed.id).or_insert_with(|| Group {
                 agent: directory.agent_of(group).id,
-                voters: it.voters.len(),
+                voters: placed.voters.len(),
                 ..Group::default()
             });
-            known.servers.extend(it.hosts());
-            let before = self.directory.find_group(it.id);
-            let is_same = before.is_some_and(|before| self.directory.group(before) == it);
+            known.servers.extend(placed.hosts());
+            let before = self.directory.find_group(placed.id);
+            let is_same = before.is_some_and(|before| self.directory.group(before) == placed);
             // Groups begin with the first version that is decided.
             if directory.register.is_some() && (!is_same || self.directory.table.version == 0) {
                 known.changed = Some(step);
             }
             // A chain may shrink to one replica.
-            let is_chain = it.chain.is_some() && !self.is_ephemeral;
-            known.voters = known.voters.min(if is_chain { 1 } else { it.voters.len() });
+            let is_chain = placed.chain.is_some() && !self.is_ephemeral;
+            known.voters = known
+                .voters
+                .min(if is_chain { 1 } else { placed.voters.len() });
         }
         let version = directory.table.version;
         if version >= self.directory.table.version {
@@ -339,8 +342,10 @@ impl Reference {
 
     /// Returns whether most voters of a group of an agent may have lost their disks.
     fn is_fragile(&self, agent: u64) -> bool {
-        let mut groups = self.groups.values().filter(|it| it.agent == agent);
-        groups.any(|it| it.servers.intersection(&self.lost_disks).count() > (it.voters - 1) / 2)
+        let mut groups = self.groups.values().filter(|group| group.agent == agent);
+        groups.any(|group| {
+            group.servers.intersection(&self.lost_disks).count() > (group.voters - 1) / 2
+        })
     }
 
     /// Returns whether a table survives that can tell a group without disks from a new one.
@@ -350,8 +355,8 @@ impl Reference {
     }
 
     /// Returns the group of a place, if its agent exists and does not move.
-    fn fixed_group(&self, place: Place) -> Option<GroupId> {
-        let group = self.directory.home_of(place)?;
+    fn fixed_group(&self, address: BucketAddress) -> Option<GroupId> {
+        let group = self.directory.home_of(address)?;
         (!self.may_move(self.directory.agent_of(group))).then(|| self.directory.group(group).id)
     }
 
@@ -443,7 +448,7 @@ impl Reference {
 
     /// Returns the version of the table that a server has.
     fn directory_of(&self, server: u32) -> Arc<Directory> {
-        let first = self.versions.get(&0).map(|(_, it)| it);
+        let first = self.versions.get(&0).map(|(_, directory)| directory);
         self.known
             .get(&server)
             .or(first)
@@ -464,7 +469,7 @@ impl Reference {
         let agent = directory.find(agent).and_then(|index| {
             Some((
                 Arc::clone(&directory.agents[index].name),
-                directory.place(index, message)?,
+                directory.address(index, message)?,
             ))
         });
         let gateway = self.gateways.entry((server, incarnation)).or_default();
@@ -485,7 +490,8 @@ impl Reference {
                 answers: Vec::new(),
             });
         }
-        { &mut gateway.clients }
+        gateway
+            .clients
             .entry(client)
             .or_default()
             .push_back(request);
@@ -507,11 +513,12 @@ impl Reference {
             return Ok(Answer::Own);
         };
         let gateway = self.gateways.entry((server, incarnation)).or_default();
-        let mut open = { &mut gateway.clients }
+        let mut open = gateway
+            .clients
             .get_mut(&client)
             .map(core::mem::take)
             .unwrap_or_default();
-        while let Some(first) = open.front().copied().filter(|it| *it <= request) {
+        while let Some(first) = open.front().copied().filter(|first| *first <= request) {
             let has_no_reply = gateway.get(first).is_none_or(|earlier| earlier.is_one_way);
             check(
                 first == request || has_no_reply,
@@ -532,7 +539,9 @@ impl Reference {
             found.is_over = true;
             return Ok(Answer::Error);
         }
-        let texts: Vec<_> = { found.answers.iter() }
+        let texts: Vec<_> = found
+            .answers
+            .iter()
             .filter_map(|(_, text)| text.clone())
             .collect();
         check(!texts.is_empty(), Self::ANSWERS, [found.step, step], || {
@@ -554,34 +563,37 @@ impl Reference {
     ) -> Result<(), Fault> {
         // The version that gave it its settings. It may only have been prepared there.
         let version = self.versions.get(&observed.version);
-        let directory = version.map(|(_, it)| Arc::clone(it)).unwrap_or_default();
+        let directory = version
+            .map(|(_, directory)| Arc::clone(directory))
+            .unwrap_or_default();
         let spec = directory.find(agent).map(|index| &directory.agents[index]);
-        let Some(spec) = spec.or_else(|| directory.agents.iter().find(|it| *it.name == *agent))
+        let Some(spec) =
+            spec.or_else(|| directory.agents.iter().find(|other| *other.name == *agent))
         else {
             return check(false, Self::AGREEMENT, [step], || {
                 format!("server {server} runs {agent} by a table that nobody has decided")
             });
         };
-        let place = Place {
+        let address = BucketAddress {
             agent: spec.id,
             bucket: observed.bucket,
         };
-        let mut lives = self.buckets.get(&place).into_iter().flatten();
-        let at = lives.position(|it| it.epoch == observed.epoch);
+        let mut histories = self.buckets.get(&address).into_iter().flatten();
+        let at = histories.position(|history| history.epoch == observed.epoch);
         if at.is_none() {
-            self.begin(step, spec, place, observed.epoch)?;
+            self.begin(step, spec, address, observed.epoch)?;
         }
-        let lives = self.buckets.entry(place).or_default();
+        let histories = self.buckets.entry(address).or_default();
         let at = at.unwrap_or_else(|| {
-            lives.push(Life::new(observed, spec));
-            lives.len() - 1
+            histories.push(History::new(observed, spec));
+            histories.len() - 1
         });
-        let is_last = at + 1 == lives.len();
-        let life = &mut lives[at];
-        let sum = sum(observed);
-        let length = life.handled.len() as u64;
-        if let Some((known, first)) = life.handled.get(observed.index as usize) {
-            return check(*known == sum, Self::AGREEMENT, [*first, step], || {
+        let is_last = at + 1 == histories.len();
+        let history = &mut histories[at];
+        let checksum = checksum(observed);
+        let length = history.handled.len() as u64;
+        if let Some((known, first)) = history.handled.get(observed.index as usize) {
+            return check(*known == checksum, Self::AGREEMENT, [*first, step], || {
                 format!(
                     "server {server} handled {} as message {} of {agent}, where others handled something \
                      else, or at another time",
@@ -599,13 +611,13 @@ impl Reference {
         check(is_last, Self::AGREEMENT, [step], || {
             format!("server {server} goes on with a state of {agent} that was replaced")
         })?;
-        life.handled.push((sum, step));
-        check(observed.now >= life.now, Self::TIMERS, [step], || {
+        history.handled.push((checksum, step));
+        check(observed.now >= history.now, Self::TIMERS, [step], || {
             format!("the time of {agent} went back to {}", observed.now)
         })?;
-        life.now = observed.now;
+        history.now = observed.now;
         check(
-            observed.version >= life.settings.0,
+            observed.version >= history.settings.0,
             Self::AGREEMENT,
             [step],
             || {
@@ -616,27 +628,33 @@ impl Reference {
             },
         )?;
         if spec.local_reads {
-            life.keep_state(observed.index);
+            history.keep_state(observed.index);
         }
-        if life.settings.1.kind != spec.settings.kind
-            && let Some(upgraded) = spec.kind.upgrade(&*life.agent)
+        if history.settings.1.kind != spec.settings.kind
+            && let Some(upgraded) = spec.kind.upgrade(&*history.agent)
         {
-            life.agent = upgraded;
+            history.agent = upgraded;
         }
-        life.settings = (observed.version, Arc::clone(&spec.settings));
-        self.receive(step, (spec, place, at), observed)?;
-        self.run(step, (spec, place, at), observed);
+        history.settings = (observed.version, Arc::clone(&spec.settings));
+        self.receive(step, (spec, address, at), observed)?;
+        self.run(step, (spec, address, at), observed);
         Ok(())
     }
 
     /// Notes that the state of a bucket begins, which that of its group may only do once unless it was lost.
-    fn begin(&mut self, step: u64, agent: &Agent, place: Place, epoch: u64) -> Result<(), Fault> {
-        let home = self.directory.home_of(place);
+    fn begin(
+        &mut self,
+        step: u64,
+        agent: &Agent,
+        address: BucketAddress,
+        epoch: u64,
+    ) -> Result<(), Fault> {
+        let home = self.directory.home_of(address);
         let home = home.map(|home| self.directory.group(home).id);
         if let Some(group) = home.and_then(|id| self.groups.get_mut(&id)) {
             group.has_begun = true;
         }
-        let id = self.fixed_group(place);
+        let id = self.fixed_group(address);
         let may_begin = match id.and_then(|id| self.groups.get_mut(&id)) {
             Some(group) if group.epochs.contains(&epoch) => true,
             Some(group) => {
@@ -648,7 +666,7 @@ impl Reference {
                 may_begin
             }
             None => {
-                !self.buckets.contains_key(&place)
+                !self.buckets.contains_key(&address)
                     || !self.is_kept(agent)
                     || self.is_fragile(agent.id) && !self.remembers_groups()
             }
@@ -665,13 +683,13 @@ impl Reference {
     fn receive(
         &mut self,
         step: u64,
-        (spec, place, at): (&Agent, Place, usize),
+        (spec, address, at): (&Agent, BucketAddress, usize),
         observed: &Observed,
     ) -> Result<(), Fault> {
         let agent = &spec.name;
         let message = || echo(&observed.message);
-        let lives = self.buckets.entry(place).or_default();
-        let due = lives[at].timers.first_key_value();
+        let histories = self.buckets.entry(address).or_default();
+        let due = histories[at].timers.first_key_value();
         let due = due.map(|((at, _), (set, body))| (*at, *set, body));
         match &observed.sender.0 {
             Origin::Timer => {
@@ -691,7 +709,7 @@ impl Reference {
                 };
                 let set = due.map(|(_, set, _)| set);
                 check(fits, Self::TIMERS, set.into_iter().chain([step]), text)?;
-                lives[at].timers.pop_first();
+                histories[at].timers.pop_first();
                 return Ok(());
             }
             Origin::Client {
@@ -699,7 +717,8 @@ impl Reference {
                 incarnation,
                 request,
             } => {
-                let last = { &mut lives[at].requests }
+                let last = histories[at]
+                    .requests
                     .entry((*server, *incarnation))
                     .or_default();
                 check(*request > *last, Self::ONCE, [step], || {
@@ -713,9 +732,9 @@ impl Reference {
                 let gateway = self.gateways.entry((*server, *incarnation)).or_default();
                 let is_old = *request <= gateway.forgotten + gateway.requests.len() as u64;
                 let is_known = match gateway.get(*request) {
-                    Some(it) => {
-                        it.agent.as_ref().is_some_and(|(_, to)| *to == place)
-                            && it.message == observed.message
+                    Some(asked) => {
+                        asked.agent.as_ref().is_some_and(|(_, to)| *to == address)
+                            && asked.message == observed.message
                     }
                     // It was answered before the state was lost.
                     None => is_old && at > 0,
@@ -729,8 +748,8 @@ impl Reference {
                 })?;
             }
             Origin::Agent(from, answers) => {
-                let may_forget = lives.len() == 1;
-                self.deliver((place, at), (*from, answers), observed)
+                let may_forget = histories.len() == 1;
+                self.deliver((address, at), (*from, answers), observed)
                     .map_err(|expected| Fault {
                         property: Self::DELIVERY,
                         text: format!(
@@ -741,12 +760,12 @@ impl Reference {
                         steps: vec![step],
                     })?;
                 if may_forget && self.is_kept(spec) {
-                    self.forget(place, *from, observed.sent_in);
+                    self.forget(address, *from, observed.sent_in);
                 }
             }
         }
-        let due = { &self.buckets }.get(&place).and_then(|lives| {
-            let (at, _) = lives[at].timers.first_key_value()?.0;
+        let due = self.buckets.get(&address).and_then(|histories| {
+            let (at, _) = histories[at].timers.first_key_value()?.0;
             (*at <= observed.now).then_some(*at)
         });
         check(due.is_none(), Self::TIMERS, [step], || {
@@ -763,54 +782,65 @@ impl Reference {
         agent.durable && !self.is_ephemeral
     }
 
-    fn name(&self, place: Place) -> String {
+    fn name(&self, address: BucketAddress) -> String {
         let mut versions = self.versions.values().rev();
-        let agent = versions.find_map(|(_, it)| Some(&it.agents[it.agent(place.agent)?]));
-        agent.map_or_else(|| "nobody".into(), |it| it.name.to_string())
+        let agent = versions
+            .find_map(|(_, directory)| Some(&directory.agents[directory.agent(address.agent)?]));
+        agent.map_or_else(|| "nobody".into(), |agent| agent.name.to_string())
     }
 
     /// Returns how many states the group of a place has had, if it does not move.
-    fn epochs(&self, place: Place) -> usize {
-        self.fixed_group(place)
+    fn epochs(&self, address: BucketAddress) -> usize {
+        self.fixed_group(address)
             .map_or(0, |id| self.groups[&id].epochs.len())
     }
 
     /// Matches a message with the next one of its sender. Returns what was expected otherwise.
     fn deliver(
         &mut self,
-        (to, at): (Place, usize),
-        (from, answers): (Place, &str),
+        (to, at): (BucketAddress, usize),
+        (from, answers): (BucketAddress, &str),
         observed: &Observed,
     ) -> Result<(), String> {
         const NO_MORE: &str = "it has sent no more";
         let key = (from, observed.sent_in);
-        let mut lives = self.buckets.get(&from).into_iter().flatten();
-        let sender = lives.find(|it| it.epoch == observed.sent_in);
-        let sent = sender.and_then(|it| it.sent.get(&to)).ok_or(NO_MORE)?;
-        let next = self.buckets.get(&to).and_then(|it| it[at].next.get(&key));
+        let mut histories = self.buckets.get(&from).into_iter().flatten();
+        let sender = histories.find(|history| history.epoch == observed.sent_in);
+        let sent = sender
+            .and_then(|history| history.sent.get(&to))
+            .ok_or(NO_MORE)?;
+        let next = self
+            .buckets
+            .get(&to)
+            .and_then(|histories| histories[at].next.get(&key));
         let next = next.copied().unwrap_or_default().max(sent.forgotten);
         let expected = sent.get(next).ok_or(NO_MORE)?;
-        let fits = |it: &Message| {
-            it.body == observed.message && it.port == observed.port && *it.answers == *answers
+        let fits = |message: &Message| {
+            message.body == observed.message
+                && message.port == observed.port
+                && *message.answers == *answers
         };
         // What took effect before the receiver's state was lost is not repeated.
         let end = if at > 0 { sent.end() } else { next + 1 };
-        let number = { next..end }.find(|number| sent.get(*number).is_some_and(fits));
+        let number = (next..end).find(|number| sent.get(*number).is_some_and(fits));
         let number =
             number.ok_or_else(|| format!("the next message is {}", echo(&expected.body)))?;
-        if let Some(lives) = self.buckets.get_mut(&to) {
-            lives[at].next.insert(key, number + 1);
+        if let Some(histories) = self.buckets.get_mut(&to) {
+            histories[at].next.insert(key, number + 1);
         }
         Ok(())
     }
 
     /// Forgets what has arrived for good.
-    fn forget(&mut self, to: Place, from: Place, epoch: u64) {
-        let next = self.buckets.get(&to).map(|lives| &lives[0].next);
-        let next = next.and_then(|it| it.get(&(from, epoch))).copied();
-        let mut lives = self.buckets.get_mut(&from).into_iter().flatten();
-        let sender = lives.find(|it| it.epoch == epoch);
-        if let Some((sent, next)) = sender.and_then(|it| it.sent.get_mut(&to)).zip(next) {
+    fn forget(&mut self, to: BucketAddress, from: BucketAddress, epoch: u64) {
+        let next = self.buckets.get(&to).map(|histories| &histories[0].next);
+        let next = next.and_then(|next| next.get(&(from, epoch))).copied();
+        let mut histories = self.buckets.get_mut(&from).into_iter().flatten();
+        let sender = histories.find(|history| history.epoch == epoch);
+        if let Some((sent, next)) = sender
+            .and_then(|history| history.sent.get_mut(&to))
+            .zip(next)
+        {
             // A receiver that loses its disk may get some of them again.
             let least = sent.end().saturating_sub(KEPT).min(next);
             while sent.forgotten < least && sent.messages.pop_front().is_some() {
@@ -820,19 +850,28 @@ impl Reference {
     }
 
     /// Runs the agent on a message, and notes what it sends.
-    fn run(&mut self, step: u64, (spec, place, at): (&Agent, Place, usize), observed: &Observed) {
-        let author = (place, self.epochs(place));
-        let Some(life) = self.buckets.get_mut(&place).map(|lives| &mut lives[at]) else {
+    fn run(
+        &mut self,
+        step: u64,
+        (spec, address, at): (&Agent, BucketAddress, usize),
+        observed: &Observed,
+    ) {
+        let author = (address, self.epochs(address));
+        let Some(history) = self
+            .buckets
+            .get_mut(&address)
+            .map(|histories| &mut histories[at])
+        else {
             return;
         };
-        let settings = Arc::clone(&life.settings.1);
+        let settings = Arc::clone(&history.settings.1);
         let (mut outputs, sender) = (
             Vec::new(),
             &Address(observed.sender.0.clone(), Probe::armed()),
         );
         let mut turn = Turn {
             format: crate::format::Format::LATEST,
-            place,
+            address,
             epoch: observed.epoch,
             index: observed.index,
             now: observed.now,
@@ -842,20 +881,25 @@ impl Reference {
             outputs: &mut outputs,
             declared: None,
         };
-        spec.kind
-            .handle(&spec.name, &mut *life.agent, &mut turn, &observed.message);
+        spec.kind.handle(
+            &spec.name,
+            &mut *history.agent,
+            &mut turn,
+            &observed.message,
+        );
         let is_one_way = sender.1.is_uncopied();
         // All answers to the client that sent the message are one.
         let mut answer: Option<Vec<u8>> = None;
         let mut answers = Vec::new();
-        let mut send = |to: Place, port: &str, answers: &str, body: Vec<u8>| {
+        let mut send = |to: BucketAddress, port: &str, answers: &str, body: Vec<u8>| {
             let message = Message {
                 step,
                 port: port.into(),
                 answers: answers.into(),
                 body,
             };
-            { &mut life.sent }
+            history
+                .sent
                 .entry(to)
                 .or_default()
                 .messages
@@ -864,7 +908,7 @@ impl Reference {
         for output in outputs {
             match output {
                 Output::Answer(to, text) => match &to.0 {
-                    Origin::Agent(place, port) => send(*place, port, "", text),
+                    Origin::Agent(address, port) => send(*address, port, "", text),
                     Origin::Client { .. } if to == *sender => match &mut answer {
                         Some(known) => {
                             known.push(b'\n');
@@ -881,7 +925,7 @@ impl Reference {
                             send(to, &target.port, &route, body.clone());
                         } else {
                             send(
-                                place,
+                                address,
                                 &route,
                                 "",
                                 crate::state::unroutable(&route, &body).into(),
@@ -890,9 +934,11 @@ impl Reference {
                     }
                 }
                 Output::Wake(after, message) => {
-                    life.timers_set += 1;
+                    history.timers_set += 1;
                     let at = (observed.now + after).max(observed.now + Duration::from_micros(1));
-                    { &mut life.timers }.insert((at, life.timers_set), (step, message));
+                    history
+                        .timers
+                        .insert((at, history.timers_set), (step, message));
                 }
             }
         }
@@ -919,7 +965,7 @@ impl Reference {
     }
 }
 
-impl Life {
+impl History {
     fn new(first: &Observed, agent: &Agent) -> Self {
         Self {
             epoch: first.epoch,
@@ -938,9 +984,10 @@ impl Life {
 }
 
 /// Returns a sum of everything that all replicas must agree on.
-fn sum(observed: &Observed) -> u64 {
-    let mut sum = hash(&observed.message) ^ hash(observed.port.as_bytes());
-    sum = (sum ^ observed.now.as_micros() ^ observed.version << 48).wrapping_mul(0x100_0000_01b3);
+fn checksum(observed: &Observed) -> u64 {
+    let mut checksum = hash(&observed.message) ^ hash(observed.port.as_bytes());
+    checksum = (checksum ^ observed.now.as_micros() ^ observed.version << 48)
+        .wrapping_mul(0x100_0000_01b3);
     let sender = match &observed.sender.0 {
         Origin::Timer => 1,
         Origin::Client {
@@ -948,7 +995,9 @@ fn sum(observed: &Observed) -> u64 {
             incarnation,
             request,
         } => (incarnation ^ u64::from(*server) << 48).wrapping_mul(31) ^ request,
-        Origin::Agent(place, port) => place.agent ^ u64::from(place.bucket) ^ hash(port.as_bytes()),
+        Origin::Agent(address, port) => {
+            address.agent ^ u64::from(address.bucket) ^ hash(port.as_bytes())
+        }
     };
-    (sum ^ sender).wrapping_mul(0x100_0000_01b3)
+    (checksum ^ sender).wrapping_mul(0x100_0000_01b3)
 }

@@ -3,12 +3,12 @@
 mod apply;
 mod changes;
 mod comparison;
-mod flight;
 mod message;
+mod quorum;
 mod readiness;
 mod rehash;
 mod repair;
-mod rule;
+mod send_window;
 mod snapshots;
 #[cfg(test)]
 mod type_tests;
@@ -18,15 +18,17 @@ pub(crate) use message::ToReplica;
 use crate::agent::{Address, Origin};
 use crate::codec::Write;
 use crate::consensus_codec::{read_record, write_record};
+use crate::envelope::{Content, Envelope};
 use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::journal::ToStore;
 use crate::keys::GroupId;
-use crate::letter::{Entry, Letter, Mail, Party, Position, RESEND};
-use crate::parcel::{Content, Parcel};
+use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position, RESEND_TIMEOUT};
 use crate::proposals::Proposals;
 use crate::reply::Reply;
-use crate::state::{ALL, Backpressure, Bounds, Scope, State, Stop, new_epoch, place};
+use crate::state::{
+    ALL_RECEIVED, Backpressure, Bounds, Scope, State, Stop, bucket_address, new_epoch,
+};
 use crate::table::Chain;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -34,19 +36,19 @@ use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use changes::Duties;
+use changes::Reconfiguration;
 use chatroom_consensus::{
     Bytes, Change, Config, Consensus, Disk, Members, Message, Output, Record, Value,
 };
 use chatroom_machine::{Duration, Instant};
 use core::ops::Range;
-use flight::Flight;
+use quorum::QuorumRule;
 use repair::{Repair, Stops};
-use rule::Rule;
+use send_window::SendWindow;
 use snapshots::Snapshots;
 
 /// The usual size in bytes of a record, without its value.
-const HEAD: usize = 24;
+const RECORD_HEADER: usize = 24;
 /// What a replica [lacks](Replica::lacks) if its group can decide nothing.
 pub(crate) const NO_QUORUM: &str = "too few of its replicas are up";
 /// The same if it has [stopped](Stop).
@@ -59,7 +61,7 @@ pub(crate) const DIVERGED: &str = "it computes other results than its leader";
 enum Log {
     /// At once: there is one replica, and it stores nothing.
     Direct,
-    Decided(Box<Consensus<Bytes, Rule>>),
+    Decided(Box<Consensus<Bytes, QuorumRule>>),
 }
 
 #[derive(Debug)]
@@ -71,15 +73,15 @@ pub(crate) struct Replica {
     /// The peers whose replicas it has a session with, each with the version of the table since which it
     /// has that one.
     pub(crate) paired: BTreeMap<u32, u64>,
-    duties: Duties,
+    reconfiguration: Reconfiguration,
     /// The size of its last snapshot in bytes, and of all values that it has applied since.
     pub(crate) size: u64,
     /// The first slot that was not applied.
     pub(crate) next: u64,
     proposals: Proposals,
     /// What this leader has sent from each bucket to each party.
-    sent: BTreeMap<(u16, Party), Flight>,
-    touched: BTreeSet<(u16, Party)>,
+    sent: BTreeMap<(u16, Endpoint), SendWindow>,
+    touched: BTreeSet<(u16, Endpoint)>,
     /// Whether its log is stored.
     pub(crate) is_stored: bool,
     /// Whether too much waits for the disk.
@@ -106,11 +108,11 @@ pub(crate) struct Replica {
 
 /// What replicas want from their server.
 #[derive(Debug, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct Outputs {
     /// Messages to other replicas of a group, by server, each as a range of `bytes`.
     pub(crate) messages: Vec<(GroupId, u32, Range<usize>)>,
     pub(crate) bytes: Vec<u8>,
-    pub(crate) parcels: Vec<Parcel>,
+    pub(crate) envelopes: Vec<Envelope>,
     /// What to store, in order.
     pub(crate) records: Vec<(usize, ToStore)>,
     /// Answers to clients of this server.
@@ -123,10 +125,10 @@ pub(crate) struct Wishes {
     /// Groups that store nothing and have lost their state with most of their replicas.
     pub(crate) lost: Vec<usize>,
     /// The buckets that groups with a leader here have taken, each after so many moves.
-    pub(crate) taken: BTreeMap<usize, Vec<(u16, u64)>>,
+    pub(crate) acquired: BTreeMap<usize, Vec<(u16, u64)>>,
 }
 
-impl Wishes {
+impl Outputs {
     /// Returns whether none concerns a group.
     pub(crate) fn is_empty(&self) -> bool {
         let lists = [
@@ -135,19 +137,19 @@ impl Wishes {
             self.skipped.len(),
             self.lost.len(),
         ];
-        lists == [0; 4] && self.taken.is_empty()
+        lists == [0; 4] && self.acquired.is_empty()
     }
 
     pub(crate) fn has_none(&self) -> bool {
         self.is_empty()
             && self.retries.is_empty()
-            && self.parcels.len() + self.answers.len() + self.events.len() == 0
+            && self.envelopes.len() + self.answers.len() + self.events.len() == 0
     }
 }
 
 /// The server of a replica, and the moment.
 #[derive(Clone, Copy)]
-pub(crate) struct Here<'a> {
+pub(crate) struct ReplicaEnv<'a> {
     pub(crate) scope: Scope<'a>,
     /// The index of the group.
     pub(crate) group: usize,
@@ -170,43 +172,44 @@ pub(crate) struct Here<'a> {
     /// The bounds of the group's backlog, by this server's options.
     pub(crate) bounds: Bounds,
     /// How many bytes of a snapshot are written or stored at a time.
-    pub(crate) piece: usize,
+    pub(crate) chunk_size: usize,
     /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
     pub(crate) window: usize,
     /// The group's chain. Without stored states there is none, since its last member could not come back.
     pub(crate) chain: Option<&'a Chain>,
 }
 
-impl Here<'_> {
-    fn warn(&self, text: impl Into<String>, wishes: &mut Wishes) {
+impl ReplicaEnv<'_> {
+    fn warn(&self, text: impl Into<String>, outputs: &mut Outputs) {
         let (agent, text) = (Arc::clone(&self.scope.agent.name), text.into());
-        wishes.events.push(AgentsEvent::Warning { agent, text });
+        outputs.events.push(AgentsEvent::Warning { agent, text });
     }
 
     /// Returns the seat of this server.
-    fn own(&self) -> u32 {
-        self.scope.group.seat(self.server).unwrap_or_default()
+    fn own_id(&self) -> u32 {
+        self.scope.group.replica_id(self.server).unwrap_or_default()
     }
 }
 
 impl Replica {
-    pub(crate) fn new(here: Here<'_>, is_stored: bool, pause: Duration) -> Self {
-        let log = match is_stored || here.scope.group.seats.len() > 1 {
-            false => Log::Direct,
-            true => Log::Decided(Box::new(Consensus::new(Config {
-                id: here.own(),
-                servers: here.servers,
-                members: here.founders(),
-                quorums: Rule::of(here),
+    pub(crate) fn new(env: ReplicaEnv<'_>, is_stored: bool, pause: Duration) -> Self {
+        let log = if is_stored || env.scope.group.replicas.len() > 1 {
+            Log::Decided(Box::new(Consensus::new(Config {
+                id: env.own_id(),
+                servers: env.servers,
+                members: env.initial_voters(),
+                quorums: QuorumRule::of(env),
                 pause,
-            }))),
+            })))
+        } else {
+            Log::Direct
         };
         Self {
             log,
-            generation: here.generation,
+            generation: env.generation,
             state: State::default(),
             paired: BTreeMap::new(),
-            duties: Duties::default(),
+            reconfiguration: Reconfiguration::default(),
             size: 0,
             next: 0,
             proposals: Proposals::default(),
@@ -216,7 +219,7 @@ impl Replica {
             disk_is_full: false,
             recorded: 0,
             snapshots: Snapshots::default(),
-            chain: here.chain.map(|it| it.version),
+            chain: env.chain.map(|chain| chain.version),
             repair: None,
             stops: Stops::default(),
             recovered_end: 0,
@@ -228,7 +231,7 @@ impl Replica {
         }
     }
 
-    fn consensus(&mut self) -> Option<&mut Consensus<Bytes, Rule>> {
+    fn consensus(&mut self) -> Option<&mut Consensus<Bytes, QuorumRule>> {
         match &mut self.log {
             Log::Direct => None,
             Log::Decided(consensus) => Some(consensus),
@@ -255,23 +258,23 @@ impl Replica {
     /// Returns whether enough replicas are up to elect a leader, and there is none yet.
     pub(crate) fn elects(&self) -> bool {
         self.repair.is_none()
-            && matches!(&self.log, Log::Decided(it) if !it.knows_leader() && it.has_quorum())
+            && matches!(&self.log, Log::Decided(consensus) if !consensus.knows_leader() && consensus.has_quorum())
     }
 
     /// Begins with what was recovered: the parts of the last checkpoint, then other records. Returns
     /// whether all of it was valid.
     pub(crate) fn recover(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         checkpoint: &[u8],
         records: &[&[u8]],
-        wishes: &mut Wishes,
+        outputs: &mut Outputs,
     ) -> Result<bool, Stop> {
-        if !checkpoint.is_empty() && !self.restore(here, checkpoint, wishes)? {
+        if !checkpoint.is_empty() && !self.restore(env, checkpoint, outputs)? {
             return Ok(false);
         }
         Ok(records.iter().copied().all(|mut record| {
-            let record = read_record(&mut record, here.servers);
+            let record = read_record(&mut record, env.servers);
             record
                 .zip(self.consensus())
                 .is_some_and(|(record, log)| log.recover(record))
@@ -279,23 +282,23 @@ impl Replica {
     }
 
     /// Starts with the identity of what it stores its log on.
-    pub(crate) fn start(&mut self, here: Here<'_>, disk: u64, wishes: &mut Wishes) {
+    pub(crate) fn start(&mut self, env: ReplicaEnv<'_>, disk: u64, outputs: &mut Outputs) {
         if let Some(consensus) = self.consensus() {
             consensus.set_disk_id(disk);
             let accepted = consensus.accepted().map(|(slot, _)| slot + 1);
             self.recovered_end = accepted.fold(consensus.frontier(), u64::max);
         }
-        self.run(here, wishes);
+        self.run(env, outputs);
     }
 
     /// Called when the table has changed, before sessions with peers begin or end.
-    pub(crate) fn follow_chain(&mut self, here: Here<'_>) {
-        let version = here.chain.map(|it| it.version);
+    pub(crate) fn follow_chain(&mut self, env: ReplicaEnv<'_>) {
+        let version = env.chain.map(|chain| chain.version);
         if core::mem::replace(&mut self.chain, version) != version
             && let Some(consensus) = self.consensus()
         {
-            *consensus.quorums_mut() = Rule::of(here);
-            consensus.set_members(here.now, here.founders());
+            *consensus.quorums_mut() = QuorumRule::of(env);
+            consensus.set_members(env.now, env.initial_voters());
         }
     }
 
@@ -349,33 +352,40 @@ impl Replica {
 
     pub(crate) fn handle(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         from: u32,
         message: ToReplica,
-        wishes: &mut Wishes,
+        outputs: &mut Outputs,
     ) {
         match message {
             ToReplica::Consensus(message) => {
                 let mut from = from;
                 if let Message::Tip(_) = message {
-                    self.handle_tip(here, from, wishes);
+                    self.handle_tip(env, from, outputs);
                 } else if let Message::P2a(ballot, ..) = message
                     && self.chain.is_some()
-                    && ballot.server != here.own()
+                    && ballot.server != env.own_id()
                 {
                     from = ballot.server;
-                    self.pass_on(here, from, message.clone(), wishes);
+                    self.pass_on(env, from, message.clone(), outputs);
                 }
                 if let Some(consensus) = self.consensus() {
-                    consensus.handle_message(here.now, from, message);
+                    consensus.handle_message(env.now, from, message);
                 }
             }
             ToReplica::Repair { from_slot } => self.handle_repair(from, from_slot),
-            ToReplica::Stopped => self.handle_stopped(here, from),
+            ToReplica::Stopped => self.handle_stopped(env, from),
             ToReplica::Resumed => self.retry_repair(from),
-            ToReplica::Fetch(slot, at) => self.send_snapshot(here, from, (slot, at), wishes),
-            ToReplica::Piece(slot, length, at, bytes) => {
-                self.handle_piece(here, from, (slot, length, at), &bytes, wishes);
+            ToReplica::FetchSnapshot { slot, offset } => {
+                self.send_snapshot(env, from, (slot, offset), outputs)
+            }
+            ToReplica::SnapshotChunk {
+                slot,
+                length,
+                offset,
+                bytes,
+            } => {
+                self.handle_chunk(env, from, (slot, length, offset), &bytes, outputs);
             }
         }
     }
@@ -383,96 +393,102 @@ impl Replica {
     /// Sends a proposal to the next replica of a chain that is up, unless this one is its tail.
     fn pass_on(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         head: u32,
         proposal: Message<Bytes>,
-        wishes: &mut Wishes,
+        outputs: &mut Outputs,
     ) {
-        let Some(peers) = self.consensus().map(|it| it.group().peers()) else {
+        let Some(peers) = self.consensus().map(|consensus| consensus.group().peers()) else {
             return;
         };
-        let seats = (1..here.servers).map(|step| (here.own() + step) % here.servers);
-        let mut behind = seats.take_while(|seat| *seat != head);
-        if let Some(next) = behind.find(|seat| peers[*seat as usize].up) {
-            send(here, next, &ToReplica::Consensus(proposal), wishes);
+        let replicas = (1..env.servers).map(|step| (env.own_id() + step) % env.servers);
+        let mut behind = replicas.take_while(|replica_id| *replica_id != head);
+        if let Some(next) = behind.find(|replica_id| peers[*replica_id as usize].up) {
+            send(env, next, &ToReplica::Consensus(proposal), outputs);
         }
     }
 
     /// Handles a letter or part of a bucket, if this replica leads.
-    pub(crate) fn receive(&mut self, here: Here<'_>, entry: Vec<u8>, wishes: &mut Wishes) {
-        let letter = match Entry::read(&mut &*entry) {
-            Some(Entry::Probe(probe)) => return self.handle_probe(here, probe, wishes),
-            Some(Entry::Letter(letter)) if self.defers(here, &letter) => return,
-            Some(Entry::Letter(letter)) if self.state.holds(here.scope, letter.bucket) => letter,
-            Some(Entry::Part(part)) if self.state.moves.count(part.bucket) >= part.count => {
-                let content = Content::Arrived((part.bucket, part.count), ALL);
-                let to = Party::Group(part.from);
-                return wishes.parcels.push(Parcel { to, content });
+    pub(crate) fn receive(&mut self, env: ReplicaEnv<'_>, entry: Vec<u8>, outputs: &mut Outputs) {
+        let message = match Entry::read(&mut &*entry) {
+            Some(Entry::Probe(probe)) => return self.handle_probe(env, probe, outputs),
+            Some(Entry::Message(message)) if self.defers(env, &message) => return,
+            Some(Entry::Message(message)) if self.state.holds(env.scope, message.bucket) => message,
+            Some(Entry::BucketChunk(chunk))
+                if self.state.moves.count(chunk.bucket) >= chunk.count =>
+            {
+                let content = Content::ChunkAck {
+                    moved: (chunk.bucket, chunk.count),
+                    arrived: ALL_RECEIVED,
+                };
+                let to = Endpoint::Group(chunk.from);
+                return outputs.envelopes.push(Envelope { to, content });
             }
-            Some(Entry::Part(_)) if self.proposals.has_room(&entry) => {
+            Some(Entry::BucketChunk(_)) if self.proposals.has_room(&entry) => {
                 return self.proposals.push(entry);
             }
             _ => return,
         };
-        let (bucket, from, at, after) = (letter.bucket, letter.from, letter.last(), letter.after);
-        let taken = self.state.taken(bucket, from, at.epoch);
+        let (bucket, from, at, after) =
+            (message.bucket, message.from, message.last(), message.after);
+        let applied = self.state.last_applied(bucket, from, at.epoch);
         let is_held_off = if from.is_agent() {
             self.pressure >= Backpressure::Agents
         } else {
             // A log with bounds refuses the request, which also tells a server without a replica.
             self.pressure >= Backpressure::Clients && self.state.bounds.is_none()
         } || self.state.mailboxes.is_full(from);
-        if at > taken {
+        if at > applied {
             // The shards of a store that migrates would otherwise wait for each other.
-            if !is_held_off || here.scope.is_sibling(from) {
+            if !is_held_off || env.scope.is_sibling(from) {
                 self.proposals
-                    .admit((bucket, from), (at, after), taken, entry);
+                    .admit((bucket, from), (at, after), applied, entry);
             }
-        } else if at.epoch < taken.epoch || from.is_agent() {
+        } else if at.epoch < applied.epoch || from.is_agent() {
             // A server learns from the answer that its client's message took effect.
-            self.confirm(here, (bucket, from, at.epoch), wishes);
+            self.send_ack(env, (bucket, from, at.epoch), outputs);
         }
     }
 
     /// Notes that what a bucket sent took effect.
-    pub(crate) fn handle_taken(&mut self, now: Instant, bucket: u16, by: Party, at: Position) {
-        if let Some(flight) = self.sent.get_mut(&(bucket, by)) {
-            flight.acknowledge(now, at);
+    pub(crate) fn handle_ack(&mut self, now: Instant, bucket: u16, by: Endpoint, at: Position) {
+        if let Some(send_window) = self.sent.get_mut(&(bucket, by)) {
+            send_window.acknowledge(now, at);
             self.touched.insert((bucket, by));
         }
         if self.state.waits_for(bucket, by, at) {
-            self.proposals.note_taken(now, bucket, by, at);
+            self.proposals.note_ack(now, bucket, by, at);
         }
     }
 
     /// Sends everything again that waits for some parties.
-    pub(crate) fn send_again(&mut self, concerns: impl Fn(Party) -> bool) {
+    pub(crate) fn send_again(&mut self, concerns: impl Fn(Endpoint) -> bool) {
         let concerned = self
             .state
-            .addressees()
-            .filter(|(_, party)| concerns(*party));
+            .receivers()
+            .filter(|(_, endpoint)| concerns(*endpoint));
         for stream in concerned {
             self.sent.remove(&stream);
             self.touched.insert(stream);
         }
-        let mut takers = self.state.moves.leaving.values();
-        if takers.any(|it| concerns(Party::Group(it.to))) {
-            self.duties.send_again();
+        let mut leaving = self.state.moves.leaving.values();
+        if leaving.any(|leaving| concerns(Endpoint::Group(leaving.to))) {
+            self.reconfiguration.send_again();
         }
     }
 
     /// Returns the parties for which anything waits.
-    pub(crate) fn addressees(&self) -> impl Iterator<Item = Party> {
-        let takers = self
+    pub(crate) fn receivers(&self) -> impl Iterator<Item = Endpoint> {
+        let leaving = self
             .state
             .moves
             .leaving
             .values()
-            .map(|it| Party::Group(it.to));
+            .map(|leaving| Endpoint::Group(leaving.to));
         self.state
-            .addressees()
-            .map(|(_, party)| party)
-            .chain(takers)
+            .receivers()
+            .map(|(_, endpoint)| endpoint)
+            .chain(leaving)
     }
 
     /// Returns whether anything that the group sent waits for others.
@@ -480,19 +496,22 @@ impl Replica {
         self.state.waiting > 0 || !self.state.moves.leaving.is_empty()
     }
 
-    fn confirm(
+    fn send_ack(
         &self,
-        here: Here<'_>,
-        (bucket, from, epoch): (u16, Party, u64),
-        wishes: &mut Wishes,
+        env: ReplicaEnv<'_>,
+        (bucket, from, epoch): (u16, Endpoint, u64),
+        outputs: &mut Outputs,
     ) {
-        if self.is_forwarding(here, bucket, from) {
+        if self.is_forwarding(env, bucket, from) {
             return;
         }
-        let at = self.state.taken(bucket, from, epoch);
-        wishes.parcels.push(Parcel {
+        let at = self.state.last_applied(bucket, from, epoch);
+        outputs.envelopes.push(Envelope {
             to: from,
-            content: Content::Took(Party::Agent(place(here.scope, bucket)), at),
+            content: Content::Ack {
+                by: Endpoint::Agent(bucket_address(env.scope, bucket)),
+                at,
+            },
         });
     }
 
@@ -523,45 +542,45 @@ impl Replica {
     }
 
     /// Called every 100 ms while it is needed.
-    pub(crate) fn tick(&mut self, here: Here<'_>, disk: Disk, wishes: &mut Wishes) {
-        self.send_probe(here, wishes);
+    pub(crate) fn tick(&mut self, env: ReplicaEnv<'_>, disk: Disk, outputs: &mut Outputs) {
+        self.send_probe(env, outputs);
         if let Log::Decided(consensus) = &mut self.log {
             if self.is_stored {
                 consensus.set_disk(disk);
                 self.disk_is_full = disk.is_full;
             }
-            consensus.handle_tick(here.now);
-            self.record(here, wishes);
-            self.request_repair(here, wishes);
+            consensus.handle_tick(env.now);
+            self.record(env, outputs);
+            self.request_repair(env, outputs);
             if self.chain.is_none() {
-                self.mend_members(here, wishes);
-                self.change_voters(here, wishes);
+                self.repair_members(env, outputs);
+                self.change_voters(env, outputs);
             }
         }
-        for (stream, flight) in &mut self.sent {
-            if flight.time_out(here.now) {
+        for (stream, send_window) in &mut self.sent {
+            if send_window.time_out(env.now) {
                 self.touched.insert(*stream);
             }
         }
         if self.proposals.is_draining && self.leads() && !self.has_values_in_flight() {
-            self.offer_repairs(here, wishes);
+            self.offer_repairs(env, outputs);
         }
-        self.run(here, wishes);
+        self.run(env, outputs);
     }
 
     /// Stores how far the log is decided.
-    pub(crate) fn record(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+    pub(crate) fn record(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         // A repair goes back in the log, and its checkpoint gets the later values only at its end.
         let goes_back = self.repair.is_some() && self.snapshots.is_arriving();
         if self.is_stored && self.recorded < self.next && !goes_back {
             self.recorded = self.next;
             let note = ToStore::Note(encode(&Record::Decided(self.next)));
-            wishes.records.push((here.group, note));
+            outputs.records.push((env.group, note));
         }
     }
 
     /// Gives a replica its vote back that has lost what it knew: a majority of the others has everything.
-    fn mend_members(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+    fn repair_members(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let is_stored = self.is_stored;
         let Some(consensus) = self.consensus() else {
             return;
@@ -579,27 +598,27 @@ impl Replica {
         } else if !is_stored
             // A change of the members is in force later than it is decided.
             && replaced(consensus, memberships.at(consensus.frontier())).len()
-                > (here.scope.group.voters.len() - 1) / 2
+                > (env.scope.group.voters.len() - 1) / 2
             // Otherwise a replica that seems new may have all decisions since long ago.
             && !consensus.is_behind()
         {
-            wishes.lost.push(here.group);
+            outputs.lost.push(env.group);
         }
     }
 
     /// Does everything that follows from what was handled.
-    pub(crate) fn run(&mut self, here: Here<'_>, wishes: &mut Wishes) {
-        let (now, scope) = (here.now, here.scope);
+    pub(crate) fn run(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        let (now, scope) = (env.now, env.scope);
         let epoch = if self.state.has_begun() {
             self.state.epoch
         } else {
-            new_epoch(&here)
+            new_epoch(&env)
         };
-        (self.proposals.format, self.proposals.bounds) = (here.format, Some(here.bounds));
+        (self.proposals.format, self.proposals.bounds) = (env.format, Some(env.bounds));
         // A new leader must know that it is one, and have applied all decisions, before it makes a value.
-        self.drain(here, wishes);
+        self.drain(env, outputs);
         loop {
-            self.throttle(here, wishes);
+            self.throttle(env, outputs);
             let (proposals, state) = (&mut self.proposals, &self.state);
             match &mut self.log {
                 Log::Direct if self.repair.is_some() => break,
@@ -608,7 +627,7 @@ impl Replica {
                     let Some(Bytes::Data(value)) = proposals.next(now, state, scope, epoch) else {
                         break;
                     };
-                    self.apply(here, 0, &value, wishes);
+                    self.apply(env, 0, &value, outputs);
                 }
                 Log::Decided(consensus) => {
                     consensus.quorums_mut().is_stopped = self.repair.is_some();
@@ -616,9 +635,9 @@ impl Replica {
                     if consensus.has_settled() {
                         proposals.open(state);
                     }
-                    let waits = proposals.wait(now, state, scope);
+                    let waits = proposals.has_pending(now, state, scope);
                     consensus.propose(now, waits, || proposals.next(now, state, scope, epoch));
-                    if !self.drain(here, wishes) {
+                    if !self.drain(env, outputs) {
                         break;
                     }
                 }
@@ -630,134 +649,146 @@ impl Replica {
         // Stopped peers keep little of the log and give no snapshot, so after a crash they could not teach
         // this replica the decisions of a whole tick.
         if self.has_stopped_peer(scope.group) {
-            self.record(here, wishes);
+            self.record(env, outputs);
         }
         if self.checkpoint_due > self.snapshots.last_begun.max(self.checkpointed) {
-            self.checkpoint(here, wishes);
+            self.checkpoint(env, outputs);
         }
-        self.post(here, wishes);
+        self.send_outboxes(env, outputs);
     }
 
     /// Updates the backpressure, and pauses the log's clock while the agent can't or must not do anything.
-    fn throttle(&mut self, here: Here<'_>, wishes: &mut Wishes) {
-        let pressure = self.state.backlog.pressure(here.bounds.high_water);
+    fn throttle(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        let pressure = self.state.backlog.pressure(env.bounds.high_water);
         if core::mem::replace(&mut self.pressure, pressure) < pressure {
             let backlog = self.state.backlog.describe();
-            here.warn(format!("it is full, and holds off new work: {backlog}. --max-high-water scales the bounds"), wishes);
+            env.warn(format!("it is full, and holds off new work: {backlog}. --max-high-water scales the bounds"), outputs);
         }
         let can_decide = self
             .consensus()
             .is_none_or(|log| log.knows_leader() || log.has_quorum());
         let is_running =
             can_decide && pressure < Backpressure::Timers && !self.proposals.is_draining;
-        self.proposals.clock.set_running(here.now, is_running);
+        self.proposals.clock.set_running(env.now, is_running);
     }
 
     /// Does what the log asks for, and returns whether there was anything.
-    fn drain(&mut self, here: Here<'_>, wishes: &mut Wishes) -> bool {
+    fn drain(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) -> bool {
         let mut was_busy = false;
         while let Some(output) = self.consensus().and_then(Consensus::poll) {
             was_busy = true;
-            self.carry_out(here, output, wishes);
+            self.carry_out(env, output, outputs);
         }
         was_busy
     }
 
-    fn carry_out(&mut self, here: Here<'_>, output: Output<Bytes>, wishes: &mut Wishes) {
-        let own = here.own();
+    fn carry_out(&mut self, env: ReplicaEnv<'_>, output: Output<Bytes>, outputs: &mut Outputs) {
+        let own = env.own_id();
         match output {
             Output::Send(to, message) if to == own => {
                 if let Some(consensus) = self.consensus() {
-                    consensus.handle_message(here.now, own, message);
+                    consensus.handle_message(env.now, own, message);
                 }
             }
-            Output::Send(to, Message::Learn(first)) => self.learn(here, to, first, wishes),
+            Output::Send(to, Message::Learn(first)) => self.learn(env, to, first, outputs),
             // The end of an answer comes after the snapshot.
             Output::Send(to, Message::Tip(_)) if self.snapshots.are_awaited_by(to) => {}
-            Output::Send(to, message) => send(here, to, &ToReplica::Consensus(message), wishes),
+            Output::Send(to, message) => send(env, to, &ToReplica::Consensus(message), outputs),
             Output::Broadcast(proposal @ Message::P2a(..)) if self.chain.is_some() => {
-                self.pass_on(here, own, proposal, wishes);
+                self.pass_on(env, own, proposal, outputs);
             }
             Output::Broadcast(message) => {
                 let message = ToReplica::Consensus(message);
-                for to in (0..here.scope.group.seats.len() as u32).filter(|to| *to != own) {
-                    send(here, to, &message, wishes);
+                for to in (0..env.scope.group.replicas.len() as u32).filter(|to| *to != own) {
+                    send(env, to, &message, outputs);
                 }
             }
             Output::Store(record) if self.is_stored => {
                 let record = ToStore::Record(encode(&record));
-                wishes.records.push((here.group, record));
+                outputs.records.push((env.group, record));
             }
             Output::Store(_) => self.handle_stored(1),
             Output::SendSnapshot(to) => self.await_snapshot(to),
             Output::Decided(slot, value) => {
                 self.next = slot + 1;
                 if let Bytes::Data(value) = value {
-                    self.apply(here, slot, &value, wishes);
+                    self.apply(env, slot, &value, outputs);
                 }
                 if self.repair.is_none() {
-                    self.shorten(here.kept);
+                    self.shorten(env.kept);
                 }
             }
             Output::Leading(_) => {
                 self.proposals.reset();
-                self.duties = Duties::default();
+                self.reconfiguration = Reconfiguration::default();
                 self.sent.clear();
-                self.touched = self.state.addressees().collect();
-                wishes.events.push(AgentsEvent::Leading {
-                    agent: Arc::clone(&here.scope.agent.name),
-                    shard: here.scope.shard,
+                self.touched = self.state.receivers().collect();
+                outputs.events.push(AgentsEvent::Leading {
+                    agent: Arc::clone(&env.scope.agent.name),
+                    shard: env.scope.shard,
                 });
             }
             Output::Deposed(_) => self.proposals.reset(),
-            Output::Disagreement(slot, _) => wishes.events.push(AgentsEvent::Disagreement {
-                agent: Arc::clone(&here.scope.agent.name),
+            Output::Disagreement(slot, _) => outputs.events.push(AgentsEvent::Disagreement {
+                agent: Arc::clone(&env.scope.agent.name),
                 slot,
             }),
         }
     }
 
     /// Sends what the agent sent and is decided.
-    fn post(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+    fn send_outboxes(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if !self.leads() {
             self.sent.clear();
             return self.touched.clear();
         }
-        self.send_buckets(here, wishes);
+        self.send_buckets(env, outputs);
         for (bucket, to) in core::mem::take(&mut self.touched) {
-            let flight = self.sent.entry((bucket, to)).or_default();
-            let from = place(here.scope, bucket);
-            for (at, after, mail) in self.state.mail(bucket, to, flight.last) {
-                if self.state.would_overtake(here.scope, bucket, to, mail) {
+            let send_window = self.sent.entry((bucket, to)).or_default();
+            let from = bucket_address(env.scope, bucket);
+            for (at, after, outgoing) in self.state.outgoing(bucket, to, send_window.last) {
+                if self.state.would_overtake(env.scope, bucket, to, outgoing) {
                     self.touched.insert((bucket, to));
                     break;
                 }
-                if !flight.admit(here.now, at, mail, here.window) {
+                if !send_window.admit(env.now, at, outgoing, env.window) {
                     break;
                 }
-                let content = match (mail, to) {
-                    (Mail::Message(port, answers, body), Party::Agent(place)) => {
-                        let sender = Address::new(Origin::Agent(from, answers.clone()));
+                let content = match (outgoing, to) {
+                    (
+                        OutboxEntry::Message {
+                            port,
+                            reply_port,
+                            body,
+                        },
+                        Endpoint::Agent(address),
+                    ) => {
+                        let sender = Address::new(Origin::Agent(from, reply_port.clone()));
                         let mut entry = Vec::with_capacity(body.len() + 64);
-                        Entry::Letter(Letter {
-                            bucket: place.bucket,
-                            from: Party::Agent(from),
+                        Entry::Message(AgentMessage {
+                            bucket: address.bucket,
+                            from: Endpoint::Agent(from),
                             at,
                             after,
                             port,
                             sender,
                             body,
                             more: (0, &[]),
-                            wants_mail: false,
+                            wants_relay: false,
                         })
                         .write(&mut entry);
-                        Content::Letter(entry)
+                        Content::Entry(entry)
                     }
-                    (mail, _) => Content::Answer(from, at, after, flight::sendable(mail)),
+                    (outgoing, _) => Content::Answer {
+                        from,
+                        at,
+                        after,
+                        outgoing: send_window::sendable(outgoing),
+                    },
                 };
-                wishes.parcels.push(Parcel { to, content });
+                outputs.envelopes.push(Envelope { to, content });
             }
-            if flight.last == Position::default() {
+            if send_window.last == Position::default() {
                 self.sent.remove(&(bucket, to));
             }
         }
@@ -765,8 +796,11 @@ impl Replica {
 }
 
 /// Returns the members that are up with another disk, each with that disk.
-fn replaced(consensus: &Consensus<Bytes, Rule>, members: &Members) -> Vec<(u32, u64)> {
-    let disks = consensus.group().up().map(|(peer, it)| (peer, it.disk));
+fn replaced(consensus: &Consensus<Bytes, QuorumRule>, members: &Members) -> Vec<(u32, u64)> {
+    let disks = consensus
+        .group()
+        .up()
+        .map(|(peer, state)| (peer, state.disk));
     let is_new = |(peer, disk): &(u32, u64)| {
         let known = members.disk(*peer);
         *disk != 0 && known.is_some_and(|known| known != 0 && known != *disk)
@@ -775,18 +809,18 @@ fn replaced(consensus: &Consensus<Bytes, Rule>, members: &Members) -> Vec<(u32, 
 }
 
 /// Returns whether a voter is up that has lost its vote with its disk.
-fn misses_voter(consensus: &Consensus<Bytes, Rule>) -> bool {
+fn misses_voter(consensus: &Consensus<Bytes, QuorumRule>) -> bool {
     !replaced(consensus, consensus.group().memberships().latest()).is_empty()
 }
 
-fn send(here: Here<'_>, to: u32, message: &ToReplica, wishes: &mut Wishes) {
-    let seat = here.scope.group.seats.get(to as usize);
-    if let Some(seat) = seat.filter(|seat| seat.since.is_some()) {
-        let (group, begin) = (here.scope.group.id, wishes.bytes.len());
-        wishes.bytes.number(here.generation);
-        message.write(&mut wishes.bytes);
-        let range = begin..wishes.bytes.len();
-        wishes.messages.push((group, seat.server, range));
+fn send(env: ReplicaEnv<'_>, to: u32, message: &ToReplica, outputs: &mut Outputs) {
+    let host = env.scope.group.replicas.get(to as usize);
+    if let Some(host) = host.filter(|host| host.since.is_some()) {
+        let (group, begin) = (env.scope.group.id, outputs.bytes.len());
+        outputs.bytes.number(env.generation);
+        message.write(&mut outputs.bytes);
+        let range = begin..outputs.bytes.len();
+        outputs.messages.push((group, host.server, range));
     }
 }
 
@@ -795,7 +829,7 @@ fn encode(record: &Record<Bytes>) -> Vec<u8> {
         Record::Accepted(.., value) | Record::Learned(_, value) => value.size(),
         Record::Promised(_) | Record::Decided(_) => 0,
     };
-    let mut bytes = Vec::with_capacity(HEAD + value);
+    let mut bytes = Vec::with_capacity(RECORD_HEADER + value);
     write_record(&mut bytes, record);
     bytes
 }

@@ -2,7 +2,7 @@
 
 mod chains;
 #[doc(hidden)]
-pub mod flaws;
+pub mod injected_bugs;
 mod isolation;
 mod links;
 mod losses;
@@ -20,20 +20,20 @@ mod versions;
 
 pub use operator::Order;
 
-use crate::agent::Place;
+use crate::agent::BucketAddress;
 use crate::backlog::Backlog;
 use crate::codec::Read;
 use crate::composition::Composition;
 use crate::directory::Directory;
+use crate::envelope::{Content, Envelope};
 use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::frame::{Hello, Item};
 use crate::gateway::{Gateway, Replies};
 use crate::journal::{Journal, Owner, Recovery, ToStore};
 use crate::keys::{GroupId, mix};
-use crate::letter::Party;
-use crate::parcel::{Content, Parcel};
-use crate::replica::{DIVERGED, Here, NO_QUORUM, Replica, STOPPED, ToReplica, Wishes};
+use crate::message::Endpoint;
+use crate::replica::{DIVERGED, NO_QUORUM, Outputs, Replica, ReplicaEnv, STOPPED, ToReplica};
 use crate::reply::Reply;
 use crate::state::{Bounds, Scope};
 use crate::table::Table;
@@ -63,12 +63,12 @@ const LINE_COUNT: &str = "@lines ";
 /// The length in bytes from which messages to a peer are sent.
 const FRAME: usize = 32 << 10;
 /// How many steps are taken before the server looks at its links again.
-const STEPS: usize = 10_000;
+const MAX_STEPS: usize = 10_000;
 /// How many bytes may wait for the disk, in addition to twice the size of all snapshots, before replicas
 /// neither lead nor accept anything, until it is half as much.
 const UNSAVED_MAX: usize = 32 << 20;
 /// The pause between two pieces of a snapshot, in which others get the processor.
-const BREAK: Duration = Duration::from_micros(100);
+const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
 /// The time for a sync from which a snapshot is stored all at once: a sync for each piece would take too long.
 const SLOW_DISK: Duration = Duration::from_millis(100);
 /// What stores the identity of the disk and the table, as if they were replicas.
@@ -109,7 +109,7 @@ pub struct Agents {
     routes: Vec<Option<u32>>,
     /// The group that has each bucket which has moved since the table was last settled, after the number of
     /// that move.
-    holders: BTreeMap<Place, (u64, GroupId)>,
+    holders: BTreeMap<BucketAddress, (u64, GroupId)>,
     /// The size of each group's state, as its leader last announced it.
     sizes: BTreeMap<GroupId, u64>,
     gateway: Gateway,
@@ -122,10 +122,10 @@ pub struct Agents {
     disk_storing: Option<u64>,
     disk_is_full: bool,
     refusal: Refusal,
-    wishes: Wishes,
-    parcels: VecDeque<(u8, Parcel)>,
+    outputs: Outputs,
+    envelopes: VecDeque<(u8, Envelope)>,
     /// Groups with a new leader and places that have moved, to which everything must be sent again.
-    reachable: BTreeSet<Party>,
+    reachable: BTreeSet<Endpoint>,
     /// Groups for which something happened.
     dirty: BTreeSet<usize>,
     /// Groups that are unfinished, and when to look at them.
@@ -149,7 +149,7 @@ struct Peer {
     /// It is sent nothing else before this has arrived.
     hello: Option<Hello>,
     /// The last version of the table that it was sent, and what has arrived of one from it.
-    taught: u64,
+    table_sent: u64,
     table: Vec<u8>,
     /// The groups whose replicas there are done with this server's version.
     done: BTreeSet<GroupId>,
@@ -174,8 +174,8 @@ pub enum Command<'a> {
 }
 
 impl Agents {
-    fn here<'a>(&self, cx: &Cx<'_>, directory: &'a Directory, group: usize) -> Here<'a> {
-        Here {
+    fn env<'a>(&self, cx: &Cx<'_>, directory: &'a Directory, group: usize) -> ReplicaEnv<'a> {
+        ReplicaEnv {
             scope: Scope::new(directory, group),
             group,
             server: self.id,
@@ -193,7 +193,9 @@ impl Agents {
                         .hosts()
                         .all(|host| host == self.id || cx.version_of(host) >= Format::V1 as u32),
             observes: trace::observes(cx),
-            generation: self.replicas[group].as_ref().map_or(0, |it| it.generation),
+            generation: self.replicas[group]
+                .as_ref()
+                .map_or(0, |replica| replica.generation),
             window: self.window(),
             kept: self.high_water / 4,
             bounds: Bounds {
@@ -202,12 +204,16 @@ impl Agents {
                 replies: 4 * self.window(),
                 request_timeout: self.longest_request_timeout(),
             },
-            piece: match cx.storing_time() < SLOW_DISK {
-                true if self.shutdown.is_some() => shutdown::PIECE.max(self.high_water / 2),
-                true => self.high_water / 2,
-                false => usize::MAX,
+            chunk_size: if cx.storing_time() >= SLOW_DISK {
+                usize::MAX
+            } else if self.shutdown.is_some() {
+                shutdown::CHUNK_SIZE.max(self.high_water / 2)
+            } else {
+                self.high_water / 2
             },
-            chain: { &directory.group(group).chain }
+            chain: directory
+                .group(group)
+                .chain
                 .as_ref()
                 .filter(|_| !self.is_ephemeral),
         }
@@ -227,28 +233,33 @@ impl Agents {
     /// Runs a replica. One that is stored needs the identity of the disk to be durable.
     fn start_replica(&mut self, cx: &mut Cx<'_>, group: usize) {
         let directory = Arc::clone(&self.directory);
-        let here = self.here(cx, &directory, group);
+        let env = self.env(cx, &directory, group);
         if let Some(replica) = &mut self.replicas[group] {
             let disk = if replica.is_stored {
                 self.disk
             } else {
                 self.incarnation
             };
-            let since = here.scope.group.since(self.id).unwrap_or_default();
-            replica.start(here, mix(disk, since), &mut self.wishes);
+            let since = env.scope.group.since(self.id).unwrap_or_default();
+            replica.start(env, mix(disk, since), &mut self.outputs);
             self.dirty.insert(group);
         }
     }
 
     /// Sends a message to a place: a client's, or the server's own. Returns the number of the request.
-    fn submit(&mut self, cx: &mut Cx<'_>, message: (Option<Conn>, &[u8]), place: Place) -> u64 {
+    fn submit(
+        &mut self,
+        cx: &mut Cx<'_>,
+        message: (Option<Conn>, &[u8]),
+        address: BucketAddress,
+    ) -> u64 {
         self.ticks_at.get_or_insert(cx.now() + TICK);
-        let agent = self.directory.agent(place.agent);
+        let agent = self.directory.agent(address.agent);
         let has_short_reply =
             agent.is_some_and(|agent| self.directory.agents[agent].kind.has_short_reply(message.1));
         let request = self
             .gateway
-            .submit(cx.now(), message, place, has_short_reply);
+            .submit(cx.now(), message, address, has_short_reply);
         self.throttle(cx);
         request
     }
@@ -272,21 +283,29 @@ impl Agents {
 
     /// Handles what is for this server's clients.
     fn receive(&mut self, cx: &mut Cx<'_>, content: Content) {
-        let mut parcels = Vec::new();
+        let mut envelopes = Vec::new();
         match content {
-            Content::Took(Party::Agent(place), at) => {
-                self.gateway.handle_taken(place, at, &mut parcels);
+            Content::Ack {
+                by: Endpoint::Agent(address),
+                at,
+            } => {
+                self.gateway.handle_ack(address, at, &mut envelopes);
             }
-            Content::Answer(from, at, after, mail) => {
-                if self.gateway.receive(from, (at, after), &mut parcels)
-                    && let Some((incarnation, request, reply)) = mail.into_answer()
+            Content::Answer {
+                from,
+                at,
+                after,
+                outgoing,
+            } => {
+                if self.gateway.receive(from, (at, after), &mut envelopes)
+                    && let Some((incarnation, request, reply)) = outgoing.into_answer()
                 {
                     // The replica here may be about to apply the first answer to the same request.
-                    if let Some(group) = self.group_of(Party::Agent(from))
+                    if let Some(group) = self.group_of(Endpoint::Agent(from))
                         && self.dirty.remove(&group)
                     {
                         self.run(cx, group);
-                        self.grant(cx);
+                        self.dispatch(cx);
                     }
                     if matches!(reply, Reply::Text(Some(_)))
                         && self.gateway.was_answered(incarnation, request)
@@ -298,9 +317,10 @@ impl Agents {
                     self.reply(cx, replies);
                 }
             }
-            Content::Took(..) | Content::Letter(_) | Content::Arrived(..) => {}
+            Content::Ack { .. } | Content::Entry(_) | Content::ChunkAck { .. } => {}
         }
-        self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
+        self.envelopes
+            .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
     }
 
     fn reply(&mut self, cx: &mut Cx<'_>, replies: Replies) {
@@ -353,75 +373,83 @@ impl Agents {
     }
 
     /// Does what replicas want.
-    fn grant(&mut self, cx: &mut Cx<'_>) {
-        if !self.wishes.has_none() {
-            self.grant_some(cx);
+    fn dispatch(&mut self, cx: &mut Cx<'_>) {
+        if !self.outputs.has_none() {
+            self.dispatch_outputs(cx);
         }
     }
 
-    fn grant_some(&mut self, cx: &mut Cx<'_>) {
-        let mut wishes = core::mem::take(&mut self.wishes);
-        for event in wishes.events {
+    fn dispatch_outputs(&mut self, cx: &mut Cx<'_>) {
+        let mut outputs = core::mem::take(&mut self.outputs);
+        for event in outputs.events {
             trace::emit(cx, event);
         }
-        for (group, what) in wishes.records.drain(..) {
+        for (group, what) in outputs.records.drain(..) {
             self.store(cx, group, what);
         }
-        for (id, server, range) in wishes.messages.drain(..) {
-            self.push(cx, server, &Item::Replica(id, &wishes.bytes[range]));
+        for (id, server, range) in outputs.messages.drain(..) {
+            self.push(cx, server, &Item::Replica(id, &outputs.bytes[range]));
         }
         // Nearly every step fills these again.
-        wishes.bytes.clear();
-        wishes.bytes.shrink_to(2 * FRAME);
-        (self.wishes.records, self.wishes.messages) = (wishes.records, wishes.messages);
-        self.wishes.bytes = wishes.bytes;
-        if !wishes.answers.is_empty() {
-            let replies = self.gateway.handle_answers(wishes.answers);
+        outputs.bytes.clear();
+        outputs.bytes.shrink_to(2 * FRAME);
+        (self.outputs.records, self.outputs.messages) = (outputs.records, outputs.messages);
+        self.outputs.bytes = outputs.bytes;
+        if !outputs.answers.is_empty() {
+            let replies = self.gateway.handle_answers(outputs.answers);
             self.reply(cx, replies);
         }
-        let parcels = wishes.parcels.into_iter().map(|parcel| (0, parcel));
-        self.parcels.extend(parcels);
-        for (group, buckets) in wishes.taken {
+        let envelopes = outputs.envelopes.into_iter().map(|envelope| (0, envelope));
+        self.envelopes.extend(envelopes);
+        for (group, buckets) in outputs.acquired {
             self.announce_buckets(cx, group, buckets);
         }
-        for group in wishes.skipped {
-            for place in self.gateway.places() {
-                if self.group_of(Party::Agent(place)) == Some(group)
+        for group in outputs.skipped {
+            for address in self.gateway.addresses() {
+                if self.group_of(Endpoint::Agent(address)) == Some(group)
                     && let Some(Replica { state, .. }) = &self.replicas[group]
-                    && state.orders.steady.contains(&self.id)
+                    && state.assignment.steady.contains(&self.id)
                 {
-                    let at = state.taken(place.bucket, Party::Server(self.id), self.incarnation);
-                    let replies = self.gateway.skip(place, at);
+                    let at = state.last_applied(
+                        address.bucket,
+                        Endpoint::Server(self.id),
+                        self.incarnation,
+                    );
+                    let replies = self.gateway.skip(address, at);
                     self.reply(cx, replies);
                 }
             }
             // What was skipped may have had other orders, or buckets that are gone.
-            if self.directory.group(group).founders == 0 {
-                self.gateway.doubt();
+            if self.directory.group(group).initial_voters == 0 {
+                self.gateway.mark_replies_maybe_missed();
             }
         }
-        for (group, server, message) in wishes.retries {
-            if let Some(request) = self.request_in(group, &ToReplica::Fetch(0, 0)) {
+        for (group, server, message) in outputs.retries {
+            if let Some(request) =
+                self.request_in(group, &ToReplica::FetchSnapshot { slot: 0, offset: 0 })
+            {
                 self.peers[server as usize]
                     .backlog
                     .postpone(request, message);
             }
         }
-        for group in wishes.lost {
-            let generation = self.replicas[group].as_ref().map_or(0, |it| it.generation);
-            self.begin_again(cx, group, generation + 1);
+        for group in outputs.lost {
+            let generation = self.replicas[group]
+                .as_ref()
+                .map_or(0, |replica| replica.generation);
+            self.reset_group(cx, group, generation + 1);
         }
     }
 
     /// Begins a group again that stores nothing and has lost its state, with this
     /// [generation](Here::generation).
-    fn begin_again(&mut self, cx: &mut Cx<'_>, group: usize, generation: u64) {
+    fn reset_group(&mut self, cx: &mut Cx<'_>, group: usize, generation: u64) {
         let directory = Arc::clone(&self.directory);
-        let here = Here {
+        let env = ReplicaEnv {
             generation,
-            ..self.here(cx, &directory, group)
+            ..self.env(cx, &directory, group)
         };
-        let replica = Replica::new(here, false, self.times.patience(PAUSE));
+        let replica = Replica::new(env, false, self.times.patience(PAUSE));
         let before = self.replicas[group].replace(replica);
         for peer in directory.group(group).hosts() {
             self.pair(group, peer);
@@ -436,17 +464,17 @@ impl Agents {
     /// Runs a replica, and notes when it needs attention again.
     fn run(&mut self, cx: &mut Cx<'_>, group: usize) {
         let directory = Arc::clone(&self.directory);
-        let here = self.here(cx, &directory, group);
+        let env = self.env(cx, &directory, group);
         let Some(replica) = &mut self.replicas[group] else {
             return;
         };
-        replica.run(here, &mut self.wishes);
-        if let Some(reason) = replica.refusal(here) {
+        replica.run(env, &mut self.outputs);
+        if let Some(reason) = replica.refusal(env) {
             self.refusal.refuse(reason);
             return cx.crash();
         }
-        if replica.has_diverged(here.scope.group) {
-            self.gateway.relay(here.now, here.scope.agent.id);
+        if replica.has_diverged(env.scope.group) {
+            self.gateway.relay(env.now, env.scope.agent.id);
         }
         if replica.needs_ticks() {
             self.ticking.insert(group);
@@ -459,7 +487,7 @@ impl Agents {
         self.announce_election(cx, group, elects);
         self.announce_stranded(cx, group);
         self.note_work(cx, group);
-        let due = due.filter(|at| *at > here.now);
+        let due = due.filter(|at| *at > env.now);
         let before = match due {
             Some(at) => self.alarm_of.insert(group, at),
             None => self.alarm_of.remove(&group),
@@ -470,7 +498,7 @@ impl Agents {
             }
             self.alarms.extend(due.map(|at| (at, group)));
         }
-        let (leader, id) = (self.leader(group), here.scope.group.id);
+        let (leader, id) = (self.leader(group), env.scope.group.id);
         let before = core::mem::replace(&mut self.routes[group], leader);
         let has_grown = || {
             let told = self.sizes.get(&id).copied().unwrap_or_default();
@@ -484,7 +512,7 @@ impl Agents {
         }
         if before != leader && leader.is_some() {
             self.versions.has_news |= directory.register_group() == Some(group);
-            self.reachable.insert(Party::Group(id));
+            self.reachable.insert(Endpoint::Group(id));
         }
     }
 
@@ -499,12 +527,13 @@ impl Agents {
         };
         let replica = self.replicas[group]
             .as_ref()
-            .filter(|it| it.paired.contains_key(&peer));
-        let Some((replica, seat)) = replica.zip(directory.group(group).seat(peer)) else {
+            .filter(|replica| replica.paired.contains_key(&peer));
+        let Some((replica, replica_id)) = replica.zip(directory.group(group).replica_id(peer))
+        else {
             return Some(());
         };
         if !replica.is_stored && replica.generation < generation {
-            self.begin_again(cx, group, generation);
+            self.reset_group(cx, group, generation);
         }
         let request = self.request_in(id, &message);
         let backlog = &mut self.peers[peer as usize].backlog;
@@ -512,62 +541,62 @@ impl Agents {
             backlog.postpone(request, encoded.into());
             return Some(());
         }
-        let here = self.here(cx, &directory, group);
+        let env = self.env(cx, &directory, group);
         if let Some(replica) = &mut self.replicas[group]
             && replica.generation == generation
         {
-            replica.handle(here, seat, message, &mut self.wishes);
+            replica.handle(env, replica_id, message, &mut self.outputs);
             self.dirty.insert(group);
         }
         if let Some(request) = request {
             // The size of this answer decides whether the next request must wait.
             self.run(cx, group);
-            self.grant(cx);
+            self.dispatch(cx);
             self.peers[peer as usize].backlog.note_answer(request);
         }
         Some(())
     }
 
     /// Handles a peer's frame. Returns `None` if it is invalid.
-    fn read(&mut self, cx: &mut Cx<'_>, peer: u32, from: &mut &[u8]) -> Option<()> {
+    fn handle_frame(&mut self, cx: &mut Cx<'_>, peer: u32, from: &mut &[u8]) -> Option<()> {
         while !from.is_empty() && self.refusal.reason().is_none() {
-            let (it, table) = (&mut self.peers[peer as usize], &self.directory.table);
+            let (session, table) = (&mut self.peers[peer as usize], &self.directory.table);
             // Other replicas know better.
             let elsewhere = |id| {
                 self.directory
                     .find_group(id)
-                    .filter(|it| self.replicas[*it].is_none())
+                    .filter(|group| self.replicas[*group].is_none())
             };
             match Item::read(from)? {
                 Item::Replica(id, message) => self.deliver(cx, peer, id, message)?,
-                Item::Parcel(hops, parcel) => self.parcels.push_back((hops, parcel)),
+                Item::Envelope { hops, envelope } => self.envelopes.push_back((hops, envelope)),
                 Item::Format(format) => self.adopt_format(cx, format),
                 Item::Hello(hello) => {
-                    self.gateway.greeted_at = cx.now();
-                    self.meet(cx, peer, hello);
+                    self.gateway.last_hello_at = cx.now();
+                    self.handle_hello(cx, peer, hello);
                 }
-                Item::Leads(id, size) => {
+                Item::Leads { group: id, size } => {
                     if self.directory.find_group(id).is_some() {
                         self.sizes.insert(id, size);
                     }
                     if let Some(group) = elsewhere(id) {
-                        it.leading.insert(id);
+                        session.leading.insert(id);
                         if self.routes[group].replace(peer) != Some(peer) {
-                            self.reachable.insert(Party::Group(id));
+                            self.reachable.insert(Endpoint::Group(id));
                         }
                     }
                 }
                 Item::Follows(id) => {
-                    it.leading.remove(&id);
+                    session.leading.remove(&id);
                     if let Some(group) = elsewhere(id) {
                         self.forget_leader(group, peer);
                     }
                 }
                 Item::Elects(id, elects) => {
                     if elects && elsewhere(id).is_some() {
-                        it.electing.insert(id);
+                        session.electing.insert(id);
                     } else {
-                        it.electing.remove(&id);
+                        session.electing.remove(&id);
                     }
                 }
                 Item::Stranded {
@@ -575,23 +604,23 @@ impl Agents {
                     group,
                     is_stranded,
                 } => self.note_stranded(peer, version, group, is_stranded),
-                Item::Table(is_last, piece) => {
-                    it.table.extend_from_slice(piece);
+                Item::Table { is_last, chunk } => {
+                    session.table.extend_from_slice(chunk);
                     if is_last {
-                        let table = core::mem::take(&mut it.table);
-                        it.taught = it.taught.max((&*table).number()?);
+                        let table = core::mem::take(&mut session.table);
+                        session.table_sent = session.table_sent.max((&*table).number()?);
                         self.install(cx, &table)?;
                     }
                 }
                 // A peer that is behind may speak of an earlier change.
                 Item::Holds(id, buckets) => {
-                    if it.hello.as_ref()?.version > table.settled {
+                    if session.hello.as_ref()?.version > table.settled {
                         self.note_holder(id, &buckets);
                     }
                 }
-                Item::Done(version, groups) => {
+                Item::Done { version, groups } => {
                     if version == table.version {
-                        it.done.extend(groups);
+                        session.done.extend(groups);
                         self.versions.has_news = true;
                     }
                 }
@@ -601,24 +630,25 @@ impl Agents {
     }
 
     /// Does everything that follows from what was handled, as far as there is time.
-    fn settle(&mut self, cx: &mut Cx<'_>) {
+    fn process_pending(&mut self, cx: &mut Cx<'_>) {
         self.negotiate_format(cx);
-        for _ in 0..STEPS {
-            self.grant(cx);
+        for _ in 0..MAX_STEPS {
+            self.dispatch(cx);
             if !self.gateway.unsent.is_empty() {
-                let mut parcels = Vec::new();
-                self.gateway.flush(cx.now(), &mut parcels);
-                self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
+                let mut envelopes = Vec::new();
+                self.gateway.flush(cx.now(), &mut envelopes);
+                self.envelopes
+                    .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
             }
-            if let Some((hops, parcel)) = self.parcels.pop_front() {
-                self.route(cx, hops, parcel);
+            if let Some((hops, envelope)) = self.envelopes.pop_front() {
+                self.route(cx, hops, envelope);
             } else if let Some(group) = self.dirty.pop_first() {
                 self.run(cx, group);
             } else {
                 self.answer_postponed(cx);
-                self.tend_table(cx);
+                self.maintain_table(cx);
                 self.send_again_to_reachable(cx.now());
-                self.grant(cx);
+                self.dispatch(cx);
                 self.unthrottle(cx);
                 self.request_checkpoints(cx.now());
                 if !self.is_busy() {
@@ -626,8 +656,8 @@ impl Agents {
                 }
             }
         }
-        self.grant(cx);
-        if self.tends_table() || self.gateway.needs_ticks() {
+        self.dispatch(cx);
+        if self.table_needs_ticks() || self.gateway.needs_ticks() {
             self.ticks_at.get_or_insert(cx.now() + TICK);
         }
         for id in self.journal.oldest() {
@@ -641,7 +671,7 @@ impl Agents {
 
     /// Returns whether anything is left for [`settle`](Self::settle).
     fn is_busy(&self) -> bool {
-        !(self.parcels.is_empty()
+        !(self.envelopes.is_empty()
             && self.dirty.is_empty()
             && self.reachable.is_empty()
             && self.gateway.unsent.is_empty())
@@ -656,12 +686,12 @@ impl Agents {
             let Some(&group) = self.owners.get(&owner) else {
                 continue;
             };
-            let (here, end) = (self.here(cx, &directory, group), self.journal.end());
+            let (env, end) = (self.env(cx, &directory, group), self.journal.end());
             if let Some(replica) = &mut self.replicas[group] {
-                replica.work(here, &mut self.wishes);
+                replica.work(env, &mut self.outputs);
                 self.dirty.insert(group);
             }
-            self.grant(cx);
+            self.dispatch(cx);
             if self.journal.end() > end {
                 self.working.insert(owner, self.journal.end());
             }
@@ -681,11 +711,11 @@ impl Agents {
 
     fn checkpoint(&mut self, cx: &mut Cx<'_>, group: usize) {
         let directory = Arc::clone(&self.directory);
-        let here = self.here(cx, &directory, group);
+        let env = self.env(cx, &directory, group);
         if let Some(replica) = &mut self.replicas[group] {
-            replica.checkpoint(here, &mut self.wishes);
+            replica.checkpoint(env, &mut self.outputs);
         }
-        self.grant(cx);
+        self.dispatch(cx);
         self.note_work(cx, group);
     }
 
@@ -695,7 +725,7 @@ impl Agents {
             && let Some(owner) = owner(&self.directory, group, self.id)
             && *self.working.entry(owner).or_default() <= self.journal.durable
         {
-            self.works_at.get_or_insert(cx.now() + BREAK);
+            self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
         }
     }
 
@@ -720,13 +750,13 @@ impl Agents {
             hangs: cx.disk_hangs(),
         };
         for group in core::mem::take(&mut self.ticking) {
-            let here = self.here(cx, &directory, group);
+            let env = self.env(cx, &directory, group);
             if let Some(replica) = &mut self.replicas[group] {
-                replica.tick(here, disk, &mut self.wishes);
+                replica.tick(env, disk, &mut self.outputs);
                 self.dirty.insert(group);
             }
         }
-        if self.tends_table() {
+        if self.table_needs_ticks() {
             self.versions.has_news = true;
             self.look_for_done(cx);
         }
@@ -739,7 +769,7 @@ impl Agents {
         let running = replicas.filter_map(|(group, replica)| {
             let reason = replica
                 .as_ref()?
-                .lacks(Scope::new(&self.directory, group), self.id)?;
+                .unready_reason(Scope::new(&self.directory, group), self.id)?;
             Some((&*self.directory.agent_of(group).name, reason))
         });
         self.parked_by_fault()
@@ -799,8 +829,8 @@ impl Protocol for Agents {
             disk_storing: None,
             disk_is_full: false,
             refusal,
-            wishes: Wishes::default(),
-            parcels: VecDeque::new(),
+            outputs: Outputs::default(),
+            envelopes: VecDeque::new(),
             reachable: BTreeSet::new(),
             dirty: BTreeSet::new(),
             ticking: BTreeSet::new(),
@@ -883,12 +913,12 @@ impl Protocol for Agents {
                 }
             }
             for peer in 0..self.peers.len() as u32 {
-                self.greet_again(cx, peer);
+                self.resend_hello(cx, peer);
             }
             self.versions.has_news = true;
         }
         if self.working.values().any(|end| *end <= next) {
-            self.works_at.get_or_insert(cx.now() + BREAK);
+            self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
         }
         self.report_stored(cx);
     }
@@ -898,7 +928,7 @@ impl Protocol for Agents {
             is_up: true,
             ..Peer::default()
         };
-        self.greet(cx, peer);
+        self.send_hello(cx, peer);
     }
 
     fn peer_down(&mut self, _: &mut Cx<'_>, peer: u32) {
@@ -920,7 +950,7 @@ impl Protocol for Agents {
         if self.exclude_if_outdated(cx, peer) {
             return Ok(Receipt::Kept);
         }
-        match self.read(cx, peer, &mut body) {
+        match self.handle_frame(cx, peer, &mut body) {
             Some(()) => Ok(Receipt::Kept),
             // A later release puts what it adds at the end of a frame.
             None if cx.version_of(peer) > Self::VERSION => Ok(Receipt::Kept),
@@ -939,7 +969,7 @@ impl Protocol for Agents {
                 return self.reply(cx, replies);
             }
             Command::Message(message) => message,
-            Command::Order(order) => return self.obey(cx, client, order),
+            Command::Order(order) => return self.handle_order(cx, client, order),
             Command::Choose(name) => {
                 // If there is none, its messages must not reach another agent.
                 self.gateway.choose(client, name);
@@ -952,7 +982,7 @@ impl Protocol for Agents {
                 return self.reply(cx, replies);
             }
         };
-        let first = self.directory.agents.first().map(|it| &*it.name);
+        let first = self.directory.agents.first().map(|agent| &*agent.name);
         let Some(name) = self.gateway.agent_of(client).or(first) else {
             let why = "the grid's file has no agents".into();
             let replies = self.gateway.refuse(client, ErrorCode::Unavailable, why);
@@ -963,34 +993,35 @@ impl Protocol for Agents {
             let replies = self.gateway.refuse(client, ErrorCode::Invalid, why);
             return self.reply(cx, replies);
         };
-        let place = match self.admit(agent, message.as_bytes()) {
-            Ok(place) => place,
+        let address = match self.admit(agent, message.as_bytes()) {
+            Ok(address) => address,
             Err((code, why)) => {
                 let replies = self.gateway.refuse(client, code, why);
                 return self.reply(cx, replies);
             }
         };
-        let Some(place) = self.address(cx, client, (agent, place), message) else {
+        let Some(address) = self.address_in_current_format(cx, client, (agent, address), message)
+        else {
             return;
         };
-        if let Some(loss) = self.loss_at(place) {
+        if let Some(loss) = self.loss_at(address) {
             let replies = self.gateway.refuse(client, ErrorCode::Unavailable, loss);
             return self.reply(cx, replies);
         }
         if self.directory.agents[agent].local_reads
             && !self.gateway.owes(client)
-            && !self.gateway.relays.contains(place.agent)
+            && !self.gateway.relays.contains(address.agent)
             && self
-                .read_here(cx, client, (agent, place), message.as_bytes())
+                .read_locally(cx, client, (agent, address), message.as_bytes())
                 .is_some()
         {
             return;
         }
-        if let Some(why) = self.gateway.overload(place.agent) {
+        if let Some(why) = self.gateway.overload(address.agent) {
             let replies = self.gateway.refuse(client, ErrorCode::Unavailable, why);
             return self.reply(cx, replies);
         }
-        let request = self.submit(cx, (Some(client), message.as_bytes()), place);
+        let request = self.submit(cx, (Some(client), message.as_bytes()), address);
         if trace::observes(cx) {
             let asked = AgentsEvent::Asked {
                 client,
@@ -1030,9 +1061,9 @@ impl Protocol for Agents {
     }
 
     fn gauges(&self) -> Vec<ProtocolGauge> {
-        let here = self.replicas.iter().flatten();
-        let leads = here.clone().filter(|it| it.leads()).count() as u64;
-        let count = here.count() as u64;
+        let local = self.replicas.iter().flatten();
+        let leads = local.clone().filter(|replica| replica.leads()).count() as u64;
+        let count = local.count() as u64;
         let quorum = self.lacking().all(|(_, reason)| reason != NO_QUORUM);
         let lacking = self.lacking().count() as u64;
         [
@@ -1058,7 +1089,7 @@ impl Protocol for Agents {
     }
 
     fn flush(&mut self, cx: &mut Cx<'_>) {
-        self.settle(cx);
+        self.process_pending(cx);
     }
 
     fn hand_over(&mut self) -> bool {
@@ -1108,12 +1139,12 @@ impl Composition {
     /// agents as one, then those groups that this server is in.
     #[must_use]
     pub fn services(&self, server: u32) -> Option<ServiceList> {
-        self.agents.iter().find(|it| self.is_group(it))?;
+        self.agents.iter().find(|agent| self.is_group(agent))?;
         let mut list = ServiceList::new()
             .with::<Agents>(".agents", self.without_groups())
             .essential();
-        for agent in self.agents.iter().filter(|it| it.may_use(server)) {
-            if let Some(add) = self.kind(&agent.kind).and_then(|it| it.service) {
+        for agent in self.agents.iter().filter(|agent| agent.may_use(server)) {
+            if let Some(add) = self.kind(&agent.kind).and_then(|kind| kind.service) {
                 list = add(list, &agent.name);
             }
         }

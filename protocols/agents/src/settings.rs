@@ -75,7 +75,7 @@ impl Settings {
 
 /// Where a group's replicas and buckets should be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Orders {
+pub(crate) struct Assignment {
     /// The version of the table that gave them, and the settings.
     pub(crate) version: u64,
     /// The seats that should vote, in ascending order.
@@ -89,7 +89,7 @@ pub(crate) struct Orders {
     pub(crate) shards: Vec<GroupId>,
 }
 
-impl Orders {
+impl Assignment {
     /// Returns each bucket with the group that should have it, if buckets move.
     pub(crate) fn owners(&self) -> impl Iterator<Item = (u16, GroupId)> {
         let group =

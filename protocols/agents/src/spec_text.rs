@@ -54,7 +54,7 @@ impl fmt::Display for AgentSpec {
             write!(f, " servers={servers}")?;
         }
         if !self.without.is_empty() {
-            let without = list(self.without.iter().map(|it| escape(it)));
+            let without = list(self.without.iter().map(|word| escape(word)));
             write!(f, " without={without}")?;
         }
         if self.local_reads {
@@ -70,7 +70,7 @@ impl fmt::Display for AgentSpec {
             write!(f, " attrs.{}={}", escape(name), escape(value))?;
         }
         for (name, targets) in &self.routes {
-            let targets = list(targets.iter().map(|it| escape(it)));
+            let targets = list(targets.iter().map(|target| escape(target)));
             write!(f, " routes.{}={targets}", escape(name))?;
         }
         Ok(())
@@ -84,7 +84,7 @@ impl AgentSpec {
             (("type", ""), _) => self.kind = unescape(value)?,
             (("voters", ""), _) => self.voters = value.parse().ok()?,
             (("shards", ""), _) => self.shards = Some(value.parse().ok()?),
-            (("servers", ""), _) => self.servers = items(value, |it| it.parse().ok())?,
+            (("servers", ""), _) => self.servers = items(value, |id| id.parse().ok())?,
             (("without", ""), _) => self.without = items(value, unescape)?,
             (("reads", ""), "local") => self.local_reads = true,
             (("durable", ""), "false") => self.durable = false,

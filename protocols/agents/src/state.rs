@@ -16,22 +16,22 @@ mod writer;
 pub(crate) use audit::Audit;
 pub(crate) use backlog::{Backpressure, Bounds};
 pub(crate) use epoch::{first_id, new_epoch};
-pub(crate) use moves::{ALL, Moves, Packed};
+pub(crate) use moves::{ALL_RECEIVED, Moves, Packed};
 pub(crate) use reader::Reader;
 pub(crate) use rehash::Rehash;
 pub(crate) use stop::Stop;
 pub(crate) use turn::{read, unroutable};
 pub(crate) use writer::Writer;
 
-use crate::agent::{Address, AgentType, AnyAgent, Output, Place};
+use crate::agent::{Address, AgentType, AnyAgent, BucketAddress, Output};
 use crate::codec::{Read, Write};
 use crate::directory::{Agent, Directory};
 use crate::format::Format;
 use crate::keys::{BUCKETS, GroupId};
-use crate::letter::{Entry, Letter, Mail, Party, Position};
+use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position};
 use crate::reply::Reply;
-use crate::settings::{Orders, Settings, Target};
-use crate::table::{Group, Listed};
+use crate::settings::{Assignment, Settings, Target};
+use crate::table::{Group, TableEntry};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use alloc::string::String;
@@ -45,7 +45,7 @@ use mailbox::Mailboxes;
 
 /// Of how many epochs of one agent a bucket knows what took effect. What the agent sent in an earlier one
 /// could take effect again, if it were still on its way.
-const EPOCHS: usize = 8;
+const MAX_EPOCHS: usize = 8;
 
 pub(crate) const SNAPSHOT_PANICKED: &str = "its `snapshot` panicked. It goes on, but the server's log can't be shortened \
      until you deploy a correction or restart with --suspend-agent";
@@ -55,7 +55,7 @@ pub(crate) const SNAPSHOT_PANICKED: &str = "its `snapshot` panicked. It goes on,
 pub(crate) struct Scope<'a> {
     pub(crate) directory: &'a Directory,
     pub(crate) agent: &'a Agent,
-    pub(crate) listed: &'a Listed,
+    pub(crate) table_entry: &'a TableEntry,
     pub(crate) group: &'a Group,
     pub(crate) shard: u32,
 }
@@ -65,7 +65,7 @@ impl<'a> Scope<'a> {
         Self {
             directory,
             agent: directory.agent_of(group),
-            listed: directory.listed(group),
+            table_entry: directory.table_entry(group),
             group: directory.group(group),
             shard: directory.groups[group].1 as u32,
         }
@@ -87,7 +87,12 @@ impl<'a> Scope<'a> {
 
     /// Returns the bucket that gets a message by a route. That may run the receiver's `key`, within a call of
     /// the sender: if it hangs, it is the sender's log that repeats the hang after a restart.
-    pub(crate) fn receiver(self, format: Format, target: &Target, message: &[u8]) -> Option<Place> {
+    pub(crate) fn receiver(
+        self,
+        format: Format,
+        target: &Target,
+        message: &[u8],
+    ) -> Option<BucketAddress> {
         self.call("send", || self.directory.target_in(format, target, message))?
     }
 
@@ -106,9 +111,9 @@ pub(crate) struct State {
     /// Distinguishes this state from one that was lost.
     pub(crate) epoch: u64,
     pub(crate) settings: Arc<Settings>,
-    pub(crate) orders: Orders,
+    pub(crate) assignment: Assignment,
     /// The slot in which it got them.
-    pub(crate) ordered_at: u64,
+    pub(crate) assigned_at: u64,
     pub(crate) buckets: BTreeMap<u16, Bucket>,
     pub(crate) moves: Moves,
     pub(crate) rehash: Rehash,
@@ -138,8 +143,8 @@ pub(crate) struct Bucket {
     /// What must be added to the time of the log, with wrapping, to get its own: logs have different ones.
     offset: u64,
     /// The last message from each sender that took effect: from an agent one for each epoch, the latest last.
-    pub(crate) inbox: BTreeMap<Party, Vec<Position>>,
-    pub(crate) outbox: BTreeMap<Party, Stream>,
+    pub(crate) inbox: BTreeMap<Endpoint, Vec<Position>>,
+    pub(crate) outbox: BTreeMap<Endpoint, Stream>,
 }
 
 /// What a bucket has sent to a party, and may have to send again.
@@ -147,7 +152,7 @@ pub(crate) struct Bucket {
 pub(crate) struct Stream {
     /// The last message.
     last: Position,
-    pub(crate) waiting: VecDeque<Mail>,
+    pub(crate) waiting: VecDeque<OutboxEntry>,
 }
 
 /// What follows from entries that were applied, for the replica.
@@ -159,11 +164,11 @@ pub(crate) struct Effects {
     /// replica applies the log itself, so these need not be sent.
     pub(crate) answers: Vec<(u64, u64, Reply)>,
     /// The agents whose messages took effect, each with their epoch.
-    pub(crate) took: BTreeSet<(u16, Party, u64)>,
+    pub(crate) acks: BTreeSet<(u16, Endpoint, u64)>,
     /// To whom there is something new to send.
-    pub(crate) touched: BTreeSet<(u16, Party)>,
+    pub(crate) touched: BTreeSet<(u16, Endpoint)>,
     /// The buckets that were taken from other groups.
-    pub(crate) taken: Vec<u16>,
+    pub(crate) acquired: Vec<u16>,
     /// Whether the migration of keys has ended, during which requests had no effect.
     pub(crate) resumed: bool,
     /// A log line for each value that the migration has put under another key.
@@ -271,7 +276,10 @@ impl Bucket {
 
     /// Returns how many messages wait for others.
     fn waiting(&self) -> usize {
-        self.outbox.values().map(|it| it.waiting.len()).sum()
+        self.outbox
+            .values()
+            .map(|stream| stream.waiting.len())
+            .sum()
     }
 }
 
@@ -292,10 +300,13 @@ impl State {
     }
 
     /// Returns the last message of a sender that took effect; of an agent, in this epoch.
-    pub(crate) fn taken(&self, bucket: u16, from: Party, epoch: u64) -> Position {
-        let known = self.buckets.get(&bucket).and_then(|it| it.inbox.get(&from));
+    pub(crate) fn last_applied(&self, bucket: u16, from: Endpoint, epoch: u64) -> Position {
+        let known = self
+            .buckets
+            .get(&bucket)
+            .and_then(|bucket| bucket.inbox.get(&from));
         let mut known = known.into_iter().flatten().copied();
-        let last = known.find(|it| it.epoch == epoch || !from.is_agent());
+        let last = known.find(|position| position.epoch == epoch || !from.is_agent());
         last.unwrap_or(Position { epoch, number: 0 })
     }
 
@@ -310,13 +321,16 @@ impl State {
     }
 
     /// Returns what waits for a party after a number, each with its own and that of the one before it.
-    pub(crate) fn mail(
+    pub(crate) fn outgoing(
         &self,
         bucket: u16,
-        to: Party,
+        to: Endpoint,
         after: Position,
-    ) -> impl Iterator<Item = (Position, u64, &Mail)> {
-        let stream = self.buckets.get(&bucket).and_then(|it| it.outbox.get(&to));
+    ) -> impl Iterator<Item = (Position, u64, &OutboxEntry)> {
+        let stream = self
+            .buckets
+            .get(&bucket)
+            .and_then(|bucket| bucket.outbox.get(&to));
         stream.into_iter().flat_map(move |stream| {
             let Position { epoch, number } = stream.last;
             let first = number - stream.waiting.len() as u64 + 1;
@@ -325,31 +339,38 @@ impl State {
             } else {
                 0
             };
-            let mail = (first..).zip(&stream.waiting);
-            mail.skip((after + 1).saturating_sub(first) as usize)
-                .map(move |(number, mail)| {
+            let outgoing = (first..).zip(&stream.waiting);
+            outgoing
+                .skip((after + 1).saturating_sub(first) as usize)
+                .map(move |(number, outgoing)| {
                     let before = if number == first { 0 } else { number - 1 };
-                    (Position { epoch, number }, before, mail)
+                    (Position { epoch, number }, before, outgoing)
                 })
         })
     }
 
     /// Returns whether something waits for the news that a party got this far.
-    pub(crate) fn waits_for(&self, bucket: u16, to: Party, at: Position) -> bool {
-        let stream = self.buckets.get(&bucket).and_then(|it| it.outbox.get(&to));
+    pub(crate) fn waits_for(&self, bucket: u16, to: Endpoint, at: Position) -> bool {
+        let stream = self
+            .buckets
+            .get(&bucket)
+            .and_then(|bucket| bucket.outbox.get(&to));
         stream
-            .filter(|it| !it.waiting.is_empty())
-            .is_some_and(|it| {
-                let first = it.last.number - it.waiting.len() as u64 + 1;
-                at.epoch == it.last.epoch && at.number >= first
+            .filter(|stream| !stream.waiting.is_empty())
+            .is_some_and(|stream| {
+                let first = stream.last.number - stream.waiting.len() as u64 + 1;
+                at.epoch == stream.last.epoch && at.number >= first
             })
     }
 
     /// Returns everyone for whom something waits.
-    pub(crate) fn addressees(&self) -> impl Iterator<Item = (u16, Party)> {
-        self.buckets.iter().flat_map(|(bucket, it)| {
-            let streams = it.outbox.iter().filter(|(_, it)| !it.waiting.is_empty());
-            streams.map(|(party, _)| (*bucket, *party))
+    pub(crate) fn receivers(&self) -> impl Iterator<Item = (u16, Endpoint)> {
+        self.buckets.iter().flat_map(|(bucket, state)| {
+            let streams = state
+                .outbox
+                .iter()
+                .filter(|(_, stream)| !stream.waiting.is_empty());
+            streams.map(|(endpoint, _)| (*bucket, *endpoint))
         })
     }
 
@@ -379,34 +400,43 @@ impl State {
         }
         self.fire_timers(scope, effects)?;
         let had_begun = self.has_begun();
-        let mut may_give = false;
+        let mut may_move = false;
         while let Some(entry) = Entry::read(&mut value) {
-            may_give |= !matches!(
+            may_move |= !matches!(
                 entry,
-                Entry::Letter(_) | Entry::Took(..) | Entry::Confirmation(_)
+                Entry::Message(_) | Entry::Ack { .. } | Entry::Confirmation(_)
             );
             match entry {
                 // Replicas that store nothing may have lost the first slots and kept a later one.
-                Entry::Letter(_) | Entry::Part(_) if !self.has_begun() => {}
-                Entry::Letter(letter) => self.receive(scope, letter, effects)?,
+                Entry::Message(_) | Entry::BucketChunk(_) if !self.has_begun() => {}
+                Entry::Message(message) => self.receive(scope, message, effects)?,
                 Entry::Confirmation(leaders) => self.confirm(leaders, effects)?,
-                Entry::Took(bucket, party, at) => self.forget(bucket, party, at),
-                Entry::Settings(epoch, settings, orders) => {
+                Entry::Ack {
+                    bucket,
+                    by: endpoint,
+                    at,
+                } => self.acknowledge(bucket, endpoint, at),
+                Entry::Settings {
+                    epoch,
+                    settings,
+                    assignment,
+                } => {
                     if !self.has_begun() {
                         self.epoch = epoch;
                     }
                     // A leader may have an older table than the one before it.
-                    if orders.version >= self.orders.version {
+                    if assignment.version >= self.assignment.version {
                         self.set(scope, settings)?;
                         self.open_batch(scope, effects);
-                        (self.orders, self.ordered_at) = (orders, slot);
+                        (self.assignment, self.assigned_at) = (assignment, slot);
                         self.begin_rehash(scope, had_begun);
                         self.find_next_expiry();
                     }
                 }
-                Entry::Part(part) => {
-                    let arrived = self.take(scope, &part, effects)?;
-                    let news = arrived.map(|it| (part.from, (part.bucket, part.count), it));
+                Entry::BucketChunk(chunk) => {
+                    let arrived = self.receive_chunk(scope, &chunk, effects)?;
+                    let news =
+                        arrived.map(|received| (chunk.from, (chunk.bucket, chunk.count), received));
                     effects.arrived.extend(news);
                 }
                 Entry::Format(format) => {
@@ -417,7 +447,7 @@ impl State {
                     }
                 }
                 Entry::Probe(_) => self.finish_rehash(effects),
-                Entry::Gave(bucket, count) => self.gave(bucket, count),
+                Entry::MoveDone { bucket, count } => self.finish_move(bucket, count),
                 Entry::Bounds(bounds) => self.bounds = Some(bounds),
                 Entry::CompareStates => effects.request_comparison(),
             }
@@ -425,8 +455,8 @@ impl State {
         self.drain_mailboxes(scope, effects)?;
         self.free_expired_locks();
         self.continue_rehash(scope, effects);
-        if may_give && !self.rehash.is_migrating() {
-            self.give(scope, effects)?;
+        if may_move && !self.rehash.is_migrating() {
+            self.start_moves(scope, effects)?;
         }
         self.close_batch(scope, slot, effects);
         Ok(true)
@@ -437,9 +467,10 @@ impl State {
         let upgrades = settings.kind != self.settings.kind;
         // Equal ones are then compared at once.
         let known = &scope.agent.settings;
-        self.settings = match settings == **known {
-            true => Arc::clone(known),
-            false => Arc::new(settings),
+        self.settings = if settings == **known {
+            Arc::clone(known)
+        } else {
+            Arc::new(settings)
         };
         let name = &self.settings.kind;
         let missing = || Stop::MissingType {
@@ -456,15 +487,15 @@ impl State {
     fn receive(
         &mut self,
         scope: Scope<'_>,
-        mut letter: Letter<'_>,
+        mut message: AgentMessage<'_>,
         effects: &mut Effects,
     ) -> Result<(), Stop> {
-        let (id, from) = (letter.bucket, letter.from);
-        let before = self.taken(id, from, letter.at.epoch);
+        let (id, from) = (message.bucket, message.from);
+        let before = self.last_applied(id, from, message.at.epoch);
         let mut known = before;
         if !self.holds(scope, id)
-            || self.defers(scope, &letter)
-            || !known.admit(letter.last(), letter.after)
+            || self.defers(scope, &message)
+            || !known.admit(message.last(), message.after)
         {
             return Ok(());
         }
@@ -476,31 +507,31 @@ impl State {
         };
         advance(bucket.inbox.entry(from).or_default(), before, known);
         if from.is_agent() {
-            effects.took.insert((id, from, known.epoch));
+            effects.acks.insert((id, from, known.epoch));
         }
         // A run that is sent again may begin earlier.
-        while letter.at <= before {
-            if letter.advance().is_none() {
+        while message.at <= before {
+            if message.advance().is_none() {
                 return Ok(());
             }
         }
-        self.deliver(scope, letter, effects)
+        self.deliver(scope, message, effects)
     }
 
     /// Adds a message to a bucket's outbox. The backlog must count it already.
-    fn enqueue(&mut self, from: u16, to: Party, mail: Mail) {
+    fn enqueue(&mut self, from: u16, to: Endpoint, outgoing: OutboxEntry) {
         let Some(bucket) = self.buckets.get_mut(&from) else {
             return;
         };
         let stream = bucket.outbox.entry(to).or_default();
         stream.last.epoch = bucket.epoch;
         stream.last.number += 1;
-        stream.waiting.push_back(mail);
+        stream.waiting.push_back(outgoing);
         self.waiting += 1;
     }
 
     /// Forgets what took effect.
-    fn forget(&mut self, bucket: u16, to: Party, at: Position) {
+    fn acknowledge(&mut self, bucket: u16, to: Endpoint, at: Position) {
         let bucket_of = self.buckets.get_mut(&bucket);
         let Some(stream) = bucket_of.and_then(|bucket| bucket.outbox.get_mut(&to)) else {
             return;
@@ -509,8 +540,8 @@ impl State {
             let first = stream.last.number - stream.waiting.len() as u64 + 1;
             let count = (at.number + 1).saturating_sub(first) as usize;
             let count = count.min(stream.waiting.len());
-            for mail in stream.waiting.drain(..count) {
-                self.backlog.remove(to, &mail);
+            for outgoing in stream.waiting.drain(..count) {
+                self.backlog.remove(to, &outgoing);
             }
             self.waiting -= count;
         }
@@ -520,11 +551,11 @@ impl State {
     pub(crate) fn writer(&self, head: Vec<u8>) -> Writer {
         let mut writer = Writer::after(head);
         let out = &mut writer.frame;
-        for number in [self.now, self.epoch, self.timers_set, self.ordered_at] {
+        for number in [self.now, self.epoch, self.timers_set, self.assigned_at] {
             out.number(number);
         }
         self.settings.write(out);
-        self.orders.write(out);
+        self.assignment.write(out);
         self.moves.write(out);
         out.number(self.timers.len() as u64);
         for ((at, order), (bucket, message)) in &self.timers {
@@ -556,9 +587,9 @@ impl State {
             now: from.number()?,
             epoch: from.number()?,
             timers_set: from.number()?,
-            ordered_at: from.number()?,
+            assigned_at: from.number()?,
             settings: Arc::new(Settings::read(from)?),
-            orders: Orders::read(from)?,
+            assignment: Assignment::read(from)?,
             ..Self::default()
         })
     }
@@ -595,8 +626,8 @@ impl State {
 
 /// Notes among the positions of a sender, one for each epoch, that a message took effect.
 fn advance(epochs: &mut Vec<Position>, before: Position, now: Position) {
-    epochs.retain(|it| it.epoch != before.epoch);
-    if epochs.len() == EPOCHS {
+    epochs.retain(|position| position.epoch != before.epoch);
+    if epochs.len() == MAX_EPOCHS {
         epochs.remove(0);
     }
     epochs.reserve_exact(1);
@@ -611,16 +642,19 @@ impl Bucket {
             out.number(number);
         }
         out.number(self.inbox.len() as u64);
-        for (party, epochs) in &self.inbox {
-            party.write(out);
+        for (endpoint, epochs) in &self.inbox {
+            endpoint.write(out);
             out.list(epochs, |out, position| position.write(out));
         }
         out.number(self.outbox.len() as u64);
-        for (party, stream) in &self.outbox {
-            party.write(out);
+        for (endpoint, stream) in &self.outbox {
+            endpoint.write(out);
             stream.last.write(out);
             out.number(stream.waiting.len() as u64);
-            stream.waiting.iter().for_each(|mail| mail.write(out));
+            stream
+                .waiting
+                .iter()
+                .for_each(|outgoing| outgoing.write(out));
         }
     }
 
@@ -637,25 +671,25 @@ impl Bucket {
         for _ in 0..from.number()? {
             bucket
                 .inbox
-                .insert(Party::read(from)?, from.list(Position::read)?);
+                .insert(Endpoint::read(from)?, from.list(Position::read)?);
         }
         for _ in 0..from.number()? {
-            let party = Party::read(from)?;
+            let endpoint = Endpoint::read(from)?;
             let last = Position::read(from)?;
-            let mail = (0..from.number()?).map(|_| Mail::read(from));
-            let waiting = mail.collect::<Option<VecDeque<_>>>()?;
+            let outgoing = (0..from.number()?).map(|_| OutboxEntry::read(from));
+            let waiting = outgoing.collect::<Option<VecDeque<_>>>()?;
             if waiting.len() as u64 > last.number {
                 return None;
             }
-            bucket.outbox.insert(party, Stream { last, waiting });
+            bucket.outbox.insert(endpoint, Stream { last, waiting });
         }
         Some(bucket)
     }
 }
 
 /// Returns the place of a bucket.
-pub(crate) const fn place(scope: Scope<'_>, bucket: u16) -> Place {
-    Place {
+pub(crate) const fn bucket_address(scope: Scope<'_>, bucket: u16) -> BucketAddress {
+    BucketAddress {
         agent: scope.agent.id,
         bucket,
     }
@@ -667,11 +701,11 @@ mod tests {
 
     #[test]
     fn the_epoch_that_was_quiet_for_longest_is_forgotten() {
-        let (mut epochs, most) = (Vec::new(), EPOCHS as u64);
+        let (mut epochs, most) = (Vec::new(), MAX_EPOCHS as u64);
         let mut hear = |epoch| {
             let at = |number| Position { epoch, number };
             advance(&mut epochs, at(0), at(1));
-            Vec::from_iter(epochs.iter().map(|it| it.epoch))
+            Vec::from_iter(epochs.iter().map(|position| position.epoch))
         };
         for epoch in 1..=most {
             assert_eq!(hear(epoch), Vec::from_iter(1..=epoch));

@@ -24,7 +24,7 @@ pub(crate) use steps::servers;
 use crate::codec::Write;
 use crate::composition::{AgentSpec, Composition};
 use crate::keys::{BUCKETS, GroupId, hash};
-use crate::settings::{Orders, Settings, Target};
+use crate::settings::{Assignment, Settings, Target};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec;
@@ -47,7 +47,7 @@ pub struct Table {
     /// The agents that are being prepared for.
     goal: Vec<AgentSpec>,
     pub(crate) zones: Vec<String>,
-    pub(crate) agents: Vec<Listed>,
+    pub(crate) agents: Vec<TableEntry>,
     /// The agents that were removed, for whom nothing need be kept, and the groups that were reset.
     pub(crate) removed: BTreeSet<u64>,
 }
@@ -62,7 +62,7 @@ pub(crate) enum Stage {
 
 /// An agent in the table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Listed {
+pub(crate) struct TableEntry {
     /// Differs from that of an earlier agent with its name.
     pub(crate) id: u64,
     pub(crate) spec: AgentSpec,
@@ -90,10 +90,10 @@ pub(crate) struct Group {
     pub(crate) buckets: Range<u16>,
     /// Every server that ever had a replica. In the group each is known by its index here, and the first
     /// one leads if it can.
-    pub(crate) seats: Vec<Seat>,
+    pub(crate) replicas: Vec<ReplicaHost>,
     /// How many of the first seats begin its log. 0 once its voters or buckets may have changed: a replica
     /// without a state must then get one from the others.
-    pub(crate) founders: u32,
+    pub(crate) initial_voters: u32,
     /// The servers that should vote.
     pub(crate) voters: Vec<u32>,
     /// Those of them that did in every version since the last settled one.
@@ -109,7 +109,7 @@ pub(crate) struct Group {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Seat {
+pub(crate) struct ReplicaHost {
     pub(crate) server: u32,
     /// The version since which the server has a replica, if it has. One that gets a replica again is
     /// another voter, since it has forgotten its promises.
@@ -118,7 +118,7 @@ pub(crate) struct Seat {
 
 /// Returns the servers with replicas of a group: in as many zones as possible, and otherwise those with
 /// the highest hashes. So another agent in the file moves none, and another server few.
-fn place(zones: &[String], spec: &AgentSpec, shard: usize) -> Vec<u32> {
+fn place_replicas(zones: &[String], spec: &AgentSpec, shard: usize) -> Vec<u32> {
     let score = |server: u32| {
         let mut bytes = spec.name.clone().into_bytes();
         bytes.extend((shard as u32).to_le_bytes());
@@ -128,13 +128,13 @@ fn place(zones: &[String], spec: &AgentSpec, shard: usize) -> Vec<u32> {
     let may = (0..zones.len() as u32).filter(|id| spec.may_use(*id));
     let mut ranked: Vec<_> = may.map(|id| (score(id), id)).collect();
     ranked.sort_unstable_by(|a, b| b.cmp(a));
-    apart(zones, ranked.into_iter().map(|(_, id)| id))
+    one_per_zone(zones, ranked.into_iter().map(|(_, id)| id))
         .take(spec.voters as usize)
         .collect()
 }
 
 /// Returns the first of these servers in each zone.
-fn apart(zones: &[String], servers: impl Iterator<Item = u32>) -> impl Iterator<Item = u32> {
+fn one_per_zone(zones: &[String], servers: impl Iterator<Item = u32>) -> impl Iterator<Item = u32> {
     let mut seen = BTreeSet::new();
     servers.filter(move |id| zones[*id as usize].is_empty() || seen.insert(&zones[*id as usize]))
 }
@@ -143,8 +143,10 @@ fn apart(zones: &[String], servers: impl Iterator<Item = u32>) -> impl Iterator<
 /// it leaves a server which all of them leave.
 fn own_spec(agents: &[AgentSpec], zones: &[String]) -> AgentSpec {
     let mut servers: Vec<_> = (0..zones.len() as u32).collect();
-    servers.sort_by_cached_key(|id| !agents.iter().any(|it| it.may_use(*id)));
-    let servers: BTreeSet<_> = apart(zones, servers.into_iter()).take(VOTERS).collect();
+    servers.sort_by_cached_key(|id| !agents.iter().any(|agent| agent.may_use(*id)));
+    let servers: BTreeSet<_> = one_per_zone(zones, servers.into_iter())
+        .take(VOTERS)
+        .collect();
     AgentSpec {
         voters: servers.len() as u32,
         servers,
@@ -172,8 +174,11 @@ impl Group {
             id: hash(&identity),
             version,
             buckets,
-            seats: { voters.iter().map(|&server| Seat { server, since }) }.collect(),
-            founders: voters.len() as u32,
+            replicas: voters
+                .iter()
+                .map(|&server| ReplicaHost { server, since })
+                .collect(),
+            initial_voters: voters.len() as u32,
             steady: voters.clone(),
             voters,
             is_spare: version > 0,
@@ -184,24 +189,27 @@ impl Group {
     }
 
     /// Returns the index by which the group knows a server.
-    pub(crate) fn seat(&self, server: u32) -> Option<u32> {
-        let seat = self.seats.iter().position(|it| it.server == server);
-        seat.map(|seat| seat as u32)
+    pub(crate) fn replica_id(&self, server: u32) -> Option<u32> {
+        let replica_id = self.replicas.iter().position(|host| host.server == server);
+        replica_id.map(|replica_id| replica_id as u32)
     }
 
     /// Returns the version since which a server has a replica, if it has one.
     pub(crate) fn since(&self, server: u32) -> Option<u64> {
-        self.seats.iter().find(|it| it.server == server)?.since
+        self.replicas
+            .iter()
+            .find(|host| host.server == server)?
+            .since
     }
 
     /// Returns the servers with a replica.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = u32> {
-        let taken = self.seats.iter().filter(|it| it.since.is_some());
-        taken.map(|it| it.server)
+        let taken = self.replicas.iter().filter(|host| host.since.is_some());
+        taken.map(|host| host.server)
     }
 }
 
-impl Listed {
+impl TableEntry {
     fn new(spec: &AgentSpec, zones: &[String], version: u64) -> Self {
         let mut identity = Vec::new();
         identity.bytes(spec.name.as_bytes());
@@ -214,9 +222,9 @@ impl Listed {
         let buckets = spec.shards.map_or(1, |_| usize::from(BUCKETS));
         let mut homes = vec![0; buckets];
         let group = |shard: usize| {
-            let [first, end] = [shard, shard + 1].map(|it| (it * buckets).div_ceil(shards));
+            let [first, end] = [shard, shard + 1].map(|shard| (shard * buckets).div_ceil(shards));
             homes[first..end].fill(shard as u16);
-            let voters = place(zones, spec, shard);
+            let voters = place_replicas(zones, spec, shard);
             Group::new((id, spec), shard, voters, first as u16..end as u16, version)
         };
         Self {
@@ -237,26 +245,30 @@ impl Listed {
     }
 
     /// Returns what one of its groups should be like.
-    pub(crate) fn orders(&self, group: &Group) -> Orders {
-        let voters = group.voters.iter().filter_map(|id| group.seat(*id));
+    pub(crate) fn assignment(&self, group: &Group) -> Assignment {
+        let voters = group.voters.iter().filter_map(|id| group.replica_id(*id));
         let mut voters: Vec<_> = voters.collect();
         voters.sort_unstable();
-        let shards = self.groups.iter().filter(|it| !it.is_spare);
-        Orders {
+        let shards = self.groups.iter().filter(|group| !group.is_spare);
+        Assignment {
             version: group.version,
             drops_replicas: group.hosts().count() > voters.len(),
             voters,
             // Outside of a chain a replica may fall behind and skip answers.
             steady: match &group.chain {
-                Some(chain) => { group.steady.iter().copied() }
+                Some(chain) => group
+                    .steady
+                    .iter()
+                    .copied()
                     .filter(|id| chain.member(*id).is_some())
                     .collect(),
                 None => group.steady.clone(),
             },
             owners: self.owners.clone(),
-            shards: match self.owners.is_empty() {
-                true => Vec::new(),
-                false => shards.map(|it| it.id).collect(),
+            shards: if self.owners.is_empty() {
+                Vec::new()
+            } else {
+                shards.map(|group| group.id).collect()
             },
         }
     }
@@ -267,10 +279,12 @@ impl Table {
     pub(crate) fn of(composition: &Composition, servers: u32) -> Self {
         let mut zones = composition.zones.clone();
         zones.resize(servers as usize, String::new());
-        let own = { composition.has_table }.then(|| own_spec(&composition.agents, &zones));
+        let own = composition
+            .has_table
+            .then(|| own_spec(&composition.agents, &zones));
         let specs = composition.agents.iter().chain(&own);
         Self {
-            agents: specs.map(|spec| Listed::new(spec, &zones, 0)).collect(),
+            agents: specs.map(|spec| TableEntry::new(spec, &zones, 0)).collect(),
             zones,
             ..Self::default()
         }
@@ -278,9 +292,12 @@ impl Table {
 
     /// Returns the first version that is decided: that of this file, for servers in these zones.
     pub(crate) fn first(&self, zones: Vec<String>) -> Self {
-        let agents = self.agents.iter().map(|it| match it.spec.name == TABLE {
-            true => it.clone(),
-            false => Listed::new(&it.spec, &zones, 0),
+        let agents = self.agents.iter().map(|agent| {
+            if agent.spec.name == TABLE {
+                agent.clone()
+            } else {
+                TableEntry::new(&agent.spec, &zones, 0)
+            }
         });
         Self {
             version: 1,
@@ -305,27 +322,35 @@ impl Table {
 
     /// Returns the agents that the grid has once no change is unfinished.
     pub(crate) fn wanted(&self) -> impl Iterator<Item = &AgentSpec> {
-        let stays = |it: &&Listed| !it.is_leaving && self.stage != Stage::Preparing;
-        let listed = self.agents.iter().filter(stays).map(|it| &it.spec);
-        listed.chain(&self.goal).filter(|it| it.name != TABLE)
+        let stays = |agent: &&TableEntry| !agent.is_leaving && self.stage != Stage::Preparing;
+        let table_entry = self.agents.iter().filter(stays).map(|agent| &agent.spec);
+        table_entry
+            .chain(&self.goal)
+            .filter(|spec| spec.name != TABLE)
     }
 
     /// Returns the groups for which the next version waits.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = &Group> {
         // An agent that can't decide anything any more can still be removed.
-        let stays = |it: &&Listed| !it.is_leaving || self.stage == Stage::Preparing;
-        let groups = self.agents.iter().filter(stays).flat_map(|it| &it.groups);
-        groups.filter(|it| match self.stage {
+        let stays = |agent: &&TableEntry| !agent.is_leaving || self.stage == Stage::Preparing;
+        let groups = self
+            .agents
+            .iter()
+            .filter(stays)
+            .flat_map(|agent| &agent.groups);
+        groups.filter(|group| match self.stage {
             Stage::Settled => false,
-            Stage::Preparing => it.must_begin,
-            Stage::Moving => it.is_changing,
+            Stage::Preparing => group.must_begin,
+            Stage::Moving => group.is_changing,
         })
     }
 
     /// Returns what each agent notices of the table.
     pub(crate) fn settings(&self) -> Vec<Settings> {
-        let by_name: BTreeMap<_, _> = { self.agents.iter() }
-            .map(|it| (&*it.spec.name, it))
+        let by_name: BTreeMap<_, _> = self
+            .agents
+            .iter()
+            .map(|agent| (&*agent.spec.name, agent))
             .collect();
         let target = |text: &String| {
             let (name, port) = text.split_once('.').unwrap_or((text, ""));
@@ -337,10 +362,14 @@ impl Table {
                 is_sharded: agent.spec.shards.is_some(),
             })
         };
-        let settings = |Listed { spec, .. }: &Listed| {
-            let attributes = { spec.attributes.iter() }
+        let settings = |TableEntry { spec, .. }: &TableEntry| {
+            let attributes = spec
+                .attributes
+                .iter()
                 .map(|(name, value)| (name.as_str().into(), value.as_str().into()));
-            let routes = { spec.routes.iter() }
+            let routes = spec
+                .routes
+                .iter()
                 .map(|(name, to)| (name.as_str().into(), to.iter().filter_map(target).collect()));
             Settings {
                 kind: spec.kind.as_str().into(),

@@ -4,13 +4,13 @@
 //! time of the server's clock and the event in hexadecimal digits. One that reads too slowly is
 //! disconnected, like any [subscriber](Context::subscribe).
 
-use crate::agent::{Address, Origin, Output, Place};
+use crate::agent::{Address, BucketAddress, Origin, Output};
 use crate::codec::{Read, Write};
 use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::keys::hash;
 use crate::settings::Settings;
-use crate::state::{Observed, Scope, place};
+use crate::state::{Observed, Scope, bucket_address};
 use crate::table::Table;
 use alloc::format;
 use alloc::vec;
@@ -35,7 +35,7 @@ impl Traced {
     #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         let (at, digits) = line.strip_prefix("trace ")?.split_once(' ')?;
-        let digit = |digit: u8| char::from(digit).to_digit(16).map(|it| it as u8);
+        let digit = |digit: u8| char::from(digit).to_digit(16).map(|nibble| nibble as u8);
         let byte = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?);
         let bytes: Option<Vec<_>> = digits.as_bytes().chunks(2).map(byte).collect();
         let event = match &*bytes? {
@@ -50,7 +50,7 @@ impl Traced {
 /// Returns the line for the bytes of an event.
 pub(crate) fn line(at: Instant, event: &[u8]) -> Vec<u8> {
     let mut line = format!("trace {} ", at.as_micros()).into_bytes();
-    let digits = |byte: &u8| [byte >> 4, byte & 15].map(|it| DIGITS[usize::from(it)]);
+    let digits = |byte: &u8| [byte >> 4, byte & 15].map(|nibble| DIGITS[usize::from(nibble)]);
     line.extend(event.iter().flat_map(digits));
     line.push(b'\n');
     line
@@ -72,10 +72,10 @@ pub(crate) fn emit(cx: &mut Context<'_, AgentsEvent>, event: AgentsEvent) {
 }
 
 /// Returns the mark of a message between two places.
-fn mark(from: Place, to: Place, message: &[u8]) -> u64 {
-    let mix = |sum: u64, part: u64| (sum ^ part).wrapping_mul(0x100_0000_01b3);
-    let places = [from.agent, from.bucket.into(), to.agent, to.bucket.into()];
-    places.into_iter().fold(hash(message), mix)
+fn mark(from: BucketAddress, to: BucketAddress, message: &[u8]) -> u64 {
+    let mix = |state: u64, part: u64| (state ^ part).wrapping_mul(0x100_0000_01b3);
+    let addresses = [from.agent, from.bucket.into(), to.agent, to.bucket.into()];
+    addresses.into_iter().fold(hash(message), mix)
 }
 
 /// Returns the [marks](Observed::marks) of a bucket's turn.
@@ -84,7 +84,7 @@ pub(crate) fn marks(
     (sender, message): (&Address, &[u8]),
     outputs: &[Output],
 ) -> Vec<u64> {
-    let own = place(scope, bucket);
+    let own = bucket_address(scope, bucket);
     let mut marks = vec![match &sender.0 {
         Origin::Client { .. } => sender.mark(),
         Origin::Agent(from, _) => mark(*from, own, message),
@@ -98,9 +98,9 @@ pub(crate) fn marks(
             Output::Answer(..) => {}
             Output::Send(route, body) => {
                 let targets = settings.routes.get(&**route).into_iter().flatten();
-                let places =
+                let addresses =
                     targets.filter_map(|target| scope.receiver(Format::LATEST, target, body));
-                marks.extend(places.map(|to| mark(own, to, body)));
+                marks.extend(addresses.map(|to| mark(own, to, body)));
             }
             Output::Wake(_, body) => marks.push(mark(own, own, body)),
         }

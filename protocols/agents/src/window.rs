@@ -38,15 +38,15 @@ impl<T> Window<T> {
     }
 
     pub(crate) fn get(&self, number: u64) -> Option<&T> {
-        let at = find(&self.items, number, |it| it.0)?;
+        let at = find(&self.items, number, |item| item.0)?;
         self.items[at].1.as_ref()
     }
 
     pub(crate) fn remove(&mut self, number: u64) {
-        if let Some(at) = find(&self.items, number, |it| it.0) {
+        if let Some(at) = find(&self.items, number, |item| item.0) {
             self.gaps += usize::from(self.items[at].1.take().is_some());
         }
-        while self.items.front().is_some_and(|it| it.1.is_none()) {
+        while self.items.front().is_some_and(|item| item.1.is_none()) {
             self.items.pop_front();
             self.gaps -= 1;
         }
@@ -82,7 +82,7 @@ mod tests {
                 prop_assert_eq!(window.get(number - back), map.get(&(number - back)));
                 prop_assert!(window.items.len() <= 2 * map.len() + GAPS);
             }
-            prop_assert!(window.iter().eq(map.iter().map(|(number, it)| (*number, it))));
+            prop_assert!(window.iter().eq(map.iter().map(|(number, value)| (*number, value))));
         }
     }
 }

@@ -194,7 +194,7 @@ impl<A: Agent> Checker<A> {
 /// Recognises `error …`, and its usual forms in JSON: `{"error":…}` and `{"Err":…}`.
 fn is_error(reply: &str) -> bool {
     let mut words = reply
-        .split(|letter: char| !letter.is_alphanumeric())
+        .split(|character: char| !character.is_alphanumeric())
         .filter(|word| !word.is_empty());
     let first = words.next().unwrap_or_default().to_ascii_lowercase();
     matches!(&*first, "error" | "err") && !matches!(words.next(), Some("null" | "false"))
@@ -202,8 +202,8 @@ fn is_error(reply: &str) -> bool {
 
 /// Returns a checksum of everything in a state.
 fn checksum(agent: &impl Hash) -> u64 {
-    struct Sum(u64);
-    impl Hasher for Sum {
+    struct FnvHasher(u64);
+    impl Hasher for FnvHasher {
         fn finish(&self) -> u64 {
             self.0
         }
@@ -213,7 +213,7 @@ fn checksum(agent: &impl Hash) -> u64 {
             }
         }
     }
-    let mut sum = Sum(0xcbf2_9ce4_8422_2325);
-    agent.hash(&mut sum);
-    sum.finish()
+    let mut hasher = FnvHasher(0xcbf2_9ce4_8422_2325);
+    agent.hash(&mut hasher);
+    hasher.finish()
 }

@@ -154,8 +154,8 @@ fn all_timers_of_a_turn_fire_in_order_and_their_replies_go_nowhere() {
             turn.send("out", message);
             return turn.reply("unheard");
         }
-        for letter in message {
-            turn.wake(Duration::ZERO, [*letter]);
+        for byte in message {
+            turn.wake(Duration::ZERO, [*byte]);
         }
     });
     let mut burst = Alone::<Burst>::default();

@@ -1,7 +1,7 @@
 //! What is still to happen in a grid, and which groups of replicas it needs.
 
-use super::{Gateway, Group, Life, Reference, Unfinished, echo};
-use crate::agent::Place;
+use super::{Gateway, Group, History, Reference, Unfinished, echo};
+use crate::agent::BucketAddress;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -81,9 +81,9 @@ impl Reference {
                 text: format!("the change in version {version} of the table is unfinished"),
             });
         }
-        for (place, lives) in &self.buckets {
-            if let Some(life) = lives.last() {
-                self.add_outputs(*place, life, &mut found);
+        for (address, histories) in &self.buckets {
+            if let Some(history) = histories.last() {
+                self.add_outputs(*address, history, &mut found);
             }
         }
         for ((server, _), gateway) in &self.gateways {
@@ -99,10 +99,10 @@ impl Reference {
     #[must_use]
     pub fn dependencies(&self, server: u32, agent: &str, message: &[u8]) -> Vec<Dependency> {
         let (known, directory) = (self.directory_of(server), &self.directory);
-        let place = known
+        let address = known
             .find(agent)
-            .and_then(|agent| known.place(agent, message));
-        let Some(mut groups) = place.and_then(|place| self.groups_of(place)) else {
+            .and_then(|agent| known.address(agent, message));
+        let Some(mut groups) = address.and_then(|address| self.groups_of(address)) else {
             return Vec::new();
         };
         let (mut next, mut reached) = (0, BTreeSet::new());
@@ -120,22 +120,24 @@ impl Reference {
     }
 
     /// Adds the timers of a bucket, and the first undelivered message to each receiver.
-    fn add_outputs(&self, from: Place, life: &Life, found: &mut Vec<Pending>) {
+    fn add_outputs(&self, from: BucketAddress, history: &History, found: &mut Vec<Pending>) {
         let group = self.fixed_group(from).map(|id| &self.groups[&id]);
-        if group.is_some_and(|group| group.epochs.last() != Some(&life.epoch) || group.is_lost()) {
+        if group.is_some_and(|group| group.epochs.last() != Some(&history.epoch) || group.is_lost())
+        {
             return;
         }
         // The log's time is known as of the bucket's last message.
-        let last = life.handled.last().map_or(0, |(_, step)| *step);
-        for ((due, _), (_, body)) in &life.timers {
+        let last = history.handled.last().map_or(0, |(_, step)| *step);
+        for ((due, _), (_, body)) in &history.timers {
             let text = format!("{} waits for its timer {}", self.name(from), echo(body));
-            let delay = Duration::from_micros(due.as_micros().saturating_sub(life.now.as_micros()));
+            let delay =
+                Duration::from_micros(due.as_micros().saturating_sub(history.now.as_micros()));
             let timer = self.waiting(last, &[from], None, text);
             found.extend(timer.map(|timer| Pending { delay, ..timer }));
         }
-        for (to, sent) in &life.sent {
+        for (to, sent) in &history.sent {
             let receivers = self.buckets.get(to).into_iter().flatten();
-            let next = receivers.filter_map(|receiver| receiver.next.get(&(from, life.epoch)));
+            let next = receivers.filter_map(|receiver| receiver.next.get(&(from, history.epoch)));
             let next = next.max().copied().unwrap_or_default();
             if let Some(message) = sent.get(next.max(sent.forgotten)) {
                 let (sender, receiver) = (self.name(from), self.name(*to));
@@ -155,10 +157,10 @@ impl Reference {
         let mut blocked = BTreeSet::new();
         for request in gateway.requests.iter().flatten() {
             let is_open = !request.is_over && gateway.clients.contains_key(&request.client);
-            let Some((name, place)) = request.agent.as_ref().filter(|_| is_open) else {
+            let Some((name, address)) = request.agent.as_ref().filter(|_| is_open) else {
                 continue;
             };
-            let is_kept = |by: Place, epochs: usize| {
+            let is_kept = |by: BucketAddress, epochs: usize| {
                 let group = self.fixed_group(by).map(|id| &self.groups[&id]);
                 self.epochs(by) == epochs && !group.is_some_and(Group::is_lost)
             };
@@ -167,7 +169,7 @@ impl Reference {
                 Some(((by, epochs), _)) if is_kept(*by, *epochs) => {
                     (*by, "has not read the answer")
                 }
-                None if request.answers.is_empty() => (*place, "waits for the answer"),
+                None if request.answers.is_empty() => (*address, "waits for the answer"),
                 Some(_) | None => {
                     blocked.insert(request.client);
                     continue;
@@ -188,11 +190,14 @@ impl Reference {
     fn waiting(
         &self,
         since: u64,
-        places: &[Place],
+        addresses: &[BucketAddress],
         server: Option<u32>,
         text: String,
     ) -> Option<Pending> {
-        let groups: Option<Vec<_>> = places.iter().map(|place| self.groups_of(*place)).collect();
+        let groups: Option<Vec<_>> = addresses
+            .iter()
+            .map(|address| self.groups_of(*address))
+            .collect();
         Some(Pending {
             since,
             delay: Duration::ZERO,
@@ -203,9 +208,9 @@ impl Reference {
     }
 
     /// Returns the groups that may have a bucket. `None` if its agent was removed.
-    fn groups_of(&self, place: Place) -> Option<Vec<usize>> {
-        let mut groups = vec![self.directory.home_of(place)?];
-        groups.extend(self.directory.resharding(place.agent));
+    fn groups_of(&self, address: BucketAddress) -> Option<Vec<usize>> {
+        let mut groups = vec![self.directory.home_of(address)?];
+        groups.extend(self.directory.resharding(address.agent));
         Some(groups)
     }
 

@@ -1,7 +1,7 @@
 //! Checks local reads: each shows a state that the agent has had, and a client's states never go back.
 
-use super::{Fault, Gateway, KEPT, Life, Reference, Request, check, echo};
-use crate::agent::{Origin, Place};
+use super::{Fault, Gateway, History, KEPT, Reference, Request, check, echo};
+use crate::agent::{BucketAddress, Origin};
 use crate::directory::Agent;
 use crate::state::{self, Observed};
 use alloc::format;
@@ -9,7 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
 
-impl Life {
+impl History {
     /// Called before the message with this index is handled.
     pub(super) fn keep_state(&mut self, index: u64) {
         if self.past.len() as u64 == KEPT {
@@ -25,7 +25,7 @@ impl Life {
         let (settings, mut agent) = if at.index == self.handled.len() as u64 {
             (&self.settings.1, self.agent.duplicate())
         } else {
-            let (_, settings, agent) = self.past.iter().rfind(|it| it.0 == at.index)?;
+            let (_, settings, agent) = self.past.iter().rfind(|past| past.0 == at.index)?;
             (settings, agent.duplicate())
         };
         if settings.kind != spec.settings.kind
@@ -48,10 +48,10 @@ impl Life {
 impl Gateway {
     /// Called when a client is sent the answer to a request.
     pub(super) fn tell(&mut self, step: u64, request: &Request) -> Result<(), Fault> {
-        let (Some((seen, is_read)), Some((name, place))) = (request.seen, &request.agent) else {
+        let (Some((seen, is_read)), Some((name, address))) = (request.seen, &request.agent) else {
             return Ok(());
         };
-        let told = self.told.insert((request.client, *place), seen);
+        let told = self.told.insert((request.client, *address), seen);
         let (epoch, count) = told.unwrap_or(seen);
         let is_new = !is_read || epoch != seen.0 || count <= seen.1;
         check(is_new, Reference::READS, [request.step, step], || {
@@ -74,30 +74,32 @@ impl Reference {
         at: &Observed,
     ) -> Result<(), Fault> {
         let version = self.versions.get(&at.version);
-        let directory = version.map(|(_, it)| Arc::clone(it)).unwrap_or_default();
-        let Some(spec) = directory.find(agent).map(|it| &directory.agents[it]) else {
+        let directory = version
+            .map(|(_, directory)| Arc::clone(directory))
+            .unwrap_or_default();
+        let Some(spec) = directory.find(agent).map(|index| &directory.agents[index]) else {
             return check(false, Self::AGREEMENT, [step], || {
                 format!("{agent} is read by a table that nobody has decided")
             });
         };
-        let place = Place {
+        let address = BucketAddress {
             agent: spec.id,
             bucket: at.bucket,
         };
-        let mut lives = self.buckets.get(&place).into_iter().flatten();
-        let life = lives.find(|it| it.epoch == at.epoch);
-        let length = life.map_or(0, |it| it.handled.len() as u64);
+        let mut histories = self.buckets.get(&address).into_iter().flatten();
+        let history = histories.find(|history| history.epoch == at.epoch);
+        let length = history.map_or(0, |history| history.handled.len() as u64);
         check(at.index <= length, Self::AGREEMENT, [step], || {
             format!(
                 "{agent} is read after {} messages, though it had only {length}",
                 at.index
             )
         })?;
-        let answer = match life {
-            Some(life) => life.read(spec, at),
-            None => Life::new(at, spec).read(spec, at),
+        let answer = match history {
+            Some(history) => history.read(spec, at),
+            None => History::new(at, spec).read(spec, at),
         };
-        let author = (place, self.epochs(place));
+        let author = (address, self.epochs(address));
         if let Some(answer) = answer
             && let Origin::Client {
                 server,
@@ -107,7 +109,7 @@ impl Reference {
         {
             self.ask(step, client, &at.sender, agent, &at.message);
             let gateway = self.gateways.get_mut(&(server, incarnation));
-            if let Some(request) = gateway.and_then(|it| it.get(request)) {
+            if let Some(request) = gateway.and_then(|gateway| gateway.get(request)) {
                 request.answers.push((author, answer));
                 request.seen = Some(((at.epoch, at.index), true));
             }

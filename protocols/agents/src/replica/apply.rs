@@ -1,21 +1,27 @@
 //! Applies a decided value to a replica's state, and acts on its effects.
 
-use super::{Duties, Here, Log, Replica, Wishes};
+use super::{Log, Outputs, Reconfiguration, Replica, ReplicaEnv};
+use crate::envelope::{Content, Envelope};
 use crate::event::AgentsEvent;
 use crate::format::Format;
-use crate::letter::Party;
-use crate::parcel::{Content, Parcel};
+use crate::message::Endpoint;
 use crate::state::Effects;
 use crate::table::TABLE;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 impl Replica {
-    pub(super) fn apply(&mut self, here: Here<'_>, slot: u64, value: &[u8], wishes: &mut Wishes) {
+    pub(super) fn apply(
+        &mut self,
+        env: ReplicaEnv<'_>,
+        slot: u64,
+        value: &[u8],
+        outputs: &mut Outputs,
+    ) {
         if self.repair.is_some() {
             return;
         }
-        let agent = here.scope.agent;
+        let agent = env.scope.agent;
         let accepts_replay = slot < self.recovered_end
             && agent
                 .kind
@@ -24,9 +30,9 @@ impl Replica {
         let mut effects = Effects {
             is_replayable: matches!(self.log, Log::Decided(_)),
             accepts_replay,
-            observed: (here.observes && *here.scope.agent.name != *TABLE).then(Vec::new),
-            server: here.server,
-            answers: core::mem::take(&mut wishes.answers),
+            observed: (env.observes && *env.scope.agent.name != *TABLE).then(Vec::new),
+            server: env.server,
+            answers: core::mem::take(&mut outputs.answers),
             ..Effects::default()
         };
         self.size += value.len() as u64;
@@ -36,19 +42,19 @@ impl Replica {
         );
         let is_unaudited = self.state.format == Format::V0;
         let log = self.state.audit.log;
-        let applied = self.state.apply(here.scope, slot, value, &mut effects);
+        let applied = self.state.apply(env.scope, slot, value, &mut effects);
         if self.state.audit.log != log && self.proposals.is_overtaken_by(self.state.audit.log) {
             // Senders repeat what the skipped values contained.
             self.proposals.reset();
-            self.duties = Duties::default();
+            self.reconfiguration = Reconfiguration::default();
         }
         match applied {
-            Ok(true) => self.proposals.follow_log(here.now, self.state.now),
+            Ok(true) => self.proposals.follow_log(env.now, self.state.now),
             Ok(false) => {}
-            Err(reason) => self.stop(here, slot, reason, wishes),
+            Err(reason) => self.stop(env, slot, reason, outputs),
         }
         if effects.ran_user_code {
-            self.compare_states(here, slot, &effects, wishes);
+            self.compare_states(env, slot, &effects, outputs);
         }
         if effects.ran_user_code || is_unaudited {
             self.user_code_end = slot + 1;
@@ -60,41 +66,44 @@ impl Replica {
             self.checkpoint_due = slot + 1;
         }
         if let Some(warning) = effects.warning {
-            here.warn(warning, wishes);
+            env.warn(warning, outputs);
         }
-        wishes.answers = effects.answers;
+        outputs.answers = effects.answers;
         for observed in effects.observed.into_iter().flatten() {
-            wishes.events.push(AgentsEvent::Handled {
-                agent: Arc::clone(&here.scope.agent.name),
-                shard: here.scope.shard,
+            outputs.events.push(AgentsEvent::Handled {
+                agent: Arc::clone(&env.scope.agent.name),
+                shard: env.scope.shard,
                 observed,
             });
         }
         for conflict in effects.conflicts {
-            here.warn(conflict, wishes);
+            env.warn(conflict, outputs);
         }
         if effects.resumed {
             self.proposals.forget_all();
         }
         if effects.unreadable {
-            let agent = Arc::clone(&here.scope.agent.name);
-            wishes.events.push(AgentsEvent::Unreadable { agent });
+            let agent = Arc::clone(&env.scope.agent.name);
+            outputs.events.push(AgentsEvent::Unreadable { agent });
         }
         if effects.panicked {
-            let agent = Arc::clone(&here.scope.agent.name);
-            wishes.events.push(AgentsEvent::Panicked { agent });
+            let agent = Arc::clone(&env.scope.agent.name);
+            outputs.events.push(AgentsEvent::Panicked { agent });
         }
         if self.leads() {
-            for stream in effects.took {
-                self.confirm(here, stream, wishes);
+            for stream in effects.acks {
+                self.send_ack(env, stream, outputs);
             }
             self.touched.extend(effects.touched);
-            for bucket in effects.taken {
-                self.adopt(here, bucket, wishes);
+            for bucket in effects.acquired {
+                self.adopt(env, bucket, outputs);
             }
-            for (giver, moved, arrived) in effects.arrived {
-                let (to, content) = (Party::Group(giver), Content::Arrived(moved, arrived));
-                wishes.parcels.push(Parcel { to, content });
+            for (source, moved, arrived) in effects.arrived {
+                let (to, content) = (
+                    Endpoint::Group(source),
+                    Content::ChunkAck { moved, arrived },
+                );
+                outputs.envelopes.push(Envelope { to, content });
             }
         }
     }

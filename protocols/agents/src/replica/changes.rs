@@ -1,12 +1,12 @@
 //! What a replica does to carry out its group's [orders](crate::settings::Orders): the leader changes the
 //! voters and sends buckets.
 
-use super::{Here, Log, RESEND, Replica, ToReplica, Wishes, send};
-use crate::codec::PIECE;
+use super::{Log, Outputs, RESEND_TIMEOUT, Replica, ReplicaEnv, ToReplica, send};
+use crate::codec::CHUNK_SIZE;
+use crate::envelope::{Content, Envelope};
 use crate::keys::hash;
-use crate::letter::{Entry, Part, Party};
-use crate::parcel::{Content, Parcel};
-use crate::state::ALL;
+use crate::message::{BucketChunk, Endpoint, Entry};
+use crate::state::ALL_RECEIVED;
 use crate::table::Stage;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ const MAX_REPEATED: usize = 64;
 
 /// What a leader knows of its orders besides the state.
 #[derive(Debug, Default)]
-pub(super) struct Duties {
+pub(super) struct Reconfiguration {
     /// The frontier that new voters must reach, after the version of the orders.
     mark: Option<(u64, u64)>,
     /// By bucket and the number of its move.
@@ -39,11 +39,11 @@ struct Sending {
     is_repeated: bool,
 }
 
-impl Duties {
+impl Reconfiguration {
     /// Has the next piece of every bucket sent again.
     pub(super) fn send_again(&mut self) {
-        for it in self.sending.values_mut() {
-            it.is_repeated |= core::mem::take(&mut it.is_sent);
+        for sending in self.sending.values_mut() {
+            sending.is_repeated |= core::mem::take(&mut sending.is_sent);
         }
     }
 }
@@ -51,230 +51,239 @@ impl Duties {
 impl Replica {
     /// Returns whether the voters are those of the orders.
     pub(super) fn has_its_voters(&self) -> bool {
-        let (Log::Decided(consensus), orders) = (&self.log, &self.state.orders) else {
+        let (Log::Decided(consensus), assignment) = (&self.log, &self.state.assignment) else {
             return true;
         };
         let memberships = consensus.group().memberships();
         // A change that an earlier leader proposed by earlier orders may still be decided, and bring back
         // a replica that is deleted by then. Any change after these orders makes it void.
         let is_final =
-            !orders.drops_replicas || memberships.since() > self.state.ordered_at + ALPHA;
-        let are_wanted = memberships.latest().ids().eq(orders.voters.iter().copied());
+            !assignment.drops_replicas || memberships.since() > self.state.assigned_at + ALPHA;
+        let are_wanted = memberships
+            .latest()
+            .ids()
+            .eq(assignment.voters.iter().copied());
         !self.state.has_begun() || are_wanted && is_final && memberships.since() <= self.next
     }
 
     /// Returns whether it has what the table waits for.
-    pub(crate) fn is_done(&self, here: Here<'_>) -> bool {
-        let (scope, state) = (here.scope, &self.state);
-        let has_obeyed = || {
-            state.orders.version == scope.group.version
-                && here.chain.map_or_else(
+    pub(crate) fn is_done(&self, env: ReplicaEnv<'_>) -> bool {
+        let (scope, state) = (env.scope, &self.state);
+        let is_carried_out = || {
+            state.assignment.version == scope.group.version
+                && env.chain.map_or_else(
                     || self.has_its_voters(),
-                    |it| it.is_within(&scope.group.voters),
+                    |chain| chain.is_within(&scope.group.voters),
                 )
                 && state.has_its_buckets(scope)
-                && self.has_absorbed_orders()
+                && self.has_absorbed_assignment()
         };
         state.has_begun()
-            && self.orphans(here).next().is_none()
-            && (scope.directory.table.stage == Stage::Preparing || has_obeyed())
+            && self.orphans(env).next().is_none()
+            && (scope.directory.table.stage == Stage::Preparing || is_carried_out())
     }
 
     /// Returns the buckets of a lost shard that this group [replaces](crate::Table::reset), and has yet to take.
-    fn orphans(&self, here: Here<'_>) -> impl Iterator<Item = u16> {
-        let scope = here.scope;
+    fn orphans(&self, env: ReplicaEnv<'_>) -> impl Iterator<Item = u16> {
+        let scope = env.scope;
         // Any other group without buckets is spare, or has got them by a move.
-        let is_reset = scope.group.buckets.is_empty() && scope.group.founders > 0;
-        let homes = (0..).zip(&scope.listed.homes).take_while(move |_| is_reset);
+        let is_reset = scope.group.buckets.is_empty() && scope.group.initial_voters > 0;
+        let homes = (0..)
+            .zip(&scope.table_entry.homes)
+            .take_while(move |_| is_reset);
         let own = homes.filter(move |(_, home)| u32::from(**home) == scope.shard);
         own.map(|(bucket, _)| bucket)
             .filter(|bucket| self.state.moves.count(*bucket) == 0)
     }
 
     /// Proposes to take each orphan as an empty bucket.
-    fn claim_orphans(&mut self, here: Here<'_>, wishes: &mut Wishes) {
-        if !self.state.has_begun() || core::mem::replace(&mut self.duties.has_claimed, true) {
+    fn claim_orphans(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        if !self.state.has_begun()
+            || core::mem::replace(&mut self.reconfiguration.has_claimed, true)
+        {
             return;
         }
-        let group = here.scope.group;
-        for bucket in self.orphans(here) {
+        let group = env.scope.group;
+        for bucket in self.orphans(env) {
             let mut entry = Vec::new();
-            Entry::Part(Part {
+            Entry::BucketChunk(BucketChunk {
                 from: group.id,
                 bucket,
                 // Higher than the number of any earlier move, since each took a version of the table.
-                count: group.since(here.server).unwrap_or_default(),
+                count: group.since(env.server).unwrap_or_default(),
                 version: 0,
-                sum: hash(&[]),
+                checksum: hash(&[]),
                 length: 0,
                 at: 0,
                 bytes: &[],
             })
             .write(&mut entry);
-            let (to, content) = (Party::Group(group.id), Content::Letter(entry));
-            wishes.parcels.push(Parcel { to, content });
+            let (to, content) = (Endpoint::Group(group.id), Content::Entry(entry));
+            outputs.envelopes.push(Envelope { to, content });
         }
     }
 
     /// Returns whether it can take the next step into its chain.
-    pub(crate) fn has_caught_up(&self, here: Here<'_>) -> bool {
+    pub(crate) fn has_caught_up(&self, env: ReplicaEnv<'_>) -> bool {
         // The head proposes orders of this version after everything that earlier members may have decided.
         self.state.has_begun()
-            && self.state.orders.version >= here.scope.group.version
+            && self.state.assignment.version >= env.scope.group.version
             // Under load a changed handler diverges again at once. Its replica still stores every value.
-            && (self.has_absorbed_orders() || self.awaits_deploy(here.scope.group))
+            && (self.has_absorbed_assignment() || self.awaits_deploy(env.scope.group))
     }
 
     /// Returns whether nothing depends any more on what preceded its orders: those clients are answered, and
     /// no replay needs an earlier type.
-    fn has_absorbed_orders(&self) -> bool {
+    fn has_absorbed_assignment(&self) -> bool {
         self.stopped().is_none()
-            && self.state.has_confirmed_orders()
+            && self.state.has_confirmed_assignment()
             && self.checkpointed >= self.checkpoint_due
     }
 
     /// Proposes the voters of the orders, once the new ones have caught up: so the group is no slower with
     /// them.
-    pub(super) fn change_voters(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+    pub(super) fn change_voters(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if !self.leads() || self.has_its_voters() {
             return;
         }
-        let (Log::Decided(consensus), orders) = (&mut self.log, &self.state.orders) else {
+        let (Log::Decided(consensus), assignment) = (&mut self.log, &self.state.assignment) else {
             return;
         };
-        let (group, own) = (consensus.group(), here.own());
+        let (group, own) = (consensus.group(), env.own_id());
         let (after, latest) = (group.memberships().since(), group.memberships().latest());
         // First they get the state, then what was decided meanwhile.
         let mark = self
-            .duties
+            .reconfiguration
             .mark
-            .filter(|(version, _)| *version == orders.version);
-        let frontier = mark.map_or(self.state.ordered_at + 1, |(_, frontier)| frontier);
+            .filter(|(version, _)| *version == assignment.version);
+        let frontier = mark.map_or(self.state.assigned_at + 1, |(_, frontier)| frontier);
         let (mut members, mut ready) = (Members::default(), 0);
-        for &seat in &orders.voters {
-            let Some(peer) = group.peers().get(seat as usize) else {
+        for &replica_id in &assignment.voters {
+            let Some(peer) = group.peers().get(replica_id as usize) else {
                 return;
             };
-            let disk = group.disk_of(seat);
-            let has_caught_up = seat == own || disk != 0 && peer.status.frontier >= frontier;
+            let disk = group.disk_of(replica_id);
+            let has_caught_up = replica_id == own || disk != 0 && peer.status.frontier >= frontier;
             if !has_caught_up {
                 // The answer says how far it is, which it may only have told an earlier leader.
                 send(
-                    here,
-                    seat,
+                    env,
+                    replica_id,
                     &ToReplica::Consensus(Message::Learn(self.next)),
-                    wishes,
+                    outputs,
                 );
             }
-            let Some(known) = latest.disk(seat).or(has_caught_up.then_some(disk)) else {
+            let Some(known) = latest.disk(replica_id).or(has_caught_up.then_some(disk)) else {
                 return;
             };
-            members.insert(seat, known);
+            members.insert(replica_id, known);
             ready += usize::from(has_caught_up && known == disk);
         }
-        if ready <= orders.voters.len() / 2 {
+        if ready <= assignment.voters.len() / 2 {
             return;
         }
         match mark {
-            None => self.duties.mark = Some((orders.version, consensus.frontier())),
+            None => self.reconfiguration.mark = Some((assignment.version, consensus.frontier())),
             Some(_) => consensus.propose_change(Change { after, members }),
         }
     }
 
     /// Sends the next piece of each bucket that leaves, unless it is on its way.
-    pub(super) fn send_buckets(&mut self, here: Here<'_>, wishes: &mut Wishes) {
-        self.claim_orphans(here, wishes);
+    pub(super) fn send_buckets(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        self.claim_orphans(env, outputs);
         if self
             .state
             .audit
             .unconfirmed
             .iter()
-            .any(|batch| batch.gives_bucket)
+            .any(|batch| batch.moves_bucket)
         {
             return;
         }
-        let (moves, duties) = (&self.state.moves, &mut self.duties);
-        if duties.sending.is_empty() {
-            duties.sent = Attempt::first(here.now);
+        let (moves, reconfiguration) = (&self.state.moves, &mut self.reconfiguration);
+        if reconfiguration.sending.is_empty() {
+            reconfiguration.sent = Attempt::first(env.now);
             if moves.leaving.is_empty() {
                 return;
             }
-        } else if duties.sent.is_late(here.now, RESEND) {
-            duties.sent.repeat(here.now);
-            duties.send_again();
+        } else if reconfiguration.sent.is_late(env.now, RESEND_TIMEOUT) {
+            reconfiguration.sent.repeat(env.now);
+            reconfiguration.send_again();
         }
         let is_leaving = |(bucket, count): &(u16, u64)| {
             moves.leaving.contains_key(bucket) && moves.count(*bucket) == *count
         };
-        duties.sending.retain(|key, _| is_leaving(key));
-        let mut on_their_way: BTreeMap<_, usize> = BTreeMap::new();
-        for ((bucket, _), sending) in &duties.sending {
-            *on_their_way.entry(moves.leaving[bucket].to).or_default() +=
-                usize::from(sending.is_sent);
+        reconfiguration.sending.retain(|key, _| is_leaving(key));
+        let mut in_flight: BTreeMap<_, usize> = BTreeMap::new();
+        for ((bucket, _), sending) in &reconfiguration.sending {
+            *in_flight.entry(moves.leaving[bucket].to).or_default() += usize::from(sending.is_sent);
         }
         for (&bucket, leaving) in &moves.leaving {
             let count = moves.count(bucket);
-            let sending = duties.sending.entry((bucket, count)).or_default();
-            let on_their_way = on_their_way.entry(leaving.to).or_default();
-            let waits = sending.is_repeated && *on_their_way >= MAX_REPEATED;
-            if sending.arrived == ALL || sending.is_sent || waits {
+            let sending = reconfiguration.sending.entry((bucket, count)).or_default();
+            let in_flight = in_flight.entry(leaving.to).or_default();
+            let waits = sending.is_repeated && *in_flight >= MAX_REPEATED;
+            if sending.arrived == ALL_RECEIVED || sending.is_sent || waits {
                 continue;
             }
             sending.is_sent = true;
-            *on_their_way += 1;
+            *in_flight += 1;
             let rest = leaving
                 .bytes
                 .get(sending.arrived as usize..)
                 .unwrap_or_default();
             let mut entry = Vec::new();
-            Entry::Part(Part {
-                from: here.scope.group.id,
+            Entry::BucketChunk(BucketChunk {
+                from: env.scope.group.id,
                 bucket,
                 count,
                 version: leaving.version,
-                sum: leaving.sum,
+                checksum: leaving.checksum,
                 length: leaving.bytes.len() as u64,
                 at: sending.arrived,
-                bytes: &rest[..rest.len().min(PIECE)],
+                bytes: &rest[..rest.len().min(CHUNK_SIZE)],
             })
             .write(&mut entry);
-            let (to, content) = (Party::Group(leaving.to), Content::Letter(entry));
-            wishes.parcels.push(Parcel { to, content });
+            let (to, content) = (Endpoint::Group(leaving.to), Content::Entry(entry));
+            outputs.envelopes.push(Envelope { to, content });
         }
     }
 
     /// Notes how much of a bucket has arrived, in the move with this number.
-    pub(crate) fn handle_arrived(
+    pub(crate) fn handle_chunk_ack(
         &mut self,
         now: Instant,
         (bucket, count): (u16, u64),
         arrived: u64,
     ) {
-        let sending = self.duties.sending.get_mut(&(bucket, count));
-        let Some(sending) = sending.filter(|it| it.arrived != arrived && it.arrived != ALL) else {
+        let sending = self.reconfiguration.sending.get_mut(&(bucket, count));
+        let Some(sending) =
+            sending.filter(|sending| sending.arrived != arrived && sending.arrived != ALL_RECEIVED)
+        else {
             return;
         };
         *sending = Sending {
             arrived,
             ..Sending::default()
         };
-        self.duties.sent = Attempt::first(now);
-        if arrived == ALL {
+        self.reconfiguration.sent = Attempt::first(now);
+        if arrived == ALL_RECEIVED {
             let mut entry = Vec::new();
-            Entry::Gave(bucket, count).write(&mut entry);
+            Entry::MoveDone { bucket, count }.write(&mut entry);
             self.proposals.push(entry);
         }
     }
 
     /// Goes on with a bucket that this leader's group has taken.
-    pub(super) fn adopt(&mut self, here: Here<'_>, bucket: u16, wishes: &mut Wishes) {
+    pub(super) fn adopt(&mut self, env: ReplicaEnv<'_>, bucket: u16, outputs: &mut Outputs) {
         // It may have been here before.
         self.proposals.forget(bucket);
         self.sent.retain(|(of, _), _| *of != bucket);
         let streams = self.state.buckets.get(&bucket).into_iter();
-        let parties = streams.flat_map(|it| it.outbox.keys());
-        self.touched.extend(parties.map(|party| (bucket, *party)));
+        let endpoints = streams.flat_map(|state| state.outbox.keys());
+        self.touched
+            .extend(endpoints.map(|endpoint| (bucket, *endpoint)));
         let held = (bucket, self.state.moves.count(bucket));
-        wishes.taken.entry(here.group).or_default().push(held);
+        outputs.acquired.entry(env.group).or_default().push(held);
     }
 }

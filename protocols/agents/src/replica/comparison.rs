@@ -4,7 +4,7 @@
 //! to a peer or to a replay after a crash. So the leader asks for one soon after the handler has run, but no
 //! more often than the size of the state allows.
 
-use super::{Here, Log, Replica, Wishes};
+use super::{Log, Outputs, Replica, ReplicaEnv};
 use crate::state::{Audit, Effects};
 use chatroom_consensus::Bytes;
 use chatroom_machine::{Duration, Instant};
@@ -20,27 +20,28 @@ impl Replica {
     /// Called after the value of `slot` has run a user's code. Followers keep the schedule too, since they may lead next.
     pub(super) fn compare_states(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         slot: u64,
         effects: &Effects,
-        wishes: &mut Wishes,
+        outputs: &mut Outputs,
     ) {
         let newest = self.state.audit.unconfirmed.back();
         if newest.is_some_and(|batch| batch.expected.state.is_some()) {
             self.proposals.compare_at = None;
         } else if !effects.compares_state {
-            let next = self.may_compare_at.map(|at| at.max(here.now + DELAY));
+            let next = self.may_compare_at.map(|at| at.max(env.now + DELAY));
             self.proposals.compare_at = self.proposals.compare_at.or(next);
         } else if !self.has_later_comparison(slot) {
             let size = self
                 .state
-                .add_checksum(here.scope, MAX_STATE)
+                .add_checksum(env.scope, MAX_STATE)
                 .unwrap_or_else(|warning| {
-                    here.warn(warning, wishes);
+                    env.warn(warning, outputs);
                     None
                 });
-            let pause = |size| PAUSE_PER_BYTE.times((size * here.scope.listed.groups.len()) as u64);
-            self.may_compare_at = size.map(|size| here.now + pause(size));
+            let pause =
+                |size| PAUSE_PER_BYTE.times((size * env.scope.table_entry.groups.len()) as u64);
+            self.may_compare_at = size.map(|size| env.now + pause(size));
             self.proposals.compare_at = None;
         }
     }

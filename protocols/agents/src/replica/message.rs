@@ -9,9 +9,17 @@ use chatroom_consensus::{Bytes, Message};
 pub(crate) enum ToReplica {
     Consensus(Message<Bytes>),
     /// Part of the snapshot below a slot, after its length and the offset of the part.
-    Piece(u64, u64, u64, Vec<u8>),
+    SnapshotChunk {
+        slot: u64,
+        length: u64,
+        offset: u64,
+        bytes: Vec<u8>,
+    },
     /// Requests more of the snapshot of a slot, from an offset.
-    Fetch(u64, u64),
+    FetchSnapshot {
+        slot: u64,
+        offset: u64,
+    },
     /// The sender has stopped, and requests a snapshot of this slot or a later one.
     Repair {
         from_slot: u64,
@@ -29,9 +37,14 @@ impl ToReplica {
                 out.push(0);
                 write_message(out, message);
             }
-            Self::Piece(slot, length, at, bytes) => {
+            Self::SnapshotChunk {
+                slot,
+                length,
+                offset,
+                bytes,
+            } => {
                 out.push(1);
-                for number in [*slot, *length, *at] {
+                for number in [*slot, *length, *offset] {
                     out.number(number);
                 }
                 out.bytes(bytes);
@@ -42,10 +55,10 @@ impl ToReplica {
             }
             Self::Stopped => out.push(17),
             Self::Resumed => out.push(18),
-            Self::Fetch(slot, at) => {
+            Self::FetchSnapshot { slot, offset } => {
                 out.push(2);
                 out.number(*slot);
-                out.number(*at);
+                out.number(*offset);
             }
         }
     }
@@ -53,13 +66,16 @@ impl ToReplica {
     pub(crate) fn read(from: &mut &[u8], replicas: u32) -> Option<Self> {
         Some(match from.byte()? {
             0 => Self::Consensus(read_message(from, replicas)?),
-            1 => Self::Piece(
-                from.number()?,
-                from.number()?,
-                from.number()?,
-                from.bytes()?.into(),
-            ),
-            2 => Self::Fetch(from.number()?, from.number()?),
+            1 => Self::SnapshotChunk {
+                slot: from.number()?,
+                length: from.number()?,
+                offset: from.number()?,
+                bytes: from.bytes()?.into(),
+            },
+            2 => Self::FetchSnapshot {
+                slot: from.number()?,
+                offset: from.number()?,
+            },
             16 => Self::Repair {
                 from_slot: from.number()?,
             },

@@ -1,6 +1,6 @@
 //! Who may begin a group's log, and when a replica is ready to stand in for another one.
 
-use super::{Here, Log, NO_QUORUM, Replica};
+use super::{Log, NO_QUORUM, Replica, ReplicaEnv};
 use crate::keys::mix;
 use crate::state::Scope;
 use chatroom_consensus::Members;
@@ -14,17 +14,19 @@ fn nobody() -> Members {
     [(0, NO_DISK)].into_iter().collect()
 }
 
-impl Here<'_> {
+impl ReplicaEnv<'_> {
     /// Returns the voters unless the log has others: the members of a chain, or else those that begin it.
-    pub(super) fn founders(&self) -> Members {
+    pub(super) fn initial_voters(&self) -> Members {
         let group = self.scope.group;
         let members: Members = match self.chain {
-            None => Members::initial(0..group.founders),
-            Some(chain) => { chain.members.iter() }
-                .filter_map(|it| {
+            None => Members::initial(0..group.initial_voters),
+            Some(chain) => chain
+                .members
+                .iter()
+                .filter_map(|member| {
                     Some((
-                        group.seat(it.server)?,
-                        mix(it.disk, group.since(it.server)?),
+                        group.replica_id(member.server)?,
+                        mix(member.disk, group.since(member.server)?),
                     ))
                 })
                 .collect(),
@@ -40,7 +42,7 @@ impl Here<'_> {
 impl Replica {
     /// Keeps this replica from leading until it has learned the voters from another one. It still promises and
     /// accepts, so a voter that has its first disk can begin the group.
-    pub(crate) fn forbid_beginning(&mut self, now: Instant) {
+    pub(crate) fn forbid_bootstrap(&mut self, now: Instant) {
         if self.chain.is_none()
             && let Some(consensus) = self.consensus()
             && consensus.group().memberships().since() == 0
@@ -59,15 +61,15 @@ impl Replica {
         }
         let group = consensus.group();
         let members = group.memberships().at(consensus.frontier());
-        let may_vote = |seat: &u32| {
-            members.disk(*seat) != Some(NO_DISK)
-                && (group.disk_of(*seat) == 0 || group.votes(members, *seat))
+        let may_vote = |replica_id: &u32| {
+            members.disk(*replica_id) != Some(NO_DISK)
+                && (group.disk_of(*replica_id) == 0 || group.votes(members, *replica_id))
         };
         members.ids().filter(may_vote).count() < group.quorum(members)
     }
 
     /// Returns why this replica could not replace another one.
-    pub(crate) fn lacks(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
+    pub(crate) fn unready_reason(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
         let has_diverged = self.awaits_deploy(scope.group);
         if self.stopped().is_some() && !has_diverged {
             return Some(super::STOPPED);
@@ -77,14 +79,14 @@ impl Replica {
         };
         // Nobody counts on a replica that is about to get its vote, or has given it up.
         let (group, memberships) = (scope.group, consensus.group().memberships());
-        let seat = group.seat(server).unwrap_or_default();
-        let is_voter = |members: &Members| members.disk(seat).is_some();
+        let replica_id = group.replica_id(server).unwrap_or_default();
+        let is_voter = |members: &Members| members.disk(replica_id).is_some();
         let is_voter = is_voter(memberships.latest()) && is_voter(memberships.at(self.next));
         if group.is_spare || group.is_changing && !is_voter && !group.steady.contains(&server) {
             return None;
         }
         let chain = self.chain.and(group.chain.as_ref());
-        let joins = chain.is_some_and(|it| !it.is_complete_at(server));
+        let joins = chain.is_some_and(|chain| !chain.is_complete_at(server));
         if !consensus.has_quorum() {
             Some(NO_QUORUM)
         } else if !consensus.knows_leader() {

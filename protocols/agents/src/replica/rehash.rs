@@ -4,28 +4,33 @@
 //! are clean, and passes it to the next bucket on the list. An empty probe returns, and is proposed. Clean buckets
 //! stay clean, so probes may be lost, repeated or answered by a deposed leader, and buckets may move meanwhile.
 
-use super::{Here, Replica, Wishes};
+use super::{Outputs, Replica, ReplicaEnv};
+use crate::envelope::{Content, Envelope};
 use crate::format::Format;
 use crate::keys::BUCKETS;
-use crate::letter::{Entry, Letter, Party, Probe};
-use crate::parcel::{Content, Parcel};
-use crate::state::{Rehash, place};
+use crate::message::{AgentMessage, Endpoint, Entry, Probe};
+use crate::state::{Rehash, bucket_address};
 use alloc::vec::Vec;
 
 impl Replica {
     /// Called at each tick.
-    pub(super) fn send_probe(&self, here: Here<'_>, wishes: &mut Wishes) {
-        if self.state.rehash.is_migrating() && self.leads() && self.state.is_clean(here.scope) {
+    pub(super) fn send_probe(&self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        if self.state.rehash.is_migrating() && self.leads() && self.state.is_clean(env.scope) {
             let probe = Probe {
-                from: here.scope.group.id,
+                from: env.scope.group.id,
                 unchecked: (0..BUCKETS).collect(),
             };
-            pass_on(here, probe, wishes);
+            pass_on(env, probe, outputs);
         }
     }
 
-    pub(super) fn handle_probe(&mut self, here: Here<'_>, mut probe: Probe, wishes: &mut Wishes) {
-        let (state, scope) = (&self.state, here.scope);
+    pub(super) fn handle_probe(
+        &mut self,
+        env: ReplicaEnv<'_>,
+        mut probe: Probe,
+        outputs: &mut Outputs,
+    ) {
+        let (state, scope) = (&self.state, env.scope);
         let (is_own, is_migrating) = (probe.from == scope.group.id, state.rehash.is_migrating());
         let Some(&next) = probe.unchecked.first() else {
             let entry = encode(probe);
@@ -42,40 +47,40 @@ impl Replica {
         probe
             .unchecked
             .retain(|id| state.rehash != Rehash::Finished && !state.holds(scope, *id));
-        pass_on(here, probe, wishes);
+        pass_on(env, probe, outputs);
     }
 
     /// Returns whether to leave a letter with its sender, who repeats it, because of the migration.
-    pub(super) fn defers(&self, here: Here<'_>, letter: &Letter<'_>) -> bool {
-        let is_imminent = here.format >= Format::V1
+    pub(super) fn defers(&self, env: ReplicaEnv<'_>, message: &AgentMessage<'_>) -> bool {
+        let is_imminent = env.format >= Format::V1
             && self.state.rehash == Rehash::Verbatim
             && self.state.has_begun()
-            && here.scope.agent.is_sharded_store();
-        is_imminent || self.state.defers(here.scope, letter)
+            && env.scope.agent.is_sharded_store();
+        is_imminent || self.state.defers(env.scope, message)
     }
 
     /// Returns whether a bucket must not acknowledge an agent's requests yet, because it may only have forwarded
     /// them. The agent's next ones would [overtake](crate::state::State::would_overtake) them.
-    pub(super) fn is_forwarding(&self, here: Here<'_>, bucket: u16, sender: Party) -> bool {
-        here.scope.agent.is_sharded_store()
+    pub(super) fn is_forwarding(&self, env: ReplicaEnv<'_>, bucket: u16, sender: Endpoint) -> bool {
+        env.scope.agent.is_sharded_store()
             && sender.is_agent()
-            && !here.scope.is_sibling(sender)
+            && !env.scope.is_sibling(sender)
             && self
                 .state
                 .buckets
                 .get(&bucket)
-                .is_some_and(|bucket| bucket.mail_to_siblings(here.scope).next().is_some())
+                .is_some_and(|bucket| bucket.outgoing_to_siblings(env.scope).next().is_some())
     }
 }
 
-fn pass_on(here: Here<'_>, probe: Probe, wishes: &mut Wishes) {
+fn pass_on(env: ReplicaEnv<'_>, probe: Probe, outputs: &mut Outputs) {
     let next = probe.unchecked.first();
-    let to = next.map_or(Party::Group(probe.from), |id| {
-        Party::Agent(place(here.scope, *id))
+    let to = next.map_or(Endpoint::Group(probe.from), |id| {
+        Endpoint::Agent(bucket_address(env.scope, *id))
     });
-    wishes.parcels.push(Parcel {
+    outputs.envelopes.push(Envelope {
         to,
-        content: Content::Letter(encode(probe)),
+        content: Content::Entry(encode(probe)),
     });
 }
 

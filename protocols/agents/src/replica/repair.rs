@@ -6,10 +6,10 @@
 //! During a deploy, a changed handler diverges again after each repair for as long as the other program
 //! leads. So repairs back off, and the server relays the leader's replies meanwhile.
 
-use super::{Here, Log, Replica, ToReplica, Wishes, send};
+use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, send};
 use crate::event::AgentsEvent;
 use crate::format::Format;
-use crate::letter::RESEND;
+use crate::message::RESEND_TIMEOUT;
 use crate::state::Stop;
 use crate::table::Group;
 use alloc::collections::BTreeSet;
@@ -53,7 +53,7 @@ impl Repair {
     /// Returns whether a request is due, and if so counts it as sent.
     fn begin_request(&mut self, now: Instant) -> bool {
         match &mut self.request {
-            Some(request) if !request.is_late(now, RESEND) => return false,
+            Some(request) if !request.is_late(now, RESEND_TIMEOUT) => return false,
             Some(request) => request.repeat(now),
             None => self.request = Some(Attempt::first(now)),
         }
@@ -77,7 +77,7 @@ impl Replica {
     /// Returns whether a peer that is up waits for a repair.
     pub(crate) fn has_stopped_peer(&self, group: &Group) -> bool {
         let mut stopped = self.stops.peers.iter();
-        stopped.any(|seat| self.peers_up(group).any(|peer| peer == *seat))
+        stopped.any(|replica_id| self.peers_up(group).any(|peer| peer == *replica_id))
     }
 
     fn running_peers(&self, group: &Group) -> impl Iterator<Item = u32> {
@@ -86,13 +86,21 @@ impl Replica {
     }
 
     fn peers_up(&self, group: &Group) -> impl Iterator<Item = u32> {
-        self.paired.keys().filter_map(|server| group.seat(*server))
+        self.paired
+            .keys()
+            .filter_map(|server| group.replica_id(*server))
     }
 
-    pub(super) fn stop(&mut self, here: Here<'_>, slot: u64, reason: Stop, wishes: &mut Wishes) {
-        wishes.events.push(AgentsEvent::Stopped {
-            agent: Arc::clone(&here.scope.agent.name),
-            shard: here.scope.shard,
+    pub(super) fn stop(
+        &mut self,
+        env: ReplicaEnv<'_>,
+        slot: u64,
+        reason: Stop,
+        outputs: &mut Outputs,
+    ) {
+        outputs.events.push(AgentsEvent::Stopped {
+            agent: Arc::clone(&env.scope.agent.name),
+            shard: env.scope.shard,
             reason: reason.to_string(),
         });
         self.snapshots.stop_sending();
@@ -102,12 +110,12 @@ impl Replica {
             from_slot: self.next,
             request: None,
             announced_at: None,
-            last_asked: here.own(),
+            last_asked: env.own_id(),
         });
     }
 
     /// Called when a peer's snapshot has replaced the state.
-    pub(super) fn resume(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+    pub(super) fn resume(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         self.recovered_end = 0;
         if self.repair.take().is_none() {
             return;
@@ -115,18 +123,18 @@ impl Replica {
         (self.state.audit.ignores_state, self.stops.was_repaired) = (true, true);
         let leader = self.leader();
         match &mut self.stops.backoff {
-            Some((before, repairs)) if leader == Some(*before) => repairs.repeat(here.now),
-            backoff => *backoff = leader.map(|leader| (leader, Attempt::first(here.now))),
+            Some((before, repairs)) if leader == Some(*before) => repairs.repeat(env.now),
+            backoff => *backoff = leader.map(|leader| (leader, Attempt::first(env.now))),
         }
         for peer in self
-            .peers_up(here.scope.group)
-            .filter(|_| here.format >= Format::V1)
+            .peers_up(env.scope.group)
+            .filter(|_| env.format >= Format::V1)
         {
-            send(here, peer, &ToReplica::Resumed, wishes);
+            send(env, peer, &ToReplica::Resumed, outputs);
         }
-        here.warn(
+        env.warn(
             "the stopped replica on this server goes on with a peer's state",
-            wishes,
+            outputs,
         );
     }
 
@@ -138,42 +146,43 @@ impl Replica {
     }
 
     /// Asks the leader for a snapshot, or else one running peer after the other. Called on every tick.
-    pub(super) fn request_repair(&mut self, here: Here<'_>, wishes: &mut Wishes) {
-        let Some(mut repair) = self.repair.take_if(|_| here.format >= Format::V1) else {
+    pub(super) fn request_repair(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        let Some(mut repair) = self.repair.take_if(|_| env.format >= Format::V1) else {
             return;
         };
         if repair.announced_at.is_none() {
-            repair.announced_at = Some(here.now);
-            for peer in self.peers_up(here.scope.group) {
-                send(here, peer, &ToReplica::Stopped, wishes);
+            repair.announced_at = Some(env.now);
+            for peer in self.peers_up(env.scope.group) {
+                send(env, peer, &ToReplica::Stopped, outputs);
             }
         }
         let is_arriving = self.snapshots.is_arriving();
         repair.is_replay &= !is_arriving;
         // The table may wait for this replica to have the group's latest orders.
-        let has_orders = self.state.orders.version >= here.scope.group.version;
-        let backs_off = has_orders
+        let has_assignment = self.state.assignment.version >= env.scope.group.version;
+        let backs_off = has_assignment
             && self.stops.backoff.is_some_and(|(leader, repairs)| {
-                self.leader() == Some(leader) && !repairs.is_late(here.now, BACKOFF)
+                self.leader() == Some(leader) && !repairs.is_late(env.now, BACKOFF)
             });
         if is_arriving {
-            if repair.begin_request(here.now) {
-                self.fetch_more(here, wishes);
+            if repair.begin_request(env.now) {
+                self.fetch_more(env, outputs);
             }
-        } else if backs_off || repair.begin_request(here.now) {
+        } else if backs_off || repair.begin_request(env.now) {
             repair.from_slot = self.next;
-            self.shorten(here.kept);
-            let running = self.running_peers(here.scope.group);
-            let next_peer = running.min_by_key(|seat| (*seat <= repair.last_asked, *seat));
+            self.shorten(env.kept);
+            let running = self.running_peers(env.scope.group);
+            let next_peer =
+                running.min_by_key(|replica_id| (*replica_id <= repair.last_asked, *replica_id));
             if let Some(peer) = self.leader().or(next_peer).filter(|_| !backs_off) {
                 repair.last_asked = peer;
                 send(
-                    here,
+                    env,
                     peer,
                     &ToReplica::Repair {
                         from_slot: self.next,
                     },
-                    wishes,
+                    outputs,
                 );
             }
         }
@@ -187,9 +196,9 @@ impl Replica {
         }
     }
 
-    pub(super) fn handle_stopped(&mut self, here: Here<'_>, peer: u32) {
+    pub(super) fn handle_stopped(&mut self, env: ReplicaEnv<'_>, peer: u32) {
         self.stops.peers.insert(peer);
-        self.give_up_on(here, peer);
+        self.give_up_on(env, peer);
     }
 
     /// Returns whom to ask for the slots from `first` on instead of a stopped peer, which has no snapshot to give.
@@ -198,10 +207,11 @@ impl Replica {
             return None;
         };
         let mut peers = consensus.group().up();
-        let running =
-            peers.find(|(seat, other)| !stopped.contains(seat) && other.status.frontier > first);
+        let running = peers.find(|(replica_id, other)| {
+            !stopped.contains(replica_id) && other.status.frontier > first
+        });
         running
-            .map(|(seat, _)| seat)
+            .map(|(replica_id, _)| replica_id)
             .filter(|_| stopped.contains(&peer))
     }
 
@@ -211,12 +221,12 @@ impl Replica {
     }
 
     /// Ends the backoff of stopped peers. Called by a leader that is about to exit and decides nothing more.
-    pub(super) fn offer_repairs(&self, here: Here<'_>, wishes: &mut Wishes) {
+    pub(super) fn offer_repairs(&self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         for peer in self
-            .peers_up(here.scope.group)
+            .peers_up(env.scope.group)
             .filter(|peer| self.stops.peers.contains(peer))
         {
-            send(here, peer, &ToReplica::Resumed, wishes);
+            send(env, peer, &ToReplica::Resumed, outputs);
         }
     }
 
@@ -231,17 +241,17 @@ impl Replica {
     }
 
     /// Returns why the server must not run, if its program can't replay the stored log and no peer can help.
-    pub(crate) fn refusal(&self, here: Here<'_>) -> Option<String> {
+    pub(crate) fn refusal(&self, env: ReplicaEnv<'_>) -> Option<String> {
         let repair = self.repair.as_ref().filter(|repair| repair.is_replay)?;
-        let peers = here.scope.group.hosts().count().saturating_sub(1);
+        let peers = env.scope.group.hosts().count().saturating_sub(1);
         let is_announced = repair
             .announced_at
-            .is_some_and(|at| here.now >= at + ANNOUNCEMENT_TIME);
+            .is_some_and(|at| env.now >= at + ANNOUNCEMENT_TIME);
         let is_hopeless = is_announced && self.stops.peers.len() >= peers;
-        if here.format >= Format::V1 && peers > 0 && !is_hopeless {
+        if env.format >= Format::V1 && peers > 0 && !is_hopeless {
             return None;
         }
-        let (name, reason) = (&here.scope.agent.name, &repair.reason);
+        let (name, reason) = (&env.scope.agent.name, &repair.reason);
         let last_resort = match reason {
             Stop::OutputsDiffer { .. } | Stop::StateDiffers { .. } => {
                 format!("; --accept-replay {name} lets the new results replace what was answered")

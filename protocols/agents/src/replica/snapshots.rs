@@ -1,8 +1,8 @@
 //! Snapshots of a replica: for peers that are behind, and for the disk. A large one is written, sent and
 //! stored a piece at a time, while the server goes on.
 
-use super::{Here, Log, Replica, ToReplica, ToStore, Wishes, encode, send};
-use crate::codec::{PIECE, Read, Write};
+use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, ToStore, encode, send};
+use crate::codec::{CHUNK_SIZE, Read, Write};
 use crate::consensus_codec::members;
 use crate::event::AgentsEvent;
 use crate::state::{Reader, SNAPSHOT_PANICKED, State, Stop, Writer};
@@ -57,28 +57,28 @@ struct Restoring {
 }
 
 impl Restoring {
-    fn begin(here: Here<'_>, mut snapshot: &[u8]) -> Option<Self> {
-        let (next, memberships) = read_position(here, &mut snapshot)?;
+    fn begin(env: ReplicaEnv<'_>, mut snapshot: &[u8]) -> Option<Self> {
+        let (next, memberships) = read_position(env, &mut snapshot)?;
         Some(Self {
             next,
             memberships,
-            state: State::reader(here.scope, snapshot)?,
+            state: State::reader(env.scope, snapshot)?,
         })
     }
 }
 
 /// Reads the start of a snapshot: the slot below which it covers everything, and the voters there.
-fn read_position(here: Here<'_>, from: &mut &[u8]) -> Option<(u64, Memberships)> {
+fn read_position(env: ReplicaEnv<'_>, from: &mut &[u8]) -> Option<(u64, Memberships)> {
     Some((
         from.number()?,
-        Memberships::read(&mut from.text()?.as_bytes(), &here.founders())?,
+        Memberships::read(&mut from.text()?.as_bytes(), &env.initial_voters())?,
     ))
 }
 
 impl Snapshots {
     /// Called when the session with a peer begins or ends.
     pub(super) fn forget(&mut self, peer: u32) {
-        self.receives.take_if(|it| it.from == peer);
+        self.receives.take_if(|receiving| receiving.from == peer);
         self.awaited_by.remove(&peer);
     }
 
@@ -104,7 +104,9 @@ impl Snapshots {
     }
 
     fn is_installing(&self) -> bool {
-        self.stores.as_ref().is_some_and(|it| it.received.is_some())
+        self.stores
+            .as_ref()
+            .is_some_and(|storing| storing.received.is_some())
     }
 }
 
@@ -120,29 +122,32 @@ impl Replica {
     }
 
     /// Goes on with snapshots by a piece.
-    pub(crate) fn work(&mut self, here: Here<'_>, wishes: &mut Wishes) {
-        self.store_piece(here, wishes);
+    pub(crate) fn work(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        self.store_chunk(env, outputs);
         if self.snapshots.awaited_by.is_empty() {
             return;
         }
         let is_new = self.snapshots.sends.is_none();
-        let is_whole = self.write_for_peers(here, wishes);
-        if is_new && is_whole.is_some() && self.is_stored && self.has_stopped_peer(here.scope.group)
+        let is_whole = self.write_for_peers(env, outputs);
+        if is_new && is_whole.is_some() && self.is_stored && self.has_stopped_peer(env.scope.group)
         {
             // The peer will drop the log below the snapshot, and may stop again. So no crash may take this
             // replica back below it: the next call waits until this record is durable.
             let note = ToStore::Note(encode(&Record::Decided(self.next)));
-            wishes.records.push((here.group, note));
+            outputs.records.push((env.group, note));
         } else if is_whole == Some(true) {
             for to in core::mem::take(&mut self.snapshots.awaited_by) {
                 // Many groups may finish their snapshots at once.
                 let mut fetch = Vec::new();
-                fetch.number(here.generation);
-                ToReplica::Fetch(0, 0).write(&mut fetch);
-                let (id, seat) = (here.scope.group.id, here.scope.group.seats.get(to as usize));
-                wishes
+                fetch.number(env.generation);
+                ToReplica::FetchSnapshot { slot: 0, offset: 0 }.write(&mut fetch);
+                let (id, host) = (
+                    env.scope.group.id,
+                    env.scope.group.replicas.get(to as usize),
+                );
+                outputs
                     .retries
-                    .extend(seat.map(|seat| (id, seat.server, fetch)));
+                    .extend(host.map(|host| (id, host.server, fetch)));
             }
         }
     }
@@ -151,8 +156,8 @@ impl Replica {
     pub(super) fn shorten(&mut self, kept: usize) {
         // A peer that receives a snapshot needs what is decided meanwhile, or else another one.
         let sends = self.snapshots.sends.as_ref();
-        let sends = sends.map_or(0, |(_, it)| {
-            it.whole().map_or(self.size as usize, <[u8]>::len)
+        let sends = sends.map_or(0, |(_, writer)| {
+            writer.whole().map_or(self.size as usize, <[u8]>::len)
         });
         let Log::Decided(consensus) = &mut self.log else {
             return;
@@ -175,7 +180,9 @@ impl Replica {
     fn snapshot(&mut self) -> Writer {
         let mut head = Vec::new();
         head.number(self.next);
-        let memberships = self.consensus().map(|it| members(it.group().memberships()));
+        let memberships = self
+            .consensus()
+            .map(|consensus| members(consensus.group().memberships()));
         head.bytes(memberships.unwrap_or_default().as_bytes());
         self.state.writer(head)
     }
@@ -183,58 +190,58 @@ impl Replica {
     /// Goes on with a stored checkpoint. Returns whether that is valid.
     pub(super) fn restore(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         snapshot: &[u8],
-        wishes: &mut Wishes,
+        outputs: &mut Outputs,
     ) -> Result<bool, Stop> {
         let from = &mut &*snapshot;
         let Some(((next, memberships), header)) =
-            read_position(here, from).zip(State::read_header(from))
+            read_position(env, from).zip(State::read_header(from))
         else {
             return Ok(false);
         };
         let name = Arc::clone(&header.settings.kind);
-        if header.has_begun() && here.scope.directory.kind(&name).is_none() {
+        if header.has_begun() && env.scope.directory.kind(&name).is_none() {
             // An upgrade is done once a majority has stored it, and any of those can repair this replica.
-            self.skip_to(here, next, memberships);
+            self.skip_to(env, next, memberships);
             self.recovered_end = next;
-            self.stop(here, 0, Stop::MissingType { name }, wishes);
+            self.stop(env, 0, Stop::MissingType { name }, outputs);
             return Ok(true);
         }
-        let Some(restoring) = here
+        let Some(restoring) = env
             .scope
-            .require("default", || Restoring::begin(here, snapshot))?
+            .require("default", || Restoring::begin(env, snapshot))?
         else {
             return Ok(false);
         };
-        here.scope.require("restore", || {
-            self.finish(here, restoring, snapshot).is_some()
+        env.scope.require("restore", || {
+            self.finish(env, restoring, snapshot).is_some()
         })
     }
 
-    fn finish(&mut self, here: Here<'_>, restoring: Restoring, snapshot: &[u8]) -> Option<()> {
+    fn finish(&mut self, env: ReplicaEnv<'_>, restoring: Restoring, snapshot: &[u8]) -> Option<()> {
         self.state = restoring.state.finish(snapshot)?;
         self.size = snapshot.len() as u64;
-        self.proposals.clock.set(here.now, self.state.now);
-        self.skip_to(here, restoring.next, restoring.memberships);
+        self.proposals.clock.set(env.now, self.state.now);
+        self.skip_to(env, restoring.next, restoring.memberships);
         Some(())
     }
 
     /// Continues the log at the slot of a snapshot.
-    fn skip_to(&mut self, here: Here<'_>, next: u64, memberships: Memberships) {
+    fn skip_to(&mut self, env: ReplicaEnv<'_>, next: u64, memberships: Memberships) {
         (self.next, self.checkpointed) = (next, next);
         // The members of a chain may have changed since the snapshot began to be read.
-        let memberships = match here.chain {
-            Some(_) => Memberships::new(here.founders()),
+        let memberships = match env.chain {
+            Some(_) => Memberships::new(env.initial_voters()),
             None => memberships,
         };
         if let Some(consensus) = self.consensus() {
-            consensus.restore(here.now, next, memberships);
+            consensus.restore(env.now, next, memberships);
         }
     }
 
     /// Begins to store everything that is needed so that all earlier records may be discarded.
-    pub(crate) fn checkpoint(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+    pub(crate) fn checkpoint(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if self.snapshots.is_installing() {
             return;
         }
@@ -242,33 +249,33 @@ impl Replica {
         let is_unverified =
             self.next < self.recovered_end && !self.state.audit.unconfirmed.is_empty();
         if is_unverified || self.stopped().is_some() {
-            return wishes.records.push((here.group, ToStore::Postpone));
+            return outputs.records.push((env.group, ToStore::Postpone));
         }
         self.snapshots.last_begun = self.next;
         // Until its last piece is durable, only this says how far the log is decided.
-        self.record(here, wishes);
+        self.record(env, outputs);
         let snapshot = self.snapshot();
-        wishes.records.push((here.group, ToStore::Begin));
-        self.store_records(here, wishes);
-        self.store(here, snapshot, None, wishes);
+        outputs.records.push((env.group, ToStore::Begin));
+        self.store_records(env, outputs);
+        self.store(env, snapshot, None, outputs);
     }
 
     /// Stores the records that a snapshot of this moment does not replace.
-    fn store_records(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+    fn store_records(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         self.recorded = self.next;
         if let Log::Decided(consensus) = &self.log {
             let records = consensus.records_after(self.next);
-            let notes = records.map(|it| (here.group, ToStore::Note(encode(&it))));
-            wishes.records.extend(notes);
+            let notes = records.map(|record| (env.group, ToStore::Note(encode(&record))));
+            outputs.records.extend(notes);
         }
     }
 
     fn store(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         snapshot: Writer,
         received: Option<Restoring>,
-        wishes: &mut Wishes,
+        outputs: &mut Outputs,
     ) {
         self.snapshots.stores = Some(Storing {
             slot: self.next,
@@ -276,183 +283,205 @@ impl Replica {
             stored: 0,
             received,
         });
-        self.store_piece(here, wishes);
+        self.store_chunk(env, outputs);
     }
 
-    fn store_piece(&mut self, here: Here<'_>, wishes: &mut Wishes) {
+    fn store_chunk(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let Some(storing) = &mut self.snapshots.stores else {
             return;
         };
-        if here
+        if env
             .scope
-            .call("snapshot", || storing.snapshot.write(here.piece).is_some())
+            .call("snapshot", || {
+                storing.snapshot.write(env.chunk_size).is_some()
+            })
             .is_none()
         {
             self.snapshots.stores = None;
-            wishes
+            outputs
                 .records
-                .extend([ToStore::Abandon, ToStore::Postpone].map(|what| (here.group, what)));
-            return here.warn(SNAPSHOT_PANICKED, wishes);
+                .extend([ToStore::Abandon, ToStore::Postpone].map(|what| (env.group, what)));
+            return env.warn(SNAPSHOT_PANICKED, outputs);
         }
         let Some(bytes) = storing.snapshot.whole() else {
             return;
         };
         if let Some(received) = &mut storing.received
-            && here
+            && env
                 .scope
-                .call("restore", || received.state.read(bytes, here.piece))
+                .call("restore", || received.state.read(bytes, env.chunk_size))
                 .flatten()
                 .is_none()
         {
-            here.warn(UNREADABLE, wishes);
+            env.warn(UNREADABLE, outputs);
             self.snapshots.stores = None;
-            wishes.records.push((here.group, ToStore::Abandon));
-            return self.end_answer(here);
+            outputs.records.push((env.group, ToStore::Abandon));
+            return self.end_answer(env);
         }
         let rest = &bytes[storing.stored..];
-        let piece = &rest[..rest.len().min(here.piece)];
-        wishes
+        let chunk = &rest[..rest.len().min(env.chunk_size)];
+        outputs
             .records
-            .push((here.group, ToStore::Piece(piece.into())));
-        storing.stored += piece.len();
+            .push((env.group, ToStore::Chunk(chunk.into())));
+        storing.stored += chunk.len();
         let length = bytes.len();
-        let Some(whole) = self.snapshots.stores.take_if(|it| it.stored == length) else {
+        let Some(whole) = self
+            .snapshots
+            .stores
+            .take_if(|storing| storing.stored == length)
+        else {
             return;
         };
         let bytes = whole.snapshot.whole().unwrap_or_default();
         let end = match whole.received {
             None => {
                 (self.size, self.checkpointed) = (length as u64, whole.slot);
-                self.resume_comparisons(here.now, length);
+                self.resume_comparisons(env.now, length);
                 ToStore::End(length)
             }
-            Some(received) => match self.install(here, received, bytes, wishes) {
-                true => {
-                    self.store_records(here, wishes);
+            Some(received) => {
+                if self.install(env, received, bytes, outputs) {
+                    self.store_records(env, outputs);
                     ToStore::End(length)
+                } else {
+                    ToStore::Abandon
                 }
-                false => ToStore::Abandon,
-            },
+            }
         };
-        wishes.records.push((here.group, end));
+        outputs.records.push((env.group, end));
     }
 
     /// Goes on with a peer's snapshot, if that is valid and still of use. Returns whether it is.
     fn install(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         received: Restoring,
         bytes: &[u8],
-        wishes: &mut Wishes,
+        outputs: &mut Outputs,
     ) -> bool {
         // Decisions that were handed out belong to the state that is replaced.
-        self.drain(here, wishes);
+        self.drain(env, outputs);
         let is_useful = received.next >= self.first_useful_snapshot();
         let is_restored = is_useful
-            && here
+            && env
                 .scope
-                .call("restore", || self.finish(here, received, bytes))
+                .call("restore", || self.finish(env, received, bytes))
                 .flatten()
                 .is_some();
         if is_useful && !is_restored {
-            here.warn(UNREADABLE, wishes);
+            env.warn(UNREADABLE, outputs);
         }
         if is_restored {
-            self.resume(here, wishes);
-            wishes.events.push(AgentsEvent::Restored {
-                agent: Arc::clone(&here.scope.agent.name),
-                shard: here.scope.shard,
+            self.resume(env, outputs);
+            outputs.events.push(AgentsEvent::Restored {
+                agent: Arc::clone(&env.scope.agent.name),
+                shard: env.scope.shard,
             });
-            wishes.skipped.push(here.group);
+            outputs.skipped.push(env.group);
         }
-        self.end_answer(here);
+        self.end_answer(env);
         is_restored
     }
 
     /// Lets the log stop waiting for a peer that was not asked.
-    fn end_answer(&mut self, here: Here<'_>) {
+    fn end_answer(&mut self, env: ReplicaEnv<'_>) {
         if let Some(peer) = self.snapshots.unanswered.take()
             && let Some(consensus) = self.consensus()
         {
             let frontier = consensus.group().peers()[peer as usize].status.frontier;
-            consensus.handle_message(here.now, peer, Message::Tip(frontier));
+            consensus.handle_message(env.now, peer, Message::Tip(frontier));
         }
     }
 
     /// Called before the end of a peer's answer is handled.
-    pub(super) fn handle_tip(&mut self, here: Here<'_>, from: u32, wishes: &mut Wishes) {
-        if { &self.snapshots.receives }
+    pub(super) fn handle_tip(&mut self, env: ReplicaEnv<'_>, from: u32, outputs: &mut Outputs) {
+        if self
+            .snapshots
+            .receives
             .as_ref()
-            .is_some_and(|it| it.from == from)
+            .is_some_and(|receiving| receiving.from == from)
         {
-            self.end_answer(here);
+            self.end_answer(env);
             // The log lacks nothing, so it would not ask for the rest.
             if self.stopped().is_some() && self.consensus().is_some_and(|log| !log.is_behind()) {
-                self.fetch_more(here, wishes);
+                self.fetch_more(env, outputs);
             }
         } else if !self.snapshots.is_arriving() {
-            self.end_answer(here);
+            self.end_answer(env);
         }
     }
 
     /// Stops waiting for a snapshot from a peer that has stopped, and so sends none.
-    pub(super) fn give_up_on(&mut self, here: Here<'_>, peer: u32) {
+    pub(super) fn give_up_on(&mut self, env: ReplicaEnv<'_>, peer: u32) {
         self.snapshots
             .receives
             .take_if(|receiving| receiving.from == peer);
         if !self.snapshots.is_arriving() {
             self.snapshots.unanswered.get_or_insert(peer);
-            self.end_answer(here);
+            self.end_answer(env);
         }
     }
 
     /// Requests the next chunks of the snapshot that is being received.
-    pub(super) fn fetch_more(&self, here: Here<'_>, wishes: &mut Wishes) {
+    pub(super) fn fetch_more(&self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if let Some(receiving) = &self.snapshots.receives {
-            let fetch = ToReplica::Fetch(receiving.slot, receiving.bytes.len() as u64);
-            send(here, receiving.from, &fetch, wishes);
+            let fetch = ToReplica::FetchSnapshot {
+                slot: receiving.slot,
+                offset: receiving.bytes.len() as u64,
+            };
+            send(env, receiving.from, &fetch, outputs);
         }
     }
 
     /// Asks a peer for the slots from `first` on, unless a snapshot is on its way.
-    pub(super) fn learn(&mut self, here: Here<'_>, to: u32, first: u64, wishes: &mut Wishes) {
+    pub(super) fn learn(
+        &mut self,
+        env: ReplicaEnv<'_>,
+        to: u32,
+        first: u64,
+        outputs: &mut Outputs,
+    ) {
         let (useful, snapshots) = (self.first_useful_snapshot(), &mut self.snapshots);
-        snapshots.receives.take_if(|it| it.slot < useful);
+        snapshots
+            .receives
+            .take_if(|receiving| receiving.slot < useful);
         if snapshots.is_installing() {
             snapshots.unanswered = Some(to);
-        } else if let Some(it) = &snapshots.receives {
-            snapshots.unanswered = Some(to).filter(|to| *to != it.from);
-            self.fetch_more(here, wishes);
+        } else if let Some(receiving) = &snapshots.receives {
+            snapshots.unanswered = Some(to).filter(|to| *to != receiving.from);
+            self.fetch_more(env, outputs);
         } else {
             let substitute = self.substitute_for(to, first);
             self.snapshots.unanswered = substitute.map(|_| to);
             send(
-                here,
+                env,
                 substitute.unwrap_or(to),
                 &ToReplica::Consensus(Message::Learn(first)),
-                wishes,
+                outputs,
             );
         }
     }
 
     /// Writes a piece of the snapshot for peers, and returns whether it is whole. All get the same one, or
     /// each would make the others begin again. Returns `None` if this replica can write none.
-    fn write_for_peers(&mut self, here: Here<'_>, wishes: &mut Wishes) -> Option<bool> {
+    fn write_for_peers(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) -> Option<bool> {
         if self.stopped().is_some() {
             self.snapshots.stop_sending();
             return None;
         }
-        let first = self.consensus().map_or(0, |it| it.log().first());
+        let first = self
+            .consensus()
+            .map_or(0, |consensus| consensus.log().first());
         let known = self.snapshots.sends.take();
         let known = known.filter(|(slot, _)| *slot >= first);
         let sends = known.unwrap_or_else(|| (self.next, self.snapshot()));
         let (_, snapshot) = self.snapshots.sends.insert(sends);
-        let is_whole = here
+        let is_whole = env
             .scope
-            .call("snapshot", || snapshot.write(here.piece).is_some());
+            .call("snapshot", || snapshot.write(env.chunk_size).is_some());
         if is_whole.is_none() {
             self.snapshots.stop_sending();
-            here.warn(SNAPSHOT_PANICKED, wishes);
+            env.warn(SNAPSHOT_PANICKED, outputs);
         }
         is_whole
     }
@@ -460,13 +489,13 @@ impl Replica {
     /// Answers a peer that lacks slots which only a snapshot has, or wants one of a slot from an offset.
     pub(super) fn send_snapshot(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         to: u32,
         wanted: (u64, u64),
-        wishes: &mut Wishes,
+        outputs: &mut Outputs,
     ) {
-        match self.write_for_peers(here, wishes) {
-            Some(true) => self.send_pieces(here, to, wanted, wishes),
+        match self.write_for_peers(env, outputs) {
+            Some(true) => self.send_chunks(env, to, wanted, outputs),
             Some(false) => self.await_snapshot(to),
             None => {}
         }
@@ -477,61 +506,67 @@ impl Replica {
         self.snapshots.awaited_by.insert(to);
     }
 
-    fn send_pieces(
+    fn send_chunks(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         to: u32,
-        (wanted, at): (u64, u64),
-        wishes: &mut Wishes,
+        (wanted, offset): (u64, u64),
+        outputs: &mut Outputs,
     ) {
-        let frontier = self.consensus().map_or(0, |it| it.frontier());
+        let frontier = self.consensus().map_or(0, |consensus| consensus.frontier());
         if let Some((slot, snapshot)) = &self.snapshots.sends
             && let Some(bytes) = snapshot.whole()
         {
-            let at = match *slot == wanted {
-                true => usize::try_from(at).unwrap_or(usize::MAX),
-                false => 0,
+            let offset = if *slot == wanted {
+                usize::try_from(offset).unwrap_or(usize::MAX)
+            } else {
+                0
             };
-            let end = bytes.len().min(at.saturating_add(MAX_ANSWER));
-            for from in (at..end).step_by(PIECE) {
-                let piece = bytes[from..end.min(from + PIECE)].to_vec();
-                let piece = ToReplica::Piece(*slot, bytes.len() as u64, from as u64, piece);
-                send(here, to, &piece, wishes);
+            let end = bytes.len().min(offset.saturating_add(MAX_ANSWER));
+            for from in (offset..end).step_by(CHUNK_SIZE) {
+                let chunk = bytes[from..end.min(from + CHUNK_SIZE)].to_vec();
+                let chunk = ToReplica::SnapshotChunk {
+                    slot: *slot,
+                    length: bytes.len() as u64,
+                    offset: from as u64,
+                    bytes: chunk,
+                };
+                send(env, to, &chunk, outputs);
             }
         }
         send(
-            here,
+            env,
             to,
             &ToReplica::Consensus(Message::Tip(frontier)),
-            wishes,
+            outputs,
         );
     }
 
-    pub(super) fn handle_piece(
+    pub(super) fn handle_chunk(
         &mut self,
-        here: Here<'_>,
+        env: ReplicaEnv<'_>,
         from: u32,
-        (slot, length, at): (u64, u64, u64),
+        (slot, length, offset): (u64, u64, u64),
         bytes: &[u8],
-        wishes: &mut Wishes,
+        outputs: &mut Outputs,
     ) {
         let useful = self.first_useful_snapshot();
         let (snapshots, Log::Decided(consensus)) = (&mut self.snapshots, &mut self.log) else {
             return;
         };
-        consensus.handle_snapshot_part(here.now, snapshots.unanswered.unwrap_or(from));
+        consensus.handle_snapshot_part(env.now, snapshots.unanswered.unwrap_or(from));
         if slot < useful || snapshots.is_installing() {
             return;
         }
         if consensus.is_candidate() {
             // No peer promises anything to a replica that lacks a snapshot: let another one lead.
-            consensus.step_down(here.now);
+            consensus.step_down(env.now);
         }
         let receives = &mut snapshots.receives;
-        if at == 0
+        if offset == 0
             && receives
                 .as_ref()
-                .is_none_or(|it| (it.from, it.slot) != (from, slot))
+                .is_none_or(|receiving| (receiving.from, receiving.slot) != (from, slot))
         {
             *receives = Some(Receiving {
                 from,
@@ -540,28 +575,31 @@ impl Replica {
                 bytes: Vec::new(),
             });
         }
-        let is_next =
-            |it: &&mut Receiving| (it.from, it.slot, it.bytes.len() as u64) == (from, slot, at);
+        let is_next = |receiving: &&mut Receiving| {
+            (receiving.from, receiving.slot, receiving.bytes.len() as u64) == (from, slot, offset)
+        };
         let Some(receiving) = receives.as_mut().filter(is_next) else {
             return;
         };
         receiving.bytes.extend_from_slice(bytes);
-        let Some(whole) = receives.take_if(|it| it.bytes.len() as u64 >= it.length) else {
+        let Some(whole) =
+            receives.take_if(|receiving| receiving.bytes.len() as u64 >= receiving.length)
+        else {
             return;
         };
-        let Some(received) = here
+        let Some(received) = env
             .scope
-            .call("restore", || Restoring::begin(here, &whole.bytes))
+            .call("restore", || Restoring::begin(env, &whole.bytes))
             .flatten()
         else {
-            here.warn(UNREADABLE, wishes);
-            return self.end_answer(here);
+            env.warn(UNREADABLE, outputs);
+            return self.end_answer(env);
         };
         if self.is_stored {
-            wishes.records.push((here.group, ToStore::Begin));
-            self.store(here, Writer::from(whole.bytes), Some(received), wishes);
+            outputs.records.push((env.group, ToStore::Begin));
+            self.store(env, Writer::from(whole.bytes), Some(received), outputs);
         } else {
-            self.install(here, received, &whole.bytes, wishes);
+            self.install(env, received, &whole.bytes, outputs);
         }
     }
 }

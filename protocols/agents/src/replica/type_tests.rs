@@ -1,13 +1,13 @@
 //! The built-in types in groups of one replica, on a network that loses and reorders. Unlike the simulator, these
 //! tests choose when each group changes its format.
 
-use super::{Here, Replica, Wishes};
+use super::{Outputs, Replica, ReplicaEnv};
 use crate::agent::{Address, Origin};
 use crate::directory::Directory;
+use crate::envelope::{Content, Envelope};
 use crate::format::Format;
 use crate::keys::mix;
-use crate::letter::{Entry, Letter, Party, Position};
-use crate::parcel::{Content, Parcel};
+use crate::message::{AgentMessage, Endpoint, Entry, Position};
 use crate::state::{Rehash, Scope, State};
 use crate::table::Table;
 use crate::{Agent, AgentSpec, AgentType, AgentsEvent, Composition, Key, Turn, types};
@@ -87,14 +87,14 @@ struct Grid {
     replicas: Vec<Replica>,
     /// The format that the server of each group knows.
     formats: Vec<Format>,
-    wishes: Wishes,
+    outputs: Outputs,
     now: Instant,
     requests: u64,
     random: u64,
 }
 
-fn here(directory: &Directory, group: usize, now: Instant, format: Format) -> Here<'_> {
-    Here {
+fn env(directory: &Directory, group: usize, now: Instant, format: Format) -> ReplicaEnv<'_> {
+    ReplicaEnv {
         scope: Scope::new(directory, group),
         group,
         server: 0,
@@ -112,7 +112,7 @@ fn here(directory: &Directory, group: usize, now: Instant, format: Format) -> He
             replies: 1 << 20,
             request_timeout: Duration::from_millis(32_000),
         },
-        piece: usize::MAX,
+        chunk_size: usize::MAX,
         chain: None,
     }
 }
@@ -123,7 +123,7 @@ impl Grid {
             directory: Directory::default(),
             replicas: Vec::new(),
             formats: Vec::new(),
-            wishes: Wishes::default(),
+            outputs: Outputs::default(),
             now: Instant::ZERO,
             requests: 0,
             random: 0,
@@ -138,7 +138,7 @@ impl Grid {
         self.formats.resize(self.directory.groups.len(), format);
         for group in self.replicas.len()..self.formats.len() {
             self.replicas.push(Replica::new(
-                here(&self.directory, group, self.now, format),
+                env(&self.directory, group, self.now, format),
                 false,
                 TICK,
             ));
@@ -162,46 +162,46 @@ impl Grid {
         (self.random >> 8) as usize % limit
     }
 
-    fn with(&mut self, group: usize, act: impl FnOnce(&mut Replica, Here<'_>, &mut Wishes)) {
-        let here = here(&self.directory, group, self.now, self.formats[group]);
-        act(&mut self.replicas[group], here, &mut self.wishes);
-        self.replicas[group].run(here, &mut self.wishes);
+    fn with(&mut self, group: usize, act: impl FnOnce(&mut Replica, ReplicaEnv<'_>, &mut Outputs)) {
+        let env = env(&self.directory, group, self.now, self.formats[group]);
+        act(&mut self.replicas[group], env, &mut self.outputs);
+        self.replicas[group].run(env, &mut self.outputs);
     }
 
     /// Replaces a replica by one that has only its snapshot.
     fn restart(&mut self, group: usize) {
-        self.with(group, |replica, here, _| {
+        self.with(group, |replica, env, _| {
             let mut writer = replica.state.writer(Vec::new());
             let snapshot = writer.write(usize::MAX).unwrap();
-            *replica = Replica::new(here, false, TICK);
-            replica.state = State::reader(here.scope, snapshot)
+            *replica = Replica::new(env, false, TICK);
+            replica.state = State::reader(env.scope, snapshot)
                 .unwrap()
                 .finish(snapshot)
                 .unwrap();
-            replica.proposals.clock.set(here.now, replica.state.now);
-            replica.touched = replica.state.addressees().collect();
+            replica.proposals.clock.set(env.now, replica.state.now);
+            replica.touched = replica.state.receivers().collect();
         });
     }
 
     fn lose_state(&mut self) {
         self.now = self.now + Duration::from_millis(1_000);
         for group in 0..self.replicas.len() {
-            self.with(group, |replica, here, _| {
-                *replica = Replica::new(here, false, TICK)
+            self.with(group, |replica, env, _| {
+                *replica = Replica::new(env, false, TICK)
             });
         }
     }
 
-    fn deliver(&mut self, Parcel { to, content }: Parcel) {
+    fn deliver(&mut self, Envelope { to, content }: Envelope) {
         let receiver = (0..self.replicas.len()).find(|group| {
             let scope = Scope::new(&self.directory, *group);
             match to {
-                Party::Agent(place) => {
-                    place.agent == scope.agent.id
-                        && self.replicas[*group].state.holds(scope, place.bucket)
+                Endpoint::Agent(address) => {
+                    address.agent == scope.agent.id
+                        && self.replicas[*group].state.holds(scope, address.bucket)
                 }
-                Party::Group(id) => id == scope.group.id,
-                Party::Server(_) => false,
+                Endpoint::Group(id) => id == scope.group.id,
+                Endpoint::Server(_) => false,
             }
         });
         let Some(group) = receiver else {
@@ -209,12 +209,18 @@ impl Grid {
         };
         // A server announces its format before it sends anything in it.
         self.formats[group] = *self.formats.iter().max().unwrap();
-        self.with(group, |replica, here, wishes| match (content, to) {
-            (Content::Letter(entry), _) => replica.receive(here, entry, wishes),
-            (Content::Took(by, at), Party::Agent(place)) => {
-                replica.handle_taken(here.now, place.bucket, by, at)
+        self.with(group, |replica, env, outputs| match (content, to) {
+            (Content::Entry(entry), _) => replica.receive(env, entry, outputs),
+            (Content::Ack { by, at }, Endpoint::Agent(address)) => {
+                replica.handle_ack(env.now, address.bucket, by, at)
             }
-            (Content::Arrived(moved, size), _) => replica.handle_arrived(here.now, moved, size),
+            (
+                Content::ChunkAck {
+                    moved,
+                    arrived: size,
+                },
+                _,
+            ) => replica.handle_chunk_ack(env.now, moved, size),
             (content, _) => panic!("{content:?} for {to:?}"),
         });
     }
@@ -230,18 +236,18 @@ impl Grid {
             if has_faults && self.choose(12) == 0 {
                 self.restart(group);
             }
-            self.with(group, |replica, here, wishes| {
-                replica.tick(here, Disk::default(), wishes)
+            self.with(group, |replica, env, outputs| {
+                replica.tick(env, Disk::default(), outputs)
             });
         }
     }
 
     fn deliver_all(&mut self, has_faults: bool) {
-        for parcel in core::mem::take(&mut self.wishes.parcels) {
+        for envelope in core::mem::take(&mut self.outputs.envelopes) {
             match self.choose(8) {
                 0 if has_faults => {}
-                1 if has_faults => self.wishes.parcels.push(parcel),
-                _ => self.deliver(parcel),
+                1 if has_faults => self.outputs.envelopes.push(envelope),
+                _ => self.deliver(envelope),
             }
         }
     }
@@ -249,12 +255,12 @@ impl Grid {
     /// Sends a client's request, addressed in the latest format, until it has a reply.
     fn ask(&mut self, agent: &str, message: &str) -> String {
         let agent = self.directory.find(agent).unwrap();
-        let place = self.directory.place(agent, message.as_bytes()).unwrap();
+        let address = self.directory.address(agent, message.as_bytes()).unwrap();
         self.requests += 1;
         let mut entry = Vec::new();
-        Entry::Letter(Letter {
-            bucket: place.bucket,
-            from: Party::Server(0),
+        Entry::Message(AgentMessage {
+            bucket: address.bucket,
+            from: Endpoint::Server(0),
             at: Position {
                 epoch: 1,
                 number: self.requests,
@@ -268,16 +274,16 @@ impl Grid {
             }),
             body: message.as_bytes(),
             more: (0, &[]),
-            wants_mail: false,
+            wants_relay: false,
         })
         .write(&mut entry);
         for _ in 0..1_000 {
-            self.deliver(Parcel {
-                to: Party::Agent(place),
-                content: Content::Letter(entry.clone()),
+            self.deliver(Envelope {
+                to: Endpoint::Agent(address),
+                content: Content::Entry(entry.clone()),
             });
-            if let Some((_, _, crate::reply::Reply::Text(reply))) = self.wishes.answers.pop() {
-                return String::from_utf8(reply.unwrap().into()).unwrap();
+            if let Some((_, _, crate::reply::Reply::Text(reply))) = self.outputs.answers.pop() {
+                return String::from_utf8(reply.unwrap()).unwrap();
             }
             self.step(true);
         }
@@ -372,16 +378,16 @@ fn no_request_overtakes_one_that_is_forwarded() {
     grid.ask("relay", "put n%2F first");
     grid.formats.fill(Format::V1);
     grid.ask("relay", "put n%2F second");
-    let is_forwarded = |parcel: &mut Parcel| {
-        let Content::Letter(entry) = &parcel.content else {
+    let is_forwarded = |envelope: &mut Envelope| {
+        let Content::Entry(entry) = &envelope.content else {
             return false;
         };
-        matches!(Entry::read(&mut &**entry), Some(Entry::Letter(letter)) if letter.port == "forwarded")
+        matches!(Entry::read(&mut &**entry), Some(Entry::Message(message)) if message.port == "forwarded")
     };
     let mut lost = 0;
     for _ in 0..100 {
         grid.tick(false);
-        lost += grid.wishes.parcels.extract_if(.., is_forwarded).count();
+        lost += grid.outputs.envelopes.extract_if(.., is_forwarded).count();
         grid.deliver_all(false);
     }
     assert!(lost > 1);
@@ -409,7 +415,7 @@ fn colliding_values_are_kept_listed_and_logged() {
     let losers = [1, 2].map(|number| {
         let name = grid.ask("kv", &format!("get chatroom.conflicts-{number}")).replace("value ", "");
         let names_it = |event: &AgentsEvent| matches!(event, AgentsEvent::Warning { text, .. } if text.contains(&name));
-        assert!(grid.wishes.events.iter().any(names_it), "{name}");
+        assert!(grid.outputs.events.iter().any(names_it), "{name}");
         grid.ask("kv", &format!("get {name}"))
     });
     assert_eq!(

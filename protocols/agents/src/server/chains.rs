@@ -6,12 +6,11 @@ use crate::table::{Group, Servers};
 
 impl Servers for Agents {
     fn disk(&self, server: u32) -> Option<u64> {
-        let (runs_agents, disk) = match server == self.id {
-            true => (self.runs_agents(), self.durable_disk()),
-            false => {
-                let hello = self.peers[server as usize].hello.as_ref()?;
-                (hello.runs_agents, hello.disk)
-            }
+        let (runs_agents, disk) = if server == self.id {
+            (self.runs_agents(), self.durable_disk())
+        } else {
+            let hello = self.peers[server as usize].hello.as_ref()?;
+            (hello.runs_agents, hello.disk)
         };
         (runs_agents && disk != 0).then_some(disk)
     }

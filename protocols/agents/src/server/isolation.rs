@@ -1,10 +1,10 @@
 //! How a server goes on without an agent that can't run, and keeps that agent's data.
 
 use super::{Agents, Cx, LOG};
-use crate::agent::Place;
+use crate::agent::BucketAddress;
 use crate::event::AgentsEvent;
 use crate::journal::{Owner, Recovered, ToStore};
-use crate::letter::Party;
+use crate::message::Endpoint;
 use crate::state::{Backpressure, Scope, Stop};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -56,7 +56,7 @@ impl Agents {
             return;
         };
         let records = stored.records.iter().map(|(_, record)| record);
-        let head = [ToStore::Begin, ToStore::Piece(stored.snapshot.clone())];
+        let head = [ToStore::Begin, ToStore::Chunk(stored.snapshot.clone())];
         for part in head
             .into_iter()
             .chain(records.cloned().map(ToStore::Note))
@@ -88,7 +88,11 @@ impl Agents {
     }
 
     /// Returns the address of a client's message to an agent, or the error with which it is refused.
-    pub(super) fn admit(&self, agent: usize, message: &[u8]) -> Result<Place, (ErrorCode, String)> {
+    pub(super) fn admit(
+        &self,
+        agent: usize,
+        message: &[u8],
+    ) -> Result<BucketAddress, (ErrorCode, String)> {
         let spec = &self.directory.agents[agent];
         let name = &spec.name;
         let stopped = |reason: &Stop| {
@@ -100,27 +104,27 @@ impl Agents {
         if spec.is_suspended {
             return stopped(&Stop::Suspended);
         }
-        let Some(place) = self.directory.place(agent, message) else {
+        let Some(address) = self.directory.address(agent, message) else {
             return Err((ErrorCode::Invalid, spec.why_unroutable(message)));
         };
-        let Some(group) = self.group_of(Party::Agent(place)) else {
-            return Ok(place);
+        let Some(group) = self.group_of(Endpoint::Agent(address)) else {
+            return Ok(address);
         };
         let Some(replica) = &self.replicas[group] else {
             let parked = super::owner(&self.directory, group, self.id)
                 .and_then(|owner| self.parked.get(&owner));
-            return parked.map_or(Ok(place), |parked| stopped(&parked.reason));
+            return parked.map_or(Ok(address), |parked| stopped(&parked.reason));
         };
         if replica.has_diverged(self.directory.group(group))
-            && self.gateway.relays.contains(place.agent)
+            && self.gateway.relays.contains(address.agent)
         {
-            Ok(place)
+            Ok(address)
         } else if let Some(reason) = replica.stopped() {
             stopped(reason)
         } else if replica.pressure >= Backpressure::Clients {
             Err((ErrorCode::Full, replica.state.backlog.refusal(name)))
         } else {
-            Ok(place)
+            Ok(address)
         }
     }
 }

@@ -4,10 +4,10 @@
 use super::{Agents, Cx, FRAME};
 use crate::backlog::{Lane, Request};
 use crate::codec::Read;
+use crate::envelope::{Content, Envelope};
 use crate::frame::Item;
 use crate::keys::GroupId;
-use crate::letter::Party;
-use crate::parcel::{Content, Parcel};
+use crate::message::Endpoint;
 use crate::replica::ToReplica;
 use alloc::vec::Vec;
 use chatroom_consensus::Message;
@@ -46,11 +46,11 @@ impl Agents {
 
     fn hold_back(&mut self, peer: u32, item: &Item<'_>, encoded: Vec<u8>) {
         let (peer, lag) = (peer as usize, self.lag);
-        if let Item::Parcel(_, parcel) = item {
-            let agent = self.agent_of_parcel(parcel);
+        if let Item::Envelope { envelope, .. } = item {
+            let agent = self.agent_of_envelope(envelope);
             self.peers[peer]
                 .backlog
-                .offer(Lane::Parcels { agent }, encoded, lag);
+                .offer(Lane::Envelopes { agent }, encoded, lag);
         } else if let Item::Replica(group, message) = item {
             let lane = Lane::Replicas {
                 agent: self.agent_of_group(*group),
@@ -61,7 +61,7 @@ impl Agents {
             } else {
                 self.peers[peer].backlog.push(lane, encoded);
             }
-        } else if let Item::Table(..) = item {
+        } else if let Item::Table { .. } = item {
             self.peers[peer].backlog.push_barrier(encoded);
         } else {
             self.peers[peer].backlog.push_first(encoded);
@@ -81,12 +81,14 @@ impl Agents {
     }
 
     /// Returns whose lane a parcel takes.
-    fn agent_of_parcel(&self, parcel: &Parcel) -> u64 {
-        match (parcel.to, &parcel.content) {
-            (Party::Agent(place), _) | (_, &Content::Answer(place, ..)) => place.agent,
+    fn agent_of_envelope(&self, envelope: &Envelope) -> u64 {
+        match (envelope.to, &envelope.content) {
+            (Endpoint::Agent(address), _) | (_, &Content::Answer { from: address, .. }) => {
+                address.agent
+            }
             // Moving buckets have a lane of their own, so that the agent's clients are served meanwhile.
-            (Party::Group(id), _) => !self.agent_of_group(id),
-            (Party::Server(_), _) => 0,
+            (Endpoint::Group(id), _) => !self.agent_of_group(id),
+            (Endpoint::Server(_), _) => 0,
         }
     }
 
@@ -139,7 +141,7 @@ impl Agents {
         let is_prepare = matches!(message, ToReplica::Consensus(Message::P1a(..)));
         let catches_up = matches!(
             message,
-            ToReplica::Fetch(..) | ToReplica::Consensus(Message::Learn(_))
+            ToReplica::FetchSnapshot { .. } | ToReplica::Consensus(Message::Learn(_))
         );
         (is_prepare || catches_up).then(|| Request {
             agent: self.agent_of_group(group),

@@ -10,13 +10,13 @@
 //! behind. If all replicas of a group are stranded, so is the one that knows most, and the group is *lost*.
 
 use super::{Agents, Cx, DISK};
-use crate::agent::Place;
+use crate::agent::BucketAddress;
 use crate::codec::{Read, Write};
 use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::frame::{Hello, Item};
 use crate::keys::GroupId;
-use crate::letter::Party;
+use crate::message::Endpoint;
 use crate::table::{Group, Servers, TABLE, servers};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -196,22 +196,22 @@ impl Agents {
     }
 
     /// Returns why a bucket takes no messages, if its group is lost.
-    pub(super) fn loss_at(&self, place: Place) -> Option<String> {
+    pub(super) fn loss_at(&self, address: BucketAddress) -> Option<String> {
         // Spares each request the lookup while nothing is lost.
         if self.versions.losses.logged.is_empty() {
             return None;
         }
-        self.loss_of(self.group_of(Party::Agent(place))?)
+        self.loss_of(self.group_of(Endpoint::Agent(address))?)
     }
 
     pub(super) fn describe_loss(&self, group: usize) -> String {
-        let (directory, listed) = (&self.directory, self.directory.listed(group));
-        let agent = &listed.spec.name;
+        let (directory, table_entry) = (&self.directory, self.directory.table_entry(group));
+        let agent = &table_entry.spec.name;
         let remedy = if self.is_table_lost() {
             "without the table, agents can't change, and servers with new disks can't join: copy the data to a new grid".into()
         } else if directory.group(group).is_spare {
             "it had no data yet: run `chatroom grid apply FILE` again".into()
-        } else if listed.owners.is_empty() {
+        } else if table_entry.owners.is_empty() {
             format!("`chatroom grid apply --reset {agent} FILE` lets it begin again, empty")
         } else {
             format!(

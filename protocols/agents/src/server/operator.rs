@@ -49,7 +49,10 @@ impl<'a> Order<'a> {
             ("want", what) => Some(Self::Want(what)),
             ("plan", "") => Some(Self::Plan),
             ("apply", "") => Some(Self::Apply(None)),
-            ("apply", version) => version.parse().ok().map(|it| Self::Apply(Some(it))),
+            ("apply", version) => version
+                .parse()
+                .ok()
+                .map(|version| Self::Apply(Some(version))),
             ("show", "") => Some(Self::Show),
             ("trace", "") => Some(Self::Trace),
             ("clock", "") => Some(Self::Clock),
@@ -70,18 +73,18 @@ impl Composition {
             .zones
             .iter()
             .enumerate()
-            .filter(|(_, it)| !it.is_empty());
+            .filter(|(_, zone)| !zone.is_empty());
         let zones = zones.map(|(id, zone)| format!("@grid want zone {id} {}\n", escape(zone)));
         let agents = self
             .agents
             .iter()
-            .map(|it| format!("@grid want agent {it}\n"));
+            .map(|agent| format!("@grid want agent {agent}\n"));
         zones.chain(agents).collect()
     }
 }
 
 impl Agents {
-    pub(super) fn obey(&mut self, cx: &mut Cx<'_>, client: Conn, order: Order<'_>) {
+    pub(super) fn handle_order(&mut self, cx: &mut Cx<'_>, client: Conn, order: Order<'_>) {
         let table = &self.directory.table;
         let answer = match order {
             Order::Want(what) => {
@@ -105,11 +108,11 @@ impl Agents {
                 let steps = next
                     .steps(table, &size)
                     .into_iter()
-                    .map(|it| format!("\t{it}"));
+                    .map(|step| format!("\t{step}"));
                 format!("plan {}{}", table.version, steps.collect::<String>())
             }),
             Order::Apply(version) => {
-                let is_outdated = version.is_some_and(|it| it != table.version);
+                let is_outdated = version.is_some_and(|version| version != table.version);
                 match self.prepare(client) {
                     Ok(_) if is_outdated => Ok("outdated".into()),
                     Ok(next) => {
@@ -148,9 +151,10 @@ impl Agents {
                 .filter(is_down)
                 .collect();
             missing.retain(|id| !down.contains(id));
-            answer += &match down.is_empty() {
-                true => format!("\t{name} waits for {}", servers(missing)),
-                false => format!("\t{name} waits, without a link to {}", servers(down)),
+            answer += &if down.is_empty() {
+                format!("\t{name} waits for {}", servers(missing))
+            } else {
+                format!("\t{name} waits, without a link to {}", servers(down))
             };
         }
         answer
@@ -174,7 +178,9 @@ impl Agents {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
                 continue;
             }
-            let zone = line.strip_prefix("zone ").and_then(|it| it.split_once(' '));
+            let zone = line
+                .strip_prefix("zone ")
+                .and_then(|rest| rest.split_once(' '));
             let zone = zone.and_then(|(id, name)| {
                 Some((
                     goal.zones.get_mut(id.parse::<usize>().ok()?)?,
@@ -206,7 +212,7 @@ impl Agents {
                 .filter(|group| !directory.group(*group).is_spare)
         };
         for name in names {
-            if !lost().any(|group| directory.listed(group).spec.name == *name) {
+            if !lost().any(|group| directory.table_entry(group).spec.name == *name) {
                 let name = crate::agent::echo(name.as_bytes());
                 return Err(format!(
                     "{name} can't be reset: expected an agent that has lost its state, with all its servers up"
@@ -219,8 +225,8 @@ impl Agents {
             }
         }
         for group in lost() {
-            let listed = directory.listed(group);
-            let (spec, is_moving) = (&listed.spec, !listed.owners.is_empty());
+            let table_entry = directory.table_entry(group);
+            let (spec, is_moving) = (&table_entry.spec, !table_entry.owners.is_empty());
             let is_named = names.contains(&&*spec.name);
             // That would never end, and nobody could tell afterwards which buckets were lost.
             let begins_to_move = !is_moving
@@ -242,7 +248,7 @@ impl Agents {
         let rejected = |why: String| Err((ErrorCode::Rejected, why));
         let forgets = self
             .hellos()
-            .find(|(_, it)| it.is_ephemeral)
+            .find(|(_, hello)| hello.is_ephemeral)
             .map(|(id, _)| id);
         if !self.file.has_table {
             return rejected("the agents of this grid can't change".into());
@@ -280,12 +286,12 @@ impl Agents {
             return rejected(why);
         }
         for (id, hello) in self.hellos() {
-            if let Some(it) = goal
+            if let Some(agent) = goal
                 .agents
                 .iter()
-                .find(|it| !hello.types.contains(&it.kind))
+                .find(|agent| !hello.types.contains(&agent.kind))
             {
-                let (name, kind) = (&it.name, &it.kind);
+                let (name, kind) = (&agent.name, &agent.kind);
                 return rejected(format!(
                     "agent.{name}: the program of server {id} lacks the type {kind}: restart it with one that has it"
                 ));
@@ -308,8 +314,9 @@ mod tests {
 
     #[test]
     fn only_administrators_change_the_table() {
-        let role =
-            |line| Agents::parse(&Limits::default(), line).map(|it| Agents::needed_role(&it));
+        let role = |line| {
+            Agents::parse(&Limits::default(), line).map(|command| Agents::needed_role(&command))
+        };
         for line in [
             "@grid want agent a type=kv",
             "@grid plan",

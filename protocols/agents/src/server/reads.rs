@@ -1,9 +1,9 @@
 //! Local reads: answers of this server's own replica to messages that change nothing.
 
 use super::{Agents, Cx};
-use crate::agent::Place;
+use crate::agent::BucketAddress;
 use crate::event::AgentsEvent;
-use crate::letter::Party;
+use crate::message::Endpoint;
 use crate::state::Scope;
 use alloc::sync::Arc;
 use chatroom_machine::Conn;
@@ -12,11 +12,11 @@ impl Agents {
     /// Answers a client's message by the replica on this server, if it changes nothing. Its state
     /// may be older than that of the leader, but has everything that this client was told here: this server
     /// answers what its replica has applied. The client must not wait for any other answer.
-    pub(super) fn read_here(
+    pub(super) fn read_locally(
         &mut self,
         cx: &mut Cx<'_>,
         client: Conn,
-        (agent, place): (usize, Place),
+        (agent, address): (usize, BucketAddress),
         message: &[u8],
     ) -> Option<()> {
         let directory = Arc::clone(&self.directory);
@@ -24,17 +24,17 @@ impl Agents {
         if !agent.kind.is_read(&agent.name, message) {
             return None;
         }
-        let group = self.group_of(Party::Agent(place))?;
+        let group = self.group_of(Endpoint::Agent(address))?;
         let (scope, state) = (
             Scope::new(&directory, group),
             &mut self.replicas[group].as_mut()?.state,
         );
         // During a change, clients are also told what this replica has not applied yet.
         let is_steady = !scope.group.is_changing
-            && state.orders.version == scope.group.version
-            && state.orders.steady.contains(&self.id);
+            && state.assignment.version == scope.group.version
+            && state.assignment.steady.contains(&self.id);
         let (answer, mut observed) =
-            is_steady.then(|| state.peek(scope, place.bucket, message))??;
+            is_steady.then(|| state.peek(scope, address.bucket, message))??;
         let (request, replies) = self.gateway.answer(client, answer);
         if cx.observes() {
             (observed.sender, observed.message) = (self.gateway.sender(request), message.into());
@@ -95,10 +95,10 @@ mod tests {
             }
         }
         let gauges = node.protocol().named_gauges();
-        let leads = gauges.iter().find(|it| it.name == "agent_leads");
+        let leads = gauges.iter().find(|gauge| gauge.name == "agent_leads");
         assert_eq!(leads.expect("a gauge").values, [("store".into(), 1)]);
-        let handled = gauges.iter().find(|it| it.name == "agent_messages");
-        (read, handled.map_or(0, |it| it.values[0].1))
+        let handled = gauges.iter().find(|gauge| gauge.name == "agent_messages");
+        (read, handled.map_or(0, |gauge| gauge.values[0].1))
     }
 
     #[derive(Clone, Debug, Default, Hash)]

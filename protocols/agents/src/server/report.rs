@@ -22,7 +22,7 @@ impl Agents {
     /// Returns the fields of the status that only agents have.
     pub(super) fn describe(&self) -> String {
         let names = |leads| {
-            let groups = self.roles().filter(|(_, it)| *it == leads);
+            let groups = self.roles().filter(|(_, is_leader)| *is_leader == leads);
             let names = groups
                 .take(MAX_NAMES)
                 .map(|(group, _)| self.directory.name_of(group));

@@ -1,11 +1,11 @@
 //! Where parcels go: to the server that leads the group which has their bucket.
 
 use super::{Agents, Cx};
-use crate::agent::Place;
+use crate::agent::BucketAddress;
+use crate::envelope::{Content, Envelope, MAX_HOPS};
 use crate::frame::Item;
 use crate::keys::GroupId;
-use crate::letter::{Entry, Party};
-use crate::parcel::{Content, MAX_HOPS, Parcel};
+use crate::message::{Endpoint, Entry};
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -14,13 +14,12 @@ use chatroom_machine::Instant;
 impl Agents {
     /// Returns the server that decides what a group receives, as far as this one knows.
     pub(super) fn leader(&self, group: usize) -> Option<u32> {
-        let it = self.directory.group(group);
+        let placed = self.directory.group(group);
         match &self.replicas[group] {
             Some(replica) if replica.leads() => Some(self.id),
-            Some(replica) => Some(it.seats.get(replica.leader()? as usize)?.server),
-            None => {
-                self.routes[group].or_else(|| it.hosts().find(|id| self.peers[*id as usize].is_up))
-            }
+            Some(replica) => Some(placed.replicas.get(replica.leader()? as usize)?.server),
+            None => self.routes[group]
+                .or_else(|| placed.hosts().find(|id| self.peers[*id as usize].is_up)),
         }
     }
 
@@ -29,9 +28,12 @@ impl Agents {
     pub(super) fn forget_leader(&mut self, group: usize, peer: u32) {
         if self.routes[group] == Some(peer) {
             let id = self.directory.group(group).id;
-            let other = self.peers.iter().position(|it| it.leading.contains(&id));
+            let other = self
+                .peers
+                .iter()
+                .position(|session| session.leading.contains(&id));
             self.routes[group] = other.map(|other| other as u32);
-            self.reachable.extend(other.map(|_| Party::Group(id)));
+            self.reachable.extend(other.map(|_| Endpoint::Group(id)));
         }
     }
 
@@ -39,96 +41,111 @@ impl Agents {
     pub(super) fn may_decide(&self, group: usize) -> bool {
         let id = self.directory.group(group).id;
         match &self.replicas[group] {
-            Some(it) => it.leads() || it.leader().is_some() || it.elects(),
+            Some(replica) => replica.leads() || replica.leader().is_some() || replica.elects(),
             None => {
                 self.routes[group].is_some()
-                    || self.peers.iter().any(|it| it.electing.contains(&id))
+                    || self.peers.iter().any(|peer| peer.electing.contains(&id))
             }
         }
     }
 
     /// Returns the group that is a party or has it, as far as this server knows.
-    pub(super) fn group_of(&self, party: Party) -> Option<usize> {
-        match party {
-            Party::Server(_) => None,
-            Party::Group(id) => self.directory.find_group(id),
-            Party::Agent(place) => match self.holders.get(&place) {
+    pub(super) fn group_of(&self, endpoint: Endpoint) -> Option<usize> {
+        match endpoint {
+            Endpoint::Server(_) => None,
+            Endpoint::Group(id) => self.directory.find_group(id),
+            Endpoint::Agent(address) => match self.holders.get(&address) {
                 Some((_, id)) => self.directory.find_group(*id),
-                None => self.directory.home_of(place),
+                None => self.directory.home_of(address),
             },
         }
     }
 
     /// Returns the server to which parcels for a party go.
-    pub(super) fn server_of(&self, party: Party) -> Option<u32> {
-        match party {
-            Party::Server(server) => Some(server),
-            Party::Agent(_) | Party::Group(_) => self.leader(self.group_of(party)?),
+    pub(super) fn server_of(&self, endpoint: Endpoint) -> Option<u32> {
+        match endpoint {
+            Endpoint::Server(server) => Some(server),
+            Endpoint::Agent(_) | Endpoint::Group(_) => self.leader(self.group_of(endpoint)?),
         }
     }
 
     /// Hands a parcel to its receiver, or to a server that knows more.
-    pub(super) fn route(&mut self, cx: &mut Cx<'_>, hops: u8, parcel: Parcel) {
-        match self.server_of(parcel.to) {
+    pub(super) fn route(&mut self, cx: &mut Cx<'_>, hops: u8, envelope: Envelope) {
+        match self.server_of(envelope.to) {
             Some(server) if server == self.id => {}
             Some(server) if hops < MAX_HOPS && (server as usize) < self.peers.len() => {
-                return self.push(cx, server, &Item::Parcel(hops + 1, parcel));
+                return self.push(
+                    cx,
+                    server,
+                    &Item::Envelope {
+                        hops: hops + 1,
+                        envelope,
+                    },
+                );
             }
             Some(_) => return,
-            None => return self.bury(&parcel),
+            None => return self.ack_if_removed(&envelope),
         }
-        let Some(group) = self.group_of(parcel.to) else {
-            return self.receive(cx, parcel.content);
+        let Some(group) = self.group_of(envelope.to) else {
+            return self.receive(cx, envelope.content);
         };
         let directory = Arc::clone(&self.directory);
-        let here = self.here(cx, &directory, group);
+        let env = self.env(cx, &directory, group);
         let Some(replica) = &mut self.replicas[group] else {
             return;
         };
-        match (parcel.content, parcel.to) {
-            (Content::Letter(entry), _) => replica.receive(here, entry, &mut self.wishes),
-            (Content::Took(by, at), Party::Agent(place)) => {
-                replica.handle_taken(cx.now(), place.bucket, by, at);
+        match (envelope.content, envelope.to) {
+            (Content::Entry(entry), _) => replica.receive(env, entry, &mut self.outputs),
+            (Content::Ack { by, at }, Endpoint::Agent(address)) => {
+                replica.handle_ack(cx.now(), address.bucket, by, at);
             }
-            (Content::Arrived(moved, arrived), _) => {
-                replica.handle_arrived(cx.now(), moved, arrived)
+            (Content::ChunkAck { moved, arrived }, _) => {
+                replica.handle_chunk_ack(cx.now(), moved, arrived)
             }
-            (Content::Took(..) | Content::Answer(..), _) => {}
+            (Content::Ack { .. } | Content::Answer { .. }, _) => {}
         }
         self.dirty.insert(group);
     }
 
     /// Lets the sender of a letter forget it, if its agent was removed.
-    fn bury(&mut self, parcel: &Parcel) {
-        if let (Party::Agent(place), Content::Letter(entry)) = (parcel.to, &parcel.content)
-            && self.directory.table.removed.contains(&place.agent)
-            && let Some(Entry::Letter(letter)) = Entry::read(&mut &**entry)
+    fn ack_if_removed(&mut self, envelope: &Envelope) {
+        if let (Endpoint::Agent(address), Content::Entry(entry)) = (envelope.to, &envelope.content)
+            && self.directory.table.removed.contains(&address.agent)
+            && let Some(Entry::Message(message)) = Entry::read(&mut &**entry)
         {
-            let (to, content) = (letter.from, Content::Took(parcel.to, letter.at));
-            self.parcels.push_back((0, Parcel { to, content }));
+            let (to, content) = (
+                message.from,
+                Content::Ack {
+                    by: envelope.to,
+                    at: message.at,
+                },
+            );
+            self.envelopes.push_back((0, Envelope { to, content }));
         }
     }
 
     /// Sends everything again that waits for some parties, because they can be reached again.
-    pub(super) fn send_again(&mut self, now: Instant, concerns: impl Fn(&Self, Party) -> bool) {
-        let mut parcels = Vec::new();
-        for place in self.gateway.places() {
-            if concerns(self, Party::Agent(place)) {
-                self.gateway.send_all(now, place, &mut parcels);
+    pub(super) fn send_again(&mut self, now: Instant, concerns: impl Fn(&Self, Endpoint) -> bool) {
+        let mut envelopes = Vec::new();
+        for address in self.gateway.addresses() {
+            if concerns(self, Endpoint::Agent(address)) {
+                self.gateway.send_all(now, address, &mut envelopes);
             }
         }
-        self.parcels.extend(parcels.into_iter().map(|it| (0, it)));
+        self.envelopes
+            .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
         for group in 0..self.replicas.len() {
             let replica = self.replicas[group].as_ref();
-            let Some(replica) = replica.filter(|it| it.is_sending() && it.leads()) else {
+            let Some(replica) = replica.filter(|replica| replica.is_sending() && replica.leads())
+            else {
                 continue;
             };
-            let parties: BTreeSet<_> = replica
-                .addressees()
-                .filter(|it| concerns(self, *it))
+            let endpoints: BTreeSet<_> = replica
+                .receivers()
+                .filter(|endpoint| concerns(self, *endpoint))
                 .collect();
             if let Some(replica) = &mut self.replicas[group] {
-                replica.send_again(|party| parties.contains(&party));
+                replica.send_again(|endpoint| endpoints.contains(&endpoint));
                 self.dirty.insert(group);
             }
         }
@@ -139,33 +156,37 @@ impl Agents {
         if self.reachable.is_empty() {
             return;
         }
-        let parties = core::mem::take(&mut self.reachable);
-        self.send_again(now, |agents, party| {
+        let endpoints = core::mem::take(&mut self.reachable);
+        self.send_again(now, |agents, endpoint| {
             let group = agents
-                .group_of(party)
-                .map(|it| agents.directory.group(it).id);
-            parties.contains(&party) || group.is_some_and(|it| parties.contains(&Party::Group(it)))
+                .group_of(endpoint)
+                .map(|group| agents.directory.group(group).id);
+            endpoints.contains(&endpoint)
+                || group.is_some_and(|id| endpoints.contains(&Endpoint::Group(id)))
         });
     }
 
     /// Notes that a group has some buckets, each after so many moves.
     pub(super) fn note_holder(&mut self, id: GroupId, buckets: &[(u16, u64)]) {
-        let listed = self
+        let table_entry = self
             .directory
             .find_group(id)
-            .map(|it| self.directory.listed(it));
-        let Some(agent) = listed.filter(|it| !it.owners.is_empty()).map(|it| it.id) else {
+            .map(|group| self.directory.table_entry(group));
+        let Some(agent) = table_entry
+            .filter(|agent| !agent.owners.is_empty())
+            .map(|agent| agent.id)
+        else {
             return;
         };
         for &(bucket, count) in buckets {
-            let place = Place { agent, bucket };
+            let address = BucketAddress { agent, bucket };
             if self
                 .holders
-                .get(&place)
+                .get(&address)
                 .is_none_or(|(known, _)| *known < count)
             {
-                self.holders.insert(place, (count, id));
-                self.reachable.insert(Party::Agent(place));
+                self.holders.insert(address, (count, id));
+                self.reachable.insert(Endpoint::Agent(address));
             }
         }
     }
@@ -194,7 +215,7 @@ impl Agents {
         };
         let (size, reshards) = (
             replica.size,
-            !self.directory.listed(group).owners.is_empty(),
+            !self.directory.table_entry(group).owners.is_empty(),
         );
         let moves = replica.state.moves.last.iter().take_while(|_| reshards);
         let taken = moves
@@ -202,7 +223,7 @@ impl Agents {
             .map(|(id, (count, _))| (*id, *count));
         let taken: Vec<_> = taken.collect();
         self.sizes.insert(id, size);
-        self.push(cx, peer, &Item::Leads(id, size));
+        self.push(cx, peer, &Item::Leads { group: id, size });
         if !taken.is_empty() {
             self.note_holder(id, &taken);
             self.push(cx, peer, &Item::Holds(id, taken));
@@ -214,9 +235,10 @@ impl Agents {
     pub(super) fn announce_election(&mut self, cx: &mut Cx<'_>, group: usize, elects: bool) {
         let id = self.directory.group(group).id;
         let own = &mut self.peers[self.id as usize].electing;
-        let is_news = match elects {
-            true => own.insert(id),
-            false => own.remove(&id),
+        let is_news = if elects {
+            own.insert(id)
+        } else {
+            own.remove(&id)
         };
         if is_news {
             for peer in 0..self.peers.len() as u32 {

@@ -175,7 +175,7 @@ impl Grid {
         bytes
     }
 
-    fn give(&mut self, (id, conn): End, bytes: &[u8]) {
+    fn start_moves(&mut self, (id, conn): End, bytes: &[u8]) {
         if !bytes.is_empty() {
             self.call(id, |node, now| node.handle_bytes(now, conn, bytes).unwrap());
         }
@@ -193,7 +193,7 @@ impl Grid {
                         RATE
                     },
                 );
-                self.give(to, &bytes);
+                self.start_moves(to, &bytes);
             }
             for end in Vec::from_iter(self.clients.keys().copied()) {
                 let read = self.take(end, usize::MAX);
@@ -207,7 +207,7 @@ impl Grid {
                     client.unsent.len().min(RATE)
                 };
                 let bytes: Vec<_> = client.unsent.drain(..count).collect();
-                self.give(end, &bytes);
+                self.start_moves(end, &bytes);
             }
             for id in Vec::from_iter(self.nodes.keys().copied()) {
                 self.call(id, Node::handle_timeout);

@@ -2,8 +2,8 @@
 
 use super::{Agents, Cx, TICK};
 use crate::event::AgentsEvent;
-use crate::gateway::{Outlook, WITH_LEADER};
-use crate::letter::Party;
+use crate::gateway::{Availability, LEADER_TIMEOUT_FACTOR};
+use crate::message::Endpoint;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -26,30 +26,30 @@ const NO_ANSWER: &str = "a client's request was handled but not answered, and he
 
 impl Agents {
     pub(super) fn longest_request_timeout(&self) -> Duration {
-        self.times.patience(TIMEOUT).times(WITH_LEADER)
+        self.times.patience(TIMEOUT).times(LEADER_TIMEOUT_FACTOR)
     }
 
     /// Repeats the requests that are late, and fails those whose time is up.
     pub(super) fn tick_requests(&mut self, cx: &mut Cx<'_>) {
         self.gateway.relays.expire(cx.now());
-        let (mut parcels, mut resharding) = (Vec::new(), BTreeMap::new());
+        let (mut envelopes, mut resharding) = (Vec::new(), BTreeMap::new());
         let timeout = self.times.patience(TIMEOUT);
-        for place in self.gateway.places() {
+        for address in self.gateway.addresses() {
             // A bucket that moves may be with any group of its agent, and needs the one that takes it.
-            let others = *resharding.entry(place.agent).or_insert_with(|| {
-                let groups = self.directory.resharding(place.agent);
-                groups.map(|group| self.outlook(group)).max()
+            let others = *resharding.entry(address.agent).or_insert_with(|| {
+                let groups = self.directory.resharding(address.agent);
+                groups.map(|group| self.availability(group)).max()
             });
-            let own = self.group_of(Party::Agent(place));
-            let own = own.map_or(Outlook::NoLeader, |group| self.outlook(group));
-            let outlook = others.map_or(own, |others| own.max(others));
-            let replies = self
-                .gateway
-                .tick(cx.now(), place, outlook, timeout, &mut parcels);
+            let own = self.group_of(Endpoint::Agent(address));
+            let own = own.map_or(Availability::NoLeader, |group| self.availability(group));
+            let availability = others.map_or(own, |others| own.max(others));
+            let replies =
+                self.gateway
+                    .tick(cx.now(), address, availability, timeout, &mut envelopes);
             self.reply(cx, replies);
         }
-        self.parcels
-            .extend(parcels.into_iter().map(|parcel| (0, parcel)));
+        self.envelopes
+            .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
 
         let timeout =
             self.times.patience(DEFERRED_TIMEOUT) + cx.storing_time().times(DEFERRED_SYNCS);
@@ -63,9 +63,9 @@ impl Agents {
         }
     }
 
-    fn outlook(&self, group: usize) -> Outlook {
+    fn availability(&self, group: usize) -> Availability {
         if self.may_decide(group) {
-            return Outlook::Deciding;
+            return Availability::Deciding;
         }
         let placed = self.directory.group(group);
         let is_up = |server: &&u32| **server == self.id || self.peers[**server as usize].is_up;
@@ -77,7 +77,7 @@ impl Agents {
             placed.voters.len() / 2 + 1
         };
         if up.clone().count() < needed {
-            return Outlook::NoQuorum;
+            return Availability::NoQuorum;
         }
         // A new server creates its replicas once the table's agent has answered it.
         let awaits_table = |server: &u32| match &self.peers[*server as usize].hello {
@@ -87,9 +87,9 @@ impl Agents {
         let is_starting = !self.runs_agents() || up.any(awaits_table);
         let table = self.directory.register_group();
         if is_starting && table.is_some_and(|table| self.may_decide(table)) {
-            Outlook::Deciding
+            Availability::Deciding
         } else {
-            Outlook::NoLeader
+            Availability::NoLeader
         }
     }
 

@@ -5,14 +5,14 @@
 
 use super::losses::{DiskHistory, Losses};
 use super::{Agents, Cx, DISK, LOG, TABLE_RECORD};
-use crate::agent::{Agent, Place};
-use crate::codec::{PIECE, Read, Write};
+use crate::agent::{Agent, BucketAddress};
+use crate::codec::{CHUNK_SIZE, Read, Write};
 use crate::directory::Directory;
 use crate::event::AgentsEvent;
 use crate::frame::{Hello, Item};
 use crate::journal::{Owner, Recovered, ToStore};
 use crate::keys::{GroupId, hash, mix};
-use crate::replica::{Here, Replica, Wishes};
+use crate::replica::{Outputs, Replica, ReplicaEnv};
 use crate::reply::Reply;
 use crate::state::Stop;
 use crate::table::{REPLACEMENT, Register, Table, put, register_disk};
@@ -25,14 +25,14 @@ use chatroom_consensus::PAUSE;
 use chatroom_machine::Conn;
 
 /// How many groups one item names at most.
-const GROUPS: usize = 1_024;
+const MAX_GROUPS_PER_ITEM: usize = 1_024;
 
 /// What a server knows of the table besides its contents.
 #[derive(Debug, Default)]
 pub(super) struct Versions {
     /// The table as peers get it, and a sum of that.
     bytes: Vec<u8>,
-    sum: u64,
+    checksum: u64,
     /// Whether this server has had the latest version since its disk was empty. An older one could have it
     /// begin a group again that has moved on.
     is_confirmed: bool,
@@ -76,7 +76,7 @@ impl Agents {
     pub(super) fn recover(&mut self, cx: &mut Cx<'_>) {
         (self.format, self.journal.format) = (self.recovery.format, self.recovery.format);
         let mut recovered = core::mem::take(&mut self.recovery).groups;
-        recovered.retain(|_, it| it.is_whole);
+        recovered.retain(|_, stored| stored.is_whole);
         if let Some(disk) = recovered.remove(&DISK) {
             let mut from = &*disk.snapshot;
             self.disk = from.number().unwrap_or_default();
@@ -91,13 +91,20 @@ impl Agents {
                     "the stored table of agents can't be read: start the program that wrote it";
                 return self.refusal.refuse(why);
             };
-            let wanted: BTreeMap<_, _> = table.wanted().map(|it| (&it.name, it)).collect();
-            if wanted != self.file.agents.iter().map(|it| (&it.name, it)).collect() {
+            let wanted: BTreeMap<_, _> = table.wanted().map(|spec| (&spec.name, spec)).collect();
+            if wanted
+                != self
+                    .file
+                    .agents
+                    .iter()
+                    .map(|spec| (&spec.name, spec))
+                    .collect()
+            {
                 cx.emit(AgentsEvent::Outdated);
             }
             self.set_table(cx, table);
         } else {
-            self.versions.sum = hash(&self.directory.table.to_bytes());
+            self.versions.checksum = hash(&self.directory.table.to_bytes());
         }
         if !self.is_ephemeral && self.disk == 0 {
             self.disk = self.incarnation;
@@ -126,7 +133,7 @@ impl Agents {
             bytes.clone_from(&self.versions.bytes);
         }
         let end = ToStore::End(bytes.len());
-        for part in [ToStore::Begin, ToStore::Piece(bytes), end] {
+        for part in [ToStore::Begin, ToStore::Chunk(bytes), end] {
             self.journal
                 .store(what, part, |record| cx.store(LOG, record));
         }
@@ -143,54 +150,54 @@ impl Agents {
             else {
                 continue;
             };
-            let (here, is_stored) = (self.here(cx, &directory, group), self.is_stored(group));
+            let (env, is_stored) = (self.env(cx, &directory, group), self.is_stored(group));
             let found = recovered.remove(&owner).filter(|_| is_stored);
             // The table's own replicas say which version is the latest. Several can't begin again.
             let is_register = directory.register_group() == Some(group)
                 && (found.is_some()
                     || directory.table.version == 0
-                    || here.scope.group.founders != 1);
+                    || env.scope.group.initial_voters != 1);
             if !self.runs_agents() && !is_register {
                 continue;
             }
-            let mut replica = Replica::new(here, is_stored, self.times.patience(PAUSE));
+            let mut replica = Replica::new(env, is_stored, self.times.patience(PAUSE));
             if let Some(found) = &found {
                 self.journal.keep(owner, found);
             }
             let is_valid = match &found {
-                _ if here.scope.agent.is_suspended => Err(Stop::Suspended),
+                _ if env.scope.agent.is_suspended => Err(Stop::Suspended),
                 Some(found) => {
                     let records: Vec<_> =
                         found.records.iter().map(|(_, record)| &**record).collect();
-                    replica.recover(here, &found.snapshot, &records, &mut self.wishes)
+                    replica.recover(env, &found.snapshot, &records, &mut self.outputs)
                 }
                 None => Ok(true),
             };
             match is_valid {
                 Ok(true) => {}
                 Ok(false) => {
-                    let (name, kind) = (&here.scope.agent.name, here.scope.agent.kind.name);
+                    let (name, kind) = (&env.scope.agent.name, env.scope.agent.kind.name);
                     return self.refusal.refuse(format!(
                         "the stored state of the agent {name} can't be read by its type {kind}: start the \
                          program that wrote it, or go on without the agent with --suspend-agent {name}"
                     ));
                 }
                 Err(reason) => {
-                    self.park(cx, here.scope, owner, reason, found);
+                    self.park(cx, env.scope, owner, reason, found);
                     continue;
                 }
             }
             self.owners.insert(owner, group);
             if is_stored && found.is_none() {
                 // Without its first checkpoint no record counts, so that can't wait.
-                let (piece, mut wishes) = (usize::MAX, Wishes::default());
-                replica.checkpoint(Here { piece, ..here }, &mut wishes);
-                for (_, what) in wishes.records {
+                let (chunk_size, mut outputs) = (usize::MAX, Outputs::default());
+                replica.checkpoint(ReplicaEnv { chunk_size, ..env }, &mut outputs);
+                for (_, what) in outputs.records {
                     self.store(cx, group, what);
                 }
             }
-            if is_stored && self.versions.disk.may_have_lost(here.scope.group, self.id) {
-                replica.forbid_beginning(here.now);
+            if is_stored && self.versions.disk.may_have_lost(env.scope.group, self.id) {
+                replica.forbid_bootstrap(env.now);
             }
             self.replicas[group] = Some(replica);
             if !is_stored || self.disk_storing.is_none() {
@@ -230,7 +237,7 @@ impl Agents {
             if let Some(group) = group {
                 self.routes[group] = route.filter(|leader| *leader != self.id);
                 if let Some(known) =
-                    known.filter(|it| Some(*it) == owner(&directory, group, self.id))
+                    known.filter(|known| Some(*known) == owner(&directory, group, self.id))
                 {
                     (self.replicas[group], self.routes[group]) = (replica, route);
                     self.owners.insert(known, group);
@@ -241,9 +248,9 @@ impl Agents {
         }
         self.dirty = self.owners.values().copied().collect();
         for &group in &self.dirty {
-            let here = self.here(cx, &directory, group);
+            let env = self.env(cx, &directory, group);
             if let Some(replica) = &mut self.replicas[group] {
-                replica.follow_chain(here);
+                replica.follow_chain(env);
             }
         }
         self.ticking.clear();
@@ -255,7 +262,7 @@ impl Agents {
             self.holders.clear();
         }
         self.versions.bytes = table.to_bytes();
-        self.versions.sum = hash(&self.versions.bytes);
+        self.versions.checksum = hash(&self.versions.bytes);
         self.versions.done.clear();
         self.versions.losses.stranded.clear();
         (self.versions.storing, self.versions.has_news) = (None, true);
@@ -273,8 +280,8 @@ impl Agents {
         }
         let table = Table::read(bytes)?;
         // Wishes name groups by their index.
-        while !self.wishes.is_empty() {
-            self.grant(cx);
+        while !self.outputs.is_empty() {
+            self.dispatch(cx);
         }
         let deleted = self.set_table(cx, table);
         if self.refusal.reason().is_some() {
@@ -282,12 +289,14 @@ impl Agents {
         }
         if !self.is_ephemeral {
             self.store_own(cx, TABLE_RECORD);
-            deleted.into_iter().for_each(|it| self.journal.delete(it));
+            deleted
+                .into_iter()
+                .for_each(|owner| self.journal.delete(owner));
         }
         let replies = self.gateway.forget(&self.directory.table.removed);
         self.reply(cx, replies);
-        self.gateway.doubt();
-        self.arrange(cx);
+        self.gateway.mark_replies_maybe_missed();
+        self.reconcile_replicas(cx);
         if !self.directory.open_chains.is_empty() {
             // What was reported counts for one version only.
             self.look_for_done(cx);
@@ -296,44 +305,56 @@ impl Agents {
     }
 
     /// Creates the replicas that this server should have, and tells its peers.
-    fn arrange(&mut self, cx: &mut Cx<'_>) {
+    fn reconcile_replicas(&mut self, cx: &mut Cx<'_>) {
         self.create_replicas(cx, &mut BTreeMap::new());
         for peer in 0..self.peers.len() as u32 {
-            self.teach(cx, peer);
-            self.greet_again(cx, peer);
+            self.send_table(cx, peer);
+            self.resend_hello(cx, peer);
             self.pair_all(peer);
         }
         self.send_again(cx.now(), |_, _| true);
     }
 
     /// Sends a peer the table, if it has an older one.
-    fn teach(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        let (it, version) = (&mut self.peers[peer as usize], self.directory.table.version);
-        if it
+    fn send_table(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        let (session, version) = (&mut self.peers[peer as usize], self.directory.table.version);
+        if session
             .hello
             .as_ref()
-            .is_none_or(|hello| hello.version.max(it.taught) >= version)
+            .is_none_or(|hello| hello.version.max(session.table_sent) >= version)
         {
             return;
         }
-        it.taught = version;
+        session.table_sent = version;
         let bytes = self.versions.bytes.clone();
-        let count = bytes.len().div_ceil(PIECE);
-        for (number, piece) in (1..).zip(bytes.chunks(PIECE)) {
-            self.push(cx, peer, &Item::Table(number == count, piece));
+        let count = bytes.len().div_ceil(CHUNK_SIZE);
+        for (number, chunk) in (1..).zip(bytes.chunks(CHUNK_SIZE)) {
+            self.push(
+                cx,
+                peer,
+                &Item::Table {
+                    is_last: number == count,
+                    chunk,
+                },
+            );
         }
     }
 
     /// Tells a peer what this server is like.
-    pub(super) fn greet(&mut self, cx: &mut Cx<'_>, peer: u32) {
+    pub(super) fn send_hello(&mut self, cx: &mut Cx<'_>, peer: u32) {
         let hello = Item::Hello(Hello {
             version: self.directory.table.version,
-            sum: self.versions.sum,
+            checksum: self.versions.checksum,
             runs_agents: self.runs_agents(),
             is_ephemeral: self.is_ephemeral,
             disk: self.durable_disk(),
             zone: self.file.own_zone.clone(),
-            types: { self.file.types.iter().map(|it| it.name.into()) }.collect(),
+            types: self
+                .file
+                .types
+                .iter()
+                .map(|kind| kind.name.into())
+                .collect(),
         });
         if self.peers[peer as usize].is_up {
             hello.write(&mut self.peers[peer as usize].frame);
@@ -342,15 +363,15 @@ impl Agents {
     }
 
     /// Sends another hello within a session, and repeats the announcements that it makes the peer forget.
-    pub(super) fn greet_again(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        self.greet(cx, peer);
+    pub(super) fn resend_hello(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        self.send_hello(cx, peer);
         self.announce_all(cx, peer);
     }
 
     /// Handles what a peer says of itself.
-    pub(super) fn meet(&mut self, cx: &mut Cx<'_>, peer: u32, hello: Hello) {
+    pub(super) fn handle_hello(&mut self, cx: &mut Cx<'_>, peer: u32, hello: Hello) {
         let version = self.directory.table.version;
-        if hello.version == version && hello.sum != self.versions.sum {
+        if hello.version == version && hello.checksum != self.versions.checksum {
             cx.emit(AgentsEvent::Differs { peer });
         }
         if self.peers[peer as usize].hello.is_none() {
@@ -362,14 +383,14 @@ impl Agents {
         self.peers[peer as usize].leading.clear();
         self.peers[peer as usize].electing.clear();
         self.versions.has_news = true;
-        self.teach(cx, peer);
+        self.send_table(cx, peer);
         self.pair_all(peer);
         self.announce_all(cx, peer);
         self.announce_all_stranded(cx, peer);
         let done: Vec<_> = self.versions.done.iter().copied().collect();
         self.report(cx, peer, &done);
-        self.send_again(cx.now(), |agents, party| {
-            agents.server_of(party) == Some(peer)
+        self.send_again(cx.now(), |agents, endpoint| {
+            agents.server_of(endpoint) == Some(peer)
         });
     }
 
@@ -382,36 +403,45 @@ impl Agents {
 
     /// Lets a replica have a session with a peer if, and only if, both know each other's replica.
     pub(super) fn pair(&mut self, group: usize, peer: u32) {
-        let it = self.directory.group(group);
-        let (Some(replica), Some(seat)) = (&mut self.replicas[group], it.seat(peer)) else {
+        let placed = self.directory.group(group);
+        let (Some(replica), Some(replica_id)) =
+            (&mut self.replicas[group], placed.replica_id(peer))
+        else {
             return;
         };
         let is_register = self.directory.register_group() == Some(group);
         let hello = self.peers[peer as usize].hello.as_ref();
         let version = hello
-            .filter(|it| it.runs_agents || is_register)
-            .map(|it| it.version);
+            .filter(|hello| hello.runs_agents || is_register)
+            .map(|hello| hello.version);
         // The members of a chain must also know that they are.
-        let chain = it.chain.as_ref().map_or(0, |it| it.version);
-        let since = it.since(peer).map(|since| since.max(chain));
-        let since = since.filter(|since| version >= it.since(self.id).max(Some(*since)));
+        let chain = placed.chain.as_ref().map_or(0, |chain| chain.version);
+        let since = placed.since(peer).map(|since| since.max(chain));
+        let since = since.filter(|since| version >= placed.since(self.id).max(Some(*since)));
         if replica.paired.get(&peer) == since.as_ref() {
             return;
         }
         if replica.paired.remove(&peer).is_some() {
-            replica.handle_peer(seat, false);
+            replica.handle_peer(replica_id, false);
         }
         if let Some(since) = since {
             replica.paired.insert(peer, since);
-            replica.handle_peer(seat, true);
+            replica.handle_peer(replica_id, true);
         }
         self.dirty.insert(group);
     }
 
     fn report(&mut self, cx: &mut Cx<'_>, peer: u32, done: &[GroupId]) {
         let version = self.directory.table.version;
-        for groups in done.chunks(GROUPS) {
-            self.push(cx, peer, &Item::Done(version, groups.into()));
+        for groups in done.chunks(MAX_GROUPS_PER_ITEM) {
+            self.push(
+                cx,
+                peer,
+                &Item::Done {
+                    version,
+                    groups: groups.into(),
+                },
+            );
         }
     }
 
@@ -424,34 +454,37 @@ impl Agents {
         let awaited = directory
             .table
             .awaited()
-            .filter(|it| it.voters.contains(&self.id));
+            .filter(|group| group.voters.contains(&self.id));
         for id in awaited
-            .map(|it| it.id)
+            .map(|group| group.id)
             .filter(|id| !self.versions.done.contains(id))
         {
             let Some(group) = directory.find_group(id) else {
                 continue;
             };
-            let here = self.here(cx, &directory, group);
-            if let Some(replica) = self.replicas[group].as_mut().filter(|it| it.is_done(here)) {
-                replica.record(here, &mut self.wishes);
+            let env = self.env(cx, &directory, group);
+            if let Some(replica) = self.replicas[group]
+                .as_mut()
+                .filter(|replica| replica.is_done(env))
+            {
+                replica.record(env, &mut self.outputs);
                 done.push(id);
             }
         }
         for &group in &directory.open_chains {
-            let here = self.here(cx, &directory, group);
-            let report = here.scope.group.chain_report();
+            let env = self.env(cx, &directory, group);
+            let report = env.scope.group.chain_report();
             if let Some(replica) = self.replicas[group]
                 .as_mut()
-                .filter(|it| it.has_caught_up(here))
+                .filter(|replica| replica.has_caught_up(env))
                 && !self.versions.done.contains(&report)
             {
-                replica.record(here, &mut self.wishes);
+                replica.record(env, &mut self.outputs);
                 done.push(report);
             }
         }
         if !done.is_empty() {
-            self.grant(cx);
+            self.dispatch(cx);
             self.versions.storing = Some((self.journal.end(), done));
             self.report_stored(cx);
         }
@@ -471,9 +504,10 @@ impl Agents {
 
     /// Returns what a server has reported for this version.
     pub(super) fn done_at(&self, server: u32) -> &BTreeSet<GroupId> {
-        match server == self.id {
-            true => &self.versions.done,
-            false => &self.peers[server as usize].done,
+        if server == self.id {
+            &self.versions.done
+        } else {
+            &self.peers[server as usize].done
         }
     }
 
@@ -496,15 +530,15 @@ impl Agents {
     }
 
     /// Returns whether the server has something to do for the table now and then.
-    pub(super) fn tends_table(&self) -> bool {
+    pub(super) fn table_needs_ticks(&self) -> bool {
         let table = &self.directory.table;
-        let mends = !self.directory.open_chains.is_empty() && !self.is_ephemeral;
+        let repairs = !self.directory.open_chains.is_empty() && !self.is_ephemeral;
         self.file.has_table
-            && (table.version == 0 || !table.is_settled() || !self.runs_agents() || mends)
+            && (table.version == 0 || !table.is_settled() || !self.runs_agents() || repairs)
     }
 
     /// Does what follows from the state of the table's agent, its answers and the reports of peers.
-    pub(super) fn tend_table(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn maintain_table(&mut self, cx: &mut Cx<'_>) {
         let Some(group) = self.directory.register_group() else {
             return;
         };
@@ -516,7 +550,7 @@ impl Agents {
             let mut snapshot = Vec::new();
             bucket.agent.snapshot(&mut snapshot);
             // Nothing is in it before the first version.
-            Register::restore(&snapshot).and_then(|it| self.install(cx, &it.table));
+            Register::restore(&snapshot).and_then(|register| self.install(cx, &register.table));
         }
         for (request, reply) in core::mem::take(&mut self.gateway.own) {
             let versions = &mut self.versions;
@@ -562,7 +596,7 @@ impl Agents {
                 self.versions.disk.first_version = version;
                 self.store_own(cx, DISK);
                 if !was_confirmed {
-                    self.arrange(cx);
+                    self.reconcile_replicas(cx);
                 }
             }
             None if self.versions.registration.is_none() => {
@@ -576,7 +610,8 @@ impl Agents {
     /// Proposes the next version, if this server leads the table's agent and nothing is awaited.
     fn advance(&mut self, cx: &mut Cx<'_>) {
         let (table, group) = (&self.directory.table, self.directory.register_group());
-        if self.versions.request.is_some() || group.and_then(|it| self.leader(it)) != Some(self.id)
+        if self.versions.request.is_some()
+            || group.and_then(|group| self.leader(group)) != Some(self.id)
         {
             return;
         }
@@ -600,9 +635,9 @@ impl Agents {
         } else if !table.is_settled() && self.unfinished().next().is_none() {
             table.advance()
         } else if !self.is_ephemeral
-            && let Some(mended) = table.mend_chains(self)
+            && let Some(repaired) = table.repair_chains(self)
         {
-            mended
+            repaired
         } else {
             return;
         };
@@ -618,10 +653,15 @@ impl Agents {
     /// Completes the zones of a file by those that servers report, or last reported.
     pub(super) fn add_zones(&self, zones: &mut Vec<String>) {
         zones.resize(self.peers.len(), String::new());
-        for (id, zone) in zones.iter_mut().enumerate().filter(|(_, it)| it.is_empty()) {
-            let reported = match id == self.id as usize {
-                true => Some(&self.file.own_zone),
-                false => self.peers[id].hello.as_ref().map(|it| &it.zone),
+        for (id, zone) in zones
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, zone)| zone.is_empty())
+        {
+            let reported = if id == self.id as usize {
+                Some(&self.file.own_zone)
+            } else {
+                self.peers[id].hello.as_ref().map(|hello| &hello.zone)
             };
             let last = self
                 .directory
@@ -642,10 +682,10 @@ impl Agents {
         messages: Vec<Vec<u8>>,
     ) -> Option<u64> {
         let agent = self.directory.agents[self.directory.register?].id;
-        let (place, mut request) = (Place { agent, bucket: 0 }, None);
+        let (address, mut request) = (BucketAddress { agent, bucket: 0 }, None);
         for (number, message) in (1..).zip(&messages) {
             let client = client.filter(|_| number == messages.len());
-            request = Some(self.submit(cx, (client, message), place));
+            request = Some(self.submit(cx, (client, message), address));
         }
         request
     }

@@ -10,7 +10,7 @@
 use super::{Effects, Scope, State, Stop};
 use crate::codec::{Read, Write};
 use crate::format::Format;
-use crate::letter::{Confirmation, Entry, Mail, Party, StateChecksum};
+use crate::message::{Confirmation, Endpoint, Entry, OutboxEntry, StateChecksum};
 use crate::reply::Reply;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -49,9 +49,9 @@ pub(crate) struct Audit {
 pub(crate) struct Batch {
     pub(crate) expected: Confirmation,
     /// Whether a bucket was packed, whose state must not leave unconfirmed either.
-    pub(crate) gives_bucket: bool,
+    pub(crate) moves_bucket: bool,
     /// Each with the bucket that sends it.
-    pub(super) mail: Vec<(u16, Party, Mail)>,
+    pub(super) outgoing: Vec<(u16, Endpoint, OutboxEntry)>,
     /// See [`Effects::answers`]. No snapshot has these.
     pub(super) answers: Vec<(u64, u64, Reply)>,
 }
@@ -63,15 +63,18 @@ impl Batch {
         self.expected.outputs = add(self.expected.outputs ^ context, bytes).max(1);
     }
 
-    pub(super) fn hold(&mut self, from: u16, to: Party, mail: Mail) {
+    pub(super) fn hold(&mut self, from: u16, to: Endpoint, outgoing: OutboxEntry) {
         let mut bytes = Vec::new();
         to.write(&mut bytes);
         // Whether an address is copied may depend on what a server logs, and a refusal's wording on its release.
-        if matches!(mail, Mail::Message(..) | Mail::Answer(.., Some(_))) {
-            mail.write(&mut bytes);
+        if matches!(
+            outgoing,
+            OutboxEntry::Message { .. } | OutboxEntry::Answer { text: Some(_), .. }
+        ) {
+            outgoing.write(&mut bytes);
         }
         self.record(from.into(), &bytes);
-        self.mail.push((from, to, mail));
+        self.outgoing.push((from, to, outgoing));
     }
 }
 
@@ -139,22 +142,28 @@ impl Audit {
         }
         out.list(&self.unconfirmed, |out, batch| {
             batch.expected.write(out);
-            out.push(batch.gives_bucket.into());
-            out.list(&batch.mail, |out, (from, to, mail)| {
+            out.push(batch.moves_bucket.into());
+            out.list(&batch.outgoing, |out, (from, to, outgoing)| {
                 out.number((*from).into());
                 to.write(out);
-                mail.write(out);
+                outgoing.write(out);
             });
         });
     }
 
     pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
-        let mail = |from: &mut &[u8]| Some((from.small()?, Party::read(from)?, Mail::read(from)?));
+        let outgoing = |from: &mut &[u8]| {
+            Some((
+                from.small()?,
+                Endpoint::read(from)?,
+                OutboxEntry::read(from)?,
+            ))
+        };
         let batch = |from: &mut &[u8]| {
             Some(Batch {
                 expected: Confirmation::read(from)?,
-                gives_bucket: from.flag()?,
-                mail: from.list(mail)?,
+                moves_bucket: from.flag()?,
+                outgoing: from.list(outgoing)?,
                 answers: Vec::new(),
             })
         };
@@ -173,9 +182,9 @@ impl Audit {
 
 impl State {
     /// Returns whether everything up to its current orders is confirmed, and so has been answered.
-    pub(crate) fn has_confirmed_orders(&self) -> bool {
+    pub(crate) fn has_confirmed_assignment(&self) -> bool {
         let oldest = self.audit.unconfirmed.front();
-        oldest.is_none_or(|batch| batch.expected.slot > self.ordered_at)
+        oldest.is_none_or(|batch| batch.expected.slot > self.assigned_at)
     }
 
     /// Starts to hold outputs back, if the agent's type needs that at this position of the log.
@@ -262,8 +271,8 @@ impl State {
             .partition_point(|batch| batch.expected.slot <= leaders.slot);
         for batch in Vec::from_iter(self.audit.unconfirmed.drain(..count)) {
             effects.answers.extend(batch.answers);
-            for (from, to, mail) in batch.mail {
-                self.enqueue(from, to, mail);
+            for (from, to, outgoing) in batch.outgoing {
+                self.enqueue(from, to, outgoing);
                 effects.touched.insert((from, to));
             }
         }
@@ -291,12 +300,13 @@ impl State {
         let Some(current) = &mut effects.batch else {
             return;
         };
-        current.gives_bucket = true;
+        current.moves_bucket = true;
         current.record(id.into(), &[]);
         let batches = self.audit.unconfirmed.iter_mut().chain([current]);
-        let held = batches.flat_map(|batch| batch.mail.extract_if(.., |(from, ..)| *from == id));
-        for (from, to, mail) in Vec::from_iter(held) {
-            self.enqueue(from, to, mail);
+        let held =
+            batches.flat_map(|batch| batch.outgoing.extract_if(.., |(from, ..)| *from == id));
+        for (from, to, outgoing) in Vec::from_iter(held) {
+            self.enqueue(from, to, outgoing);
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{Bucket, State};
 use crate::codec::{Read, Write};
-use crate::letter::{Mail, Party};
+use crate::message::{Endpoint, OutboxEntry};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -112,18 +112,18 @@ impl Backlog {
         format!("{agent} is full: {}", self.describe())
     }
 
-    pub(super) fn add(&mut self, to: Party, mail: &Mail) {
-        *self.size_of(to) += mail_size(mail);
+    pub(super) fn add(&mut self, to: Endpoint, outgoing: &OutboxEntry) {
+        *self.size_of(to) += entry_size(outgoing);
     }
 
-    pub(super) fn remove(&mut self, to: Party, mail: &Mail) {
-        *self.size_of(to) -= mail_size(mail);
+    pub(super) fn remove(&mut self, to: Endpoint, outgoing: &OutboxEntry) {
+        *self.size_of(to) -= entry_size(outgoing);
     }
 
-    fn size_of(&mut self, receiver: Party) -> &mut usize {
+    fn size_of(&mut self, receiver: Endpoint) -> &mut usize {
         match receiver {
-            Party::Server(server) => self.replies.0.entry(server).or_default(),
-            Party::Agent(_) | Party::Group(_) => &mut self.outboxes,
+            Endpoint::Server(server) => self.replies.0.entry(server).or_default(),
+            Endpoint::Agent(_) | Endpoint::Group(_) => &mut self.outboxes,
         }
     }
 }
@@ -136,29 +136,42 @@ fn reply_size(reply: &[u8]) -> usize {
     MIN_REPLY.max(reply.len())
 }
 
-fn mail_size(mail: &Mail) -> usize {
-    match mail {
-        Mail::Message(_, route, body) if !route.is_empty() => body.len() + OVERHEAD,
-        Mail::Message(.., reply) | Mail::Answer(.., Some(reply)) => reply_size(reply),
-        Mail::Answer(.., None) | Mail::OneWay { .. } | Mail::Full { .. } => MIN_REPLY,
+fn entry_size(outgoing: &OutboxEntry) -> usize {
+    match outgoing {
+        OutboxEntry::Message {
+            reply_port: route,
+            body,
+            ..
+        } if !route.is_empty() => body.len() + OVERHEAD,
+        OutboxEntry::Message { body: reply, .. }
+        | OutboxEntry::Answer {
+            text: Some(reply), ..
+        } => reply_size(reply),
+        OutboxEntry::Answer { text: None, .. }
+        | OutboxEntry::OneWay { .. }
+        | OutboxEntry::Full { .. } => MIN_REPLY,
     }
 }
 
 impl Bucket {
     /// Returns everything in its outbox, each entry after its receiver.
-    pub(super) fn outbox_entries(&self) -> impl Iterator<Item = (Party, &Mail)> {
+    pub(super) fn outbox_entries(&self) -> impl Iterator<Item = (Endpoint, &OutboxEntry)> {
         let streams = self.outbox.iter();
-        streams.flat_map(|(to, stream)| stream.waiting.iter().map(|mail| (*to, mail)))
+        streams.flat_map(|(to, stream)| stream.waiting.iter().map(|outgoing| (*to, outgoing)))
     }
 }
 
 impl State {
     /// Called for a state that was read from a snapshot.
     pub(super) fn count_backlog(&mut self) {
-        let held = self.audit.unconfirmed.iter().flat_map(|batch| &batch.mail);
+        let held = self
+            .audit
+            .unconfirmed
+            .iter()
+            .flat_map(|batch| &batch.outgoing);
         let sent = self.buckets.values().flat_map(Bucket::outbox_entries);
-        for (to, mail) in sent.chain(held.map(|(_, to, mail)| (*to, mail))) {
-            self.backlog.add(to, mail);
+        for (to, outgoing) in sent.chain(held.map(|(_, to, outgoing)| (*to, outgoing))) {
+            self.backlog.add(to, outgoing);
         }
         self.backlog.timers = self
             .timers

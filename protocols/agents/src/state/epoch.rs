@@ -5,7 +5,7 @@
 //! The number is the time of day, because a resource that checks fencing tokens needs later ones to be higher.
 
 use crate::keys::mix;
-use crate::replica::Here;
+use crate::replica::ReplicaEnv;
 
 /// The top byte of an epoch whose other bytes are a first id. Untagged epochs are nanoseconds since 1970.
 const TAG: u64 = 0xfe << 56;
@@ -17,16 +17,16 @@ const NANOS_PER_ID: u64 = 512;
 const EARLIEST_TIME: u64 = 1 << 60;
 
 /// Returns the epoch that a leader proposes if its group has none.
-pub(crate) fn new_epoch(here: &Here<'_>) -> u64 {
+pub(crate) fn new_epoch(env: &ReplicaEnv<'_>) -> u64 {
     // It differs between groups too: a bucket whose state was lost may begin again in another one.
-    let unique = here.incarnation + here.generation + (here.scope.group.id >> 40);
-    if !here.replicas_are_current || here.scope.agent.kind.counts_ids_from_zero {
+    let unique = env.incarnation + env.generation + (env.scope.group.id >> 40);
+    if !env.replicas_are_current || env.scope.agent.kind.counts_ids_from_zero {
         return unique;
     }
-    let uptime = here.now.as_micros().wrapping_mul(1_000);
-    let first_id = if here.incarnation >= EARLIEST_TIME {
+    let uptime = env.now.as_micros().wrapping_mul(1_000);
+    let first_id = if env.incarnation >= EARLIEST_TIME {
         // Only a millisecond's worth of the group's id, since the next history may be that of another group.
-        here.incarnation.wrapping_add(uptime) / NANOS_PER_ID + (here.scope.group.id >> 53)
+        env.incarnation.wrapping_add(uptime) / NANOS_PER_ID + (env.scope.group.id >> 53)
     } else {
         mix(unique, uptime)
     };

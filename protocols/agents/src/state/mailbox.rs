@@ -5,11 +5,11 @@
 //! is full, so further messages stay with their senders.
 
 use super::backlog::{ReplySizes, timer_size};
-use super::turn::Envelope;
+use super::turn::Source;
 use super::{Backpressure, Bounds, Effects, Scope, State, Stop};
 use crate::agent::{Address, Origin, Turn};
 use crate::codec::{Read, Write};
-use crate::letter::{Entry, Letter, Party};
+use crate::message::{AgentMessage, Endpoint, Entry};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
@@ -23,11 +23,11 @@ enum Senders {
     Clients { server: u32 },
 }
 
-impl From<Party> for Senders {
-    fn from(sender: Party) -> Self {
+impl From<Endpoint> for Senders {
+    fn from(sender: Endpoint) -> Self {
         match sender {
-            Party::Server(server) => Self::Clients { server },
-            Party::Agent(_) | Party::Group(_) => Self::Agents,
+            Endpoint::Server(server) => Self::Clients { server },
+            Endpoint::Agent(_) | Endpoint::Group(_) => Self::Agents,
         }
     }
 }
@@ -38,7 +38,7 @@ pub(crate) struct Mailboxes(BTreeMap<Senders, Mailbox>);
 
 #[derive(Debug, Default)]
 struct Mailbox {
-    letters: VecDeque<Postponed>,
+    messages: VecDeque<Postponed>,
     bytes: usize,
 }
 
@@ -51,22 +51,22 @@ struct Postponed {
 }
 
 impl Postponed {
-    fn new(since: u64, letter: Letter<'_>) -> Self {
+    fn new(since: u64, message: AgentMessage<'_>) -> Self {
         let mut entry = Vec::new();
-        Entry::Letter(letter).write(&mut entry);
+        Entry::Message(message).write(&mut entry);
         Self { since, entry }
     }
 
-    fn letter(&self) -> Letter<'_> {
-        let Some(Entry::Letter(letter)) = Entry::read(&mut &*self.entry) else {
-            unreachable!("it was made from a letter");
+    fn message(&self) -> AgentMessage<'_> {
+        let Some(Entry::Message(message)) = Entry::read(&mut &*self.entry) else {
+            unreachable!("it was made from a message");
         };
-        letter
+        message
     }
 }
 
 impl Mailboxes {
-    pub(crate) fn is_full(&self, sender: Party) -> bool {
+    pub(crate) fn is_full(&self, sender: Endpoint) -> bool {
         let mailbox = self.0.get(&sender.into());
         mailbox.is_some_and(|mailbox| mailbox.bytes >= MAX_MAILBOX)
     }
@@ -75,32 +75,32 @@ impl Mailboxes {
     fn insert(
         &mut self,
         since: u64,
-        letter: Letter<'_>,
+        message: AgentMessage<'_>,
         push: fn(&mut VecDeque<Postponed>, Postponed),
     ) {
-        let mailbox = self.0.entry(letter.from.into()).or_default();
-        let postponed = Postponed::new(since, letter);
+        let mailbox = self.0.entry(message.from.into()).or_default();
+        let postponed = Postponed::new(since, message);
         mailbox.bytes += postponed.entry.len();
-        push(&mut mailbox.letters, postponed);
+        push(&mut mailbox.messages, postponed);
     }
 
     fn pop(&mut self, senders: Senders) -> Option<Postponed> {
         let mailbox = self.0.get_mut(&senders)?;
-        let postponed = mailbox.letters.pop_front()?;
+        let postponed = mailbox.messages.pop_front()?;
         mailbox.bytes -= postponed.entry.len();
-        if mailbox.letters.is_empty() {
+        if mailbox.messages.is_empty() {
             self.0.remove(&senders);
         }
         Some(postponed)
     }
 
-    fn letters(&self) -> impl Iterator<Item = &Postponed> {
-        self.0.values().flat_map(|mailbox| &mailbox.letters)
+    fn messages(&self) -> impl Iterator<Item = &Postponed> {
+        self.0.values().flat_map(|mailbox| &mailbox.messages)
     }
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        out.number(self.letters().count() as u64);
-        for postponed in self.letters() {
+        out.number(self.messages().count() as u64);
+        for postponed in self.messages() {
             out.number(postponed.since);
             out.extend_from_slice(&postponed.entry);
         }
@@ -109,10 +109,10 @@ impl Mailboxes {
     pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
         let mut mailboxes = Self::default();
         for _ in 0..from.number()? {
-            let (since, Entry::Letter(letter)) = (from.number()?, Entry::read(from)?) else {
+            let (since, Entry::Message(message)) = (from.number()?, Entry::read(from)?) else {
                 return None;
             };
-            mailboxes.insert(since, letter, VecDeque::push_back);
+            mailboxes.insert(since, message, VecDeque::push_back);
         }
         Some(mailboxes)
     }
@@ -179,7 +179,7 @@ impl State {
                 scope,
                 bucket,
                 Turn::TIMER,
-                Envelope::new(&timer, 0),
+                Source::new(&timer, 0),
                 &message,
                 effects,
             )?;
@@ -191,13 +191,13 @@ impl State {
     pub(super) fn deliver(
         &mut self,
         scope: Scope<'_>,
-        letter: Letter<'_>,
+        message: AgentMessage<'_>,
         effects: &mut Effects,
     ) -> Result<(), Stop> {
-        let rest = if self.mailboxes.0.contains_key(&letter.from.into()) {
-            Some(letter)
+        let rest = if self.mailboxes.0.contains_key(&message.from.into()) {
+            Some(message)
         } else {
-            self.take_turns(scope, letter, effects)?
+            self.take_turns(scope, message, effects)?
         };
         if let Some(rest) = rest {
             self.mailboxes.insert(self.now, rest, VecDeque::push_back);
@@ -215,7 +215,7 @@ impl State {
             && let Some(postponed) = self.mailboxes.pop(senders)
         {
             if !self.has_timed_out(&postponed)
-                && let Some(rest) = self.take_turns(scope, postponed.letter(), effects)?
+                && let Some(rest) = self.take_turns(scope, postponed.message(), effects)?
             {
                 self.mailboxes
                     .insert(postponed.since, rest, VecDeque::push_front);
@@ -231,15 +231,15 @@ impl State {
         buckets: &[u16],
         effects: &mut Effects,
     ) -> Result<(), Stop> {
-        for postponed in core::mem::take(&mut self.mailboxes).letters() {
-            let mut letter = postponed.letter();
-            if !buckets.contains(&letter.bucket) {
+        for postponed in core::mem::take(&mut self.mailboxes).messages() {
+            let mut message = postponed.message();
+            if !buckets.contains(&message.bucket) {
                 self.mailboxes
-                    .insert(postponed.since, letter, VecDeque::push_back);
+                    .insert(postponed.since, message, VecDeque::push_back);
             } else if !self.has_timed_out(postponed) {
-                self.take_turn(scope, &letter, effects)?;
-                while letter.advance().is_some() {
-                    self.take_turn(scope, &letter, effects)?;
+                self.take_turn(scope, &message, effects)?;
+                while message.advance().is_some() {
+                    self.take_turn(scope, &message, effects)?;
                 }
             }
         }
@@ -252,44 +252,44 @@ impl State {
         let waited = self.now.saturating_sub(postponed.since);
         self.bounds
             .is_some_and(|bounds| waited > bounds.request_timeout.as_micros())
-            && !postponed.letter().from.is_agent()
+            && !postponed.message().from.is_agent()
     }
 
     /// Handles the messages of a letter while there is room, and returns the rest.
     fn take_turns<'a>(
         &mut self,
         scope: Scope<'_>,
-        mut letter: Letter<'a>,
+        mut message: AgentMessage<'a>,
         effects: &mut Effects,
-    ) -> Result<Option<Letter<'a>>, Stop> {
+    ) -> Result<Option<AgentMessage<'a>>, Stop> {
         let mut has_more = true;
-        while has_more && self.has_room(letter.from.into(), &effects.replied) {
-            self.take_turn(scope, &letter, effects)?;
-            has_more = letter.advance().is_some();
+        while has_more && self.has_room(message.from.into(), &effects.replied) {
+            self.take_turn(scope, &message, effects)?;
+            has_more = message.advance().is_some();
         }
-        self.note_expiry(letter.bucket);
-        Ok(has_more.then_some(letter))
+        self.note_expiry(message.bucket);
+        Ok(has_more.then_some(message))
     }
 
     fn take_turn(
         &mut self,
         scope: Scope<'_>,
-        letter: &Letter<'_>,
+        message: &AgentMessage<'_>,
         effects: &mut Effects,
     ) -> Result<(), Stop> {
-        let envelope = Envelope {
-            wants_mail: letter.wants_mail,
-            ..Envelope::new(&letter.sender, letter.at.epoch)
+        let source = Source {
+            wants_relay: message.wants_relay,
+            ..Source::new(&message.sender, message.at.epoch)
         };
-        if !letter.from.is_agent() && self.pressure() >= Backpressure::Clients {
-            self.refuse(scope, letter.bucket, &letter.sender, effects);
-        } else if !self.intercept(scope, letter, effects)? {
+        if !message.from.is_agent() && self.pressure() >= Backpressure::Clients {
+            self.refuse(scope, message.bucket, &message.sender, effects);
+        } else if !self.intercept(scope, message, effects)? {
             self.handle(
                 scope,
-                letter.bucket,
-                letter.port,
-                envelope,
-                letter.body,
+                message.bucket,
+                message.port,
+                source,
+                message.body,
                 effects,
             )?;
         }

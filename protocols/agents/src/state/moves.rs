@@ -8,15 +8,15 @@ use super::backlog::timer_size;
 use super::{Bucket, Effects, Scope, State, Stop, Writer};
 use crate::codec::{Read, Write};
 use crate::keys::{GroupId, hash};
-use crate::letter::Part;
+use crate::message::BucketChunk;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 /// How many buckets with a state a group gives away at a time. Their messages wait meanwhile.
-const AT_ONCE: usize = 4;
+const MAX_CONCURRENT_MOVES: usize = 4;
 /// How much of a bucket has arrived, once it is taken.
-pub(crate) const ALL: u64 = u64::MAX;
+pub(crate) const ALL_RECEIVED: u64 = u64::MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
@@ -35,7 +35,7 @@ pub(crate) struct Leaving {
     pub(crate) version: u64,
     /// Nothing if it has no state yet, else what [`Packed`] writes.
     pub(crate) bytes: Vec<u8>,
-    pub(crate) sum: u64,
+    pub(crate) checksum: u64,
 }
 
 /// A bucket between two groups.
@@ -95,15 +95,20 @@ impl Moves {
             out.number(*count);
             out.push((*came).into());
         });
-        out.list(&self.leaving, |out, (bucket, it)| {
-            for number in [(*bucket).into(), it.to, it.version, it.sum] {
+        out.list(&self.leaving, |out, (bucket, leaving)| {
+            for number in [
+                (*bucket).into(),
+                leaving.to,
+                leaving.version,
+                leaving.checksum,
+            ] {
                 out.number(number);
             }
-            out.bytes(&it.bytes);
+            out.bytes(&leaving.bytes);
         });
-        out.list(&self.arriving, |out, (bucket, (sum, bytes))| {
+        out.list(&self.arriving, |out, (bucket, (checksum, bytes))| {
             out.number((*bucket).into());
-            out.number(*sum);
+            out.number(*checksum);
             out.bytes(bytes);
         });
     }
@@ -115,7 +120,7 @@ impl Moves {
             let leaving = Leaving {
                 to: from.number()?,
                 version: from.number()?,
-                sum: from.number()?,
+                checksum: from.number()?,
                 bytes: from.bytes()?.into(),
             };
             Some((bucket, leaving))
@@ -139,22 +144,26 @@ impl State {
 
     /// Returns whether it has the buckets that its orders give it, and no others.
     pub(crate) fn has_its_buckets(&self, scope: Scope<'_>) -> bool {
-        let mut owners = self.orders.owners();
+        let mut owners = self.assignment.owners();
         self.moves.leaving.is_empty()
             && owners.all(|(bucket, owner)| self.holds(scope, bucket) == (owner == scope.group.id))
     }
 
     /// Gives away the next buckets that belong elsewhere, once the last ones have arrived.
-    pub(super) fn give(&mut self, scope: Scope<'_>, effects: &mut Effects) -> Result<(), Stop> {
+    pub(super) fn start_moves(
+        &mut self,
+        scope: Scope<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
         if !self.moves.leaving.is_empty() {
             return Ok(());
         }
-        let misplaced = self.orders.owners();
+        let misplaced = self.assignment.owners();
         let misplaced =
             misplaced.filter(|(id, owner)| *owner != scope.group.id && self.holds(scope, *id));
         let (mut used, unused): (Vec<_>, Vec<_>) =
             misplaced.partition(|(id, _)| self.buckets.contains_key(id));
-        used.truncate(AT_ONCE);
+        used.truncate(MAX_CONCURRENT_MOVES);
         if !used.is_empty() {
             self.flush_mailboxes(
                 scope,
@@ -167,7 +176,7 @@ impl State {
                 Some(packed) => scope.require("snapshot", move || packed.to_bytes())?,
                 None => Vec::new(),
             };
-            let (version, sum) = (self.orders.version, hash(&bytes));
+            let (version, checksum) = (self.assignment.version, hash(&bytes));
             let count = self.moves.count(id) + 1;
             self.moves.last.insert(id, (count, false));
             self.moves.leaving.insert(
@@ -176,7 +185,7 @@ impl State {
                     to,
                     version,
                     bytes,
-                    sum,
+                    checksum,
                 },
             );
         }
@@ -197,8 +206,8 @@ impl State {
             }
             *of != id
         });
-        for (to, mail) in bucket.outbox_entries() {
-            self.backlog.remove(to, mail);
+        for (to, outgoing) in bucket.outbox_entries() {
+            self.backlog.remove(to, outgoing);
         }
         Some(Packed {
             kind: (*self.settings.kind).into(),
@@ -209,36 +218,36 @@ impl State {
     }
 
     /// Forgets a bucket that has arrived.
-    pub(super) fn gave(&mut self, bucket: u16, count: u64) {
+    pub(super) fn finish_move(&mut self, bucket: u16, count: u64) {
         if self.moves.count(bucket) == count {
             self.moves.leaving.remove(&bucket);
         }
     }
 
     /// Handles a piece of a bucket. Returns how much of the bucket has arrived, if the giver should know.
-    pub(super) fn take(
+    pub(super) fn receive_chunk(
         &mut self,
         scope: Scope<'_>,
-        part: &Part<'_>,
+        chunk: &BucketChunk<'_>,
         effects: &mut Effects,
     ) -> Result<Option<u64>, Stop> {
-        let id = part.bucket;
-        if self.moves.count(id) >= part.count {
-            return Ok(Some(ALL));
+        let id = chunk.bucket;
+        if self.moves.count(id) >= chunk.count {
+            return Ok(Some(ALL_RECEIVED));
         }
         // Neither the settings of a bucket nor its type may go back.
-        if part.version > self.orders.version {
+        if chunk.version > self.assignment.version {
             return Ok(None);
         }
-        let (sum, bytes) = self.moves.arriving.entry(id).or_default();
+        let (checksum, bytes) = self.moves.arriving.entry(id).or_default();
         // Another replica of the giver may write the same state in another way.
-        if core::mem::replace(sum, part.sum) != part.sum {
+        if core::mem::replace(checksum, chunk.checksum) != chunk.checksum {
             bytes.clear();
         }
-        if bytes.len() as u64 == part.at {
-            bytes.extend_from_slice(part.bytes);
+        if bytes.len() as u64 == chunk.at {
+            bytes.extend_from_slice(chunk.bytes);
         }
-        if (bytes.len() as u64) < part.length {
+        if (bytes.len() as u64) < chunk.length {
             return Ok(Some(bytes.len() as u64));
         }
         let bytes = core::mem::take(bytes);
@@ -260,9 +269,9 @@ impl State {
         }
         // It may come back before this group has heard that it arrived there.
         self.moves.leaving.remove(&id);
-        self.moves.last.insert(id, (part.count, true));
-        effects.taken.push(id);
-        Ok(Some(ALL))
+        self.moves.last.insert(id, (chunk.count, true));
+        effects.acquired.push(id);
+        Ok(Some(ALL_RECEIVED))
     }
 
     fn unpack(&mut self, scope: Scope<'_>, id: u16, bytes: &[u8]) -> Option<()> {
@@ -285,8 +294,8 @@ impl State {
             );
         }
         self.waiting += bucket.waiting();
-        for (to, mail) in bucket.outbox_entries() {
-            self.backlog.add(to, mail);
+        for (to, outgoing) in bucket.outbox_entries() {
+            self.backlog.add(to, outgoing);
         }
         self.buckets.insert(id, bucket);
         self.note_expiry(id);

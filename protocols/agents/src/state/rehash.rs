@@ -15,13 +15,13 @@
 //! A request that was addressed in format 0 can arrive at any later time. Its old bucket forwards it, and the
 //! new one replies to the original sender.
 
-use super::turn::Envelope;
-use super::{Bucket, Effects, Scope, State, Stop, place};
+use super::turn::Source;
+use super::{Bucket, Effects, Scope, State, Stop, bucket_address};
 use crate::agent::Address;
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::keys::{BUCKETS, bucket_of};
-use crate::letter::{Letter, Mail, Party};
+use crate::message::{AgentMessage, Endpoint, OutboxEntry};
 use crate::types::{Respelled, Store};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -121,16 +121,19 @@ impl<'a> Pair<'a> {
 
 impl Scope<'_> {
     /// Returns whether the group belongs to a sharded store, and the sender is a bucket of that store.
-    pub(crate) fn is_sibling(self, sender: Party) -> bool {
-        matches!(sender, Party::Agent(place) if place.agent == self.agent.id)
+    pub(crate) fn is_sibling(self, sender: Endpoint) -> bool {
+        matches!(sender, Endpoint::Agent(address) if address.agent == self.agent.id)
             && self.agent.is_sharded_store()
     }
 }
 
 impl Bucket {
     /// Returns the oldest unacknowledged message to each bucket of its own agent.
-    pub(crate) fn mail_to_siblings(&self, scope: Scope<'_>) -> impl Iterator<Item = &Mail> {
-        let [first, end] = [0, BUCKETS].map(|id| Party::Agent(place(scope, id)));
+    pub(crate) fn outgoing_to_siblings(
+        &self,
+        scope: Scope<'_>,
+    ) -> impl Iterator<Item = &OutboxEntry> {
+        let [first, end] = [0, BUCKETS].map(|id| Endpoint::Agent(bucket_address(scope, id)));
         self.outbox
             .range(first..end)
             .filter_map(|(_, stream)| stream.waiting.front())
@@ -138,9 +141,9 @@ impl Bucket {
 }
 
 /// A store has no routes, so whatever it gets from itself belongs to the migration.
-fn is_internal(scope: Scope<'_>, letter: &Letter<'_>, port: &str) -> bool {
-    matches!(letter.from, Party::Agent(place) if place.agent == scope.agent.id)
-        && letter.port == port
+fn is_internal(scope: Scope<'_>, message: &AgentMessage<'_>, port: &str) -> bool {
+    matches!(message.from, Endpoint::Agent(address) if address.agent == scope.agent.id)
+        && message.port == port
 }
 
 impl State {
@@ -222,10 +225,10 @@ impl State {
     }
 
     /// Returns whether a letter must wait for the end of the migration.
-    pub(crate) fn defers(&self, scope: Scope<'_>, letter: &Letter<'_>) -> bool {
+    pub(crate) fn defers(&self, scope: Scope<'_>, message: &AgentMessage<'_>) -> bool {
         self.rehash.is_migrating()
-            && !is_internal(scope, letter, PAIR)
-            && !is_internal(scope, letter, CONFLICT)
+            && !is_internal(scope, message, PAIR)
+            && !is_internal(scope, message, CONFLICT)
     }
 
     /// Returns whether the key of a message may be in another bucket than `id` at this position of the log.
@@ -244,20 +247,20 @@ impl State {
     pub(super) fn intercept(
         &mut self,
         scope: Scope<'_>,
-        letter: &Letter<'_>,
+        message: &AgentMessage<'_>,
         effects: &mut Effects,
     ) -> Result<bool, Stop> {
         if self.rehash == Rehash::Verbatim || !self.kind(scope).is_store() {
             return Ok(false);
         }
-        let (id, mut body) = (letter.bucket, letter.body);
-        if is_internal(scope, letter, PAIR)
+        let (id, mut body) = (message.bucket, message.body);
+        if is_internal(scope, message, PAIR)
             && let Some(pair) = Pair::read(body)
         {
             self.adopt_pair(scope, id, pair, effects);
-        } else if is_internal(scope, letter, CONFLICT) {
+        } else if is_internal(scope, message, CONFLICT) {
             self.list_conflict(scope, id, body, effects);
-        } else if is_internal(scope, letter, FORWARDED)
+        } else if is_internal(scope, message, FORWARDED)
             && let Some(sender) = Address::read(&mut body)
             && let Some(sent_in) = body.number()
             && let Some(port) = body.text()
@@ -266,16 +269,16 @@ impl State {
                 scope,
                 id,
                 port,
-                Envelope::new(&sender, sent_in),
+                Source::new(&sender, sent_in),
                 body,
                 effects,
             )?;
         } else if let Some(buckets) = Respelled::of(body).filter(|buckets| buckets.verbatim == id) {
-            let mut request = letter.sender.to_bytes();
-            request.number(letter.at.epoch);
-            request.bytes(letter.port.as_bytes());
+            let mut request = message.sender.to_bytes();
+            request.number(message.at.epoch);
+            request.bytes(message.port.as_bytes());
             request.extend(body);
-            let to = Party::Agent(place(scope, buckets.canonical));
+            let to = Endpoint::Agent(bucket_address(scope, buckets.canonical));
             self.send_internal(id, to, FORWARDED, request, effects);
         } else {
             return Ok(false);
@@ -289,22 +292,28 @@ impl State {
         &self,
         scope: Scope<'_>,
         from: u16,
-        to: Party,
-        mail: &Mail,
+        to: Endpoint,
+        outgoing: &OutboxEntry,
     ) -> bool {
-        let Party::Agent(mut receiver) = to else {
+        let Endpoint::Agent(mut receiver) = to else {
             return false;
         };
         let Some(agent) = scope.directory.agent(receiver.agent) else {
             return false;
         };
-        let respelled = |mail: &Mail| match mail {
-            Mail::Message(_, route, body) if !route.is_empty() => {
-                scope.directory.agents[agent].respelled(body)
-            }
-            Mail::Message(..) | Mail::Answer(..) | Mail::OneWay { .. } | Mail::Full { .. } => None,
+        let respelled = |outgoing: &OutboxEntry| match outgoing {
+            OutboxEntry::Message {
+                reply_port: route,
+                body,
+                ..
+            } if !route.is_empty() => scope.directory.agents[agent].respelled(body),
+            OutboxEntry::Message { .. }
+            | OutboxEntry::Answer { .. }
+            | OutboxEntry::OneWay { .. }
+            | OutboxEntry::Full { .. } => None,
         };
-        let Some(buckets) = respelled(mail).filter(|buckets| buckets.canonical == receiver.bucket)
+        let Some(buckets) =
+            respelled(outgoing).filter(|buckets| buckets.canonical == receiver.bucket)
         else {
             return false;
         };
@@ -312,7 +321,7 @@ impl State {
         let old = self
             .buckets
             .get(&from)
-            .and_then(|bucket| bucket.outbox.get(&Party::Agent(receiver)));
+            .and_then(|bucket| bucket.outbox.get(&Endpoint::Agent(receiver)));
         old.is_some_and(|stream| {
             stream
                 .waiting
@@ -324,11 +333,11 @@ impl State {
     /// Forwarded requests, which a bucket may bring from a group that has finished, don't count: they wait for
     /// the end of the migration. A bucket sends its pairs before it forwards anything.
     fn has_pairs_in_flight(&self, scope: Scope<'_>) -> bool {
-        let mut mail = self
+        let mut outgoing = self
             .buckets
             .values()
-            .flat_map(|bucket| bucket.mail_to_siblings(scope));
-        mail.any(|mail| matches!(mail, Mail::Message(port, ..) if **port != *FORWARDED))
+            .flat_map(|bucket| bucket.outgoing_to_siblings(scope));
+        outgoing.any(|outgoing| matches!(outgoing, OutboxEntry::Message { port, .. } if **port != *FORWARDED))
     }
 
     fn store_mut(&mut self, id: u16) -> Option<&mut Store> {
@@ -349,7 +358,7 @@ impl State {
                  value, and delete that key. `get {CONFLICTS}` counts such keys, `get {CONFLICTS}-1` names the first",
                 pair.key
             ));
-            let to = Party::Agent(place(scope, bucket_of(CONFLICTS.as_bytes())));
+            let to = Endpoint::Agent(bucket_address(scope, bucket_of(CONFLICTS.as_bytes())));
             self.send_internal(id, to, CONFLICT, name.into(), effects);
         }
     }
@@ -377,7 +386,7 @@ impl State {
     }
 
     fn send_pair(&mut self, scope: Scope<'_>, from: u16, pair: Pair<'_>, effects: &mut Effects) {
-        let to = Party::Agent(place(scope, bucket_of(pair.name().as_bytes())));
+        let to = Endpoint::Agent(bucket_address(scope, bucket_of(pair.name().as_bytes())));
         self.send_internal(from, to, PAIR, pair.to_bytes(), effects);
     }
 
@@ -385,14 +394,18 @@ impl State {
     fn send_internal(
         &mut self,
         from: u16,
-        to: Party,
+        to: Endpoint,
         port: &str,
         body: Vec<u8>,
         effects: &mut Effects,
     ) {
-        let mail = Mail::Message(port.into(), "".into(), body);
-        self.backlog.add(to, &mail);
-        self.enqueue(from, to, mail);
+        let outgoing = OutboxEntry::Message {
+            port: port.into(),
+            reply_port: "".into(),
+            body,
+        };
+        self.backlog.add(to, &outgoing);
+        self.enqueue(from, to, outgoing);
         effects.touched.insert((from, to));
     }
 }

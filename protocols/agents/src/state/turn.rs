@@ -1,11 +1,11 @@
 //! One turn of an agent: it handles a message, and its replies, messages and timers are carried out.
 
 use super::backlog::timer_size;
-use super::{Bucket, Effects, Observed, Scope, State, Stop, place};
-use crate::agent::{Address, AnyAgent, Origin, Outcome, Output, Place, Turn};
+use super::{Bucket, Effects, Observed, Scope, State, Stop, bucket_address};
+use crate::agent::{Address, AnyAgent, BucketAddress, Origin, Outcome, Output, Turn};
 use crate::directory::Agent;
 use crate::format::Format;
-use crate::letter::{Mail, Party};
+use crate::message::{Endpoint, OutboxEntry};
 use crate::probe::Probe;
 use crate::reply::Reply;
 use crate::settings::Settings;
@@ -19,20 +19,20 @@ use chatroom_machine::Duration;
 
 /// Where a message comes from.
 #[derive(Clone, Copy)]
-pub(super) struct Envelope<'a> {
+pub(super) struct Source<'a> {
     pub(super) sender: &'a Address,
     /// The sender's epoch.
     pub(super) sent_in: u64,
     /// See [`Letter::wants_mail`](crate::letter::Letter::wants_mail).
-    pub(super) wants_mail: bool,
+    pub(super) wants_relay: bool,
 }
 
-impl<'a> Envelope<'a> {
+impl<'a> Source<'a> {
     pub(super) const fn new(sender: &'a Address, sent_in: u64) -> Self {
         Self {
             sender,
             sent_in,
-            wants_mail: false,
+            wants_relay: false,
         }
     }
 }
@@ -43,11 +43,11 @@ impl State {
         scope: Scope<'_>,
         id: u16,
         port: &str,
-        Envelope {
+        Source {
             sender,
             sent_in,
-            wants_mail,
-        }: Envelope<'_>,
+            wants_relay,
+        }: Source<'_>,
         message: &[u8],
         effects: &mut Effects,
     ) -> Result<(), Stop> {
@@ -62,7 +62,7 @@ impl State {
                 server,
                 incarnation,
                 request,
-            } if !wants_mail && self.orders.steady.contains(&server) => {
+            } if !wants_relay && self.assignment.steady.contains(&server) => {
                 Some((server, incarnation, request))
             }
             Origin::Client { .. } | Origin::Timer | Origin::Agent(..) => None,
@@ -72,7 +72,7 @@ impl State {
         let probed = is_probed.then(|| Address(sender.0.clone(), Probe::armed()));
         let mut turn = Turn {
             format: self.format,
-            place: place(scope, id),
+            address: bucket_address(scope, id),
             epoch: bucket.epoch,
             index: bucket.handled,
             now,
@@ -95,7 +95,7 @@ impl State {
         if let Some(observed) = &mut effects.observed {
             observed.push(Observed {
                 epoch: bucket.epoch,
-                version: self.orders.version,
+                version: self.assignment.version,
                 bucket: id,
                 index: bucket.handled,
                 now,
@@ -111,9 +111,10 @@ impl State {
             });
         }
         bucket.handled += 1;
-        let answer = match effects.outputs.is_empty() {
-            true => None,
-            false => self.carry_out(scope, id, sender, effects),
+        let answer = if effects.outputs.is_empty() {
+            None
+        } else {
+            self.carry_out(scope, id, sender, effects)
         };
         if let Some(batch) = &mut effects.batch {
             batch.record(
@@ -149,8 +150,8 @@ impl State {
                 {
                     self.post(
                         id,
-                        Party::Server(server),
-                        Mail::OneWay {
+                        Endpoint::Server(server),
+                        OutboxEntry::OneWay {
                             incarnation,
                             request,
                         },
@@ -227,7 +228,7 @@ impl State {
         bucket.unshare(scope).ok()?;
         let at = Observed {
             epoch: bucket.epoch,
-            version: self.orders.version,
+            version: self.assignment.version,
             bucket: id,
             index: bucket.handled,
             now: Duration::from_micros(self.now.wrapping_add(bucket.offset)),
@@ -265,8 +266,8 @@ impl State {
             let reason = self.backlog.refusal(&scope.agent.name);
             self.post(
                 from,
-                Party::Server(server),
-                Mail::Full {
+                Endpoint::Server(server),
+                OutboxEntry::Full {
                     incarnation,
                     request,
                     reason,
@@ -285,12 +286,20 @@ impl State {
                 incarnation,
                 request,
             } => {
-                let mail = Mail::Answer(*incarnation, *request, text);
-                self.post(from, Party::Server(*server), mail, effects);
+                let outgoing = OutboxEntry::Answer {
+                    incarnation: *incarnation,
+                    request: *request,
+                    text,
+                };
+                self.post(from, Endpoint::Server(*server), outgoing, effects);
             }
-            Origin::Agent(place, port) => {
-                let mail = Mail::Message(port.clone(), "".into(), text.unwrap_or_default());
-                self.post(from, Party::Agent(*place), mail, effects);
+            Origin::Agent(address, port) => {
+                let outgoing = OutboxEntry::Message {
+                    port: port.clone(),
+                    reply_port: "".into(),
+                    body: text.unwrap_or_default(),
+                };
+                self.post(from, Endpoint::Agent(*address), outgoing, effects);
             }
         }
     }
@@ -302,26 +311,30 @@ impl State {
             return effects.warn(format!("a message by the route {route:?} is dropped: the grid's file gives it the routes {known:?}"));
         };
         for target in targets {
-            if let Some(place) = scope.receiver(self.format, target, body) {
-                let mail = Mail::Message((*target.port).into(), route.into(), body.into());
-                self.post(id, Party::Agent(place), mail, effects);
+            if let Some(address) = scope.receiver(self.format, target, body) {
+                let outgoing = OutboxEntry::Message {
+                    port: (*target.port).into(),
+                    reply_port: route.into(),
+                    body: body.into(),
+                };
+                self.post(id, Endpoint::Agent(address), outgoing, effects);
             } else {
                 let error = unroutable(route, body);
                 effects.warn(&error);
                 if self.format >= Format::V1 {
-                    let own = Address::new(Origin::Agent(place(scope, id), route.into()));
+                    let own = Address::new(Origin::Agent(bucket_address(scope, id), route.into()));
                     self.answer(id, &own, Some(error.into()), effects);
                 }
             }
         }
     }
 
-    fn post(&mut self, from: u16, to: Party, mail: Mail, effects: &mut Effects) {
-        self.backlog.add(to, &mail);
+    fn post(&mut self, from: u16, to: Endpoint, outgoing: OutboxEntry, effects: &mut Effects) {
+        self.backlog.add(to, &outgoing);
         if let Some(batch) = &mut effects.batch {
-            return batch.hold(from, to, mail);
+            return batch.hold(from, to, outgoing);
         }
-        self.enqueue(from, to, mail);
+        self.enqueue(from, to, outgoing);
         effects.touched.insert((from, to));
     }
 }
@@ -351,7 +364,7 @@ pub(crate) fn read(
     let mut outputs = Vec::new();
     let mut turn = Turn {
         format,
-        place: Place {
+        address: BucketAddress {
             agent: spec.id,
             bucket: at.bucket,
         },

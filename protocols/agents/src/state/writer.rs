@@ -96,7 +96,7 @@ mod tests {
     use std::format;
 
     #[test]
-    fn pieces_are_small_and_add_up_to_the_snapshot() {
+    fn chunks_are_small_and_add_up_to_the_snapshot() {
         let mut store = Alone::<Store>::default();
         for key in 0..1_000 {
             store.ask(&format!("put key{key} {key:0100}"));

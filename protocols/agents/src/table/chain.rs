@@ -43,25 +43,29 @@ pub(crate) trait Servers {
 
 impl Chain {
     pub(crate) fn member(&self, server: u32) -> Option<&Member> {
-        self.members.iter().find(|it| it.server == server)
+        self.members.iter().find(|member| member.server == server)
     }
 
     /// Returns the server that proposes. Complete members come before the others.
     pub(crate) fn head(&self) -> Option<u32> {
-        self.members.first().map(|it| it.server)
+        self.members.first().map(|member| member.server)
     }
 
     pub(crate) fn is_complete_at(&self, server: u32) -> bool {
-        self.member(server).is_some_and(|it| it.is_complete)
+        self.member(server).is_some_and(|member| member.is_complete)
     }
 
     /// Returns whether it has members, and only these servers among them.
     pub(crate) fn is_within(&self, servers: &[u32]) -> bool {
-        !self.members.is_empty() && self.members.iter().all(|it| servers.contains(&it.server))
+        !self.members.is_empty()
+            && self
+                .members
+                .iter()
+                .all(|member| servers.contains(&member.server))
     }
 
     /// Returns the members that it should have next.
-    fn mended(&self, group: &Group, servers: &impl Servers) -> Vec<Member> {
+    fn repaired(&self, group: &Group, servers: &impl Servers) -> Vec<Member> {
         let member = |server: &u32, is_complete| {
             let (server, disk) = (*server, servers.disk(*server)?);
             Some(Member {
@@ -81,30 +85,34 @@ impl Chain {
             return all.unwrap_or_default();
         }
         let mut members = self.members.clone();
-        members.retain(|it| servers.disk(it.server) == Some(it.disk));
-        if !members.iter().any(|it| it.is_complete) {
+        members.retain(|member| servers.disk(member.server) == Some(member.disk));
+        if !members.iter().any(|member| member.is_complete) {
             return self.members.clone();
         }
         // Replicas take each step together: every change of the members makes all report again.
         let has_caught_up = |server: u32| servers.has_caught_up(server, group);
         if members
             .iter()
-            .all(|it| it.is_complete || has_caught_up(it.server))
+            .all(|member| member.is_complete || has_caught_up(member.server))
         {
-            members.iter_mut().for_each(|it| it.is_complete = true);
+            members
+                .iter_mut()
+                .for_each(|member| member.is_complete = true);
         }
-        let is_wanted = |it: &Member| group.voters.contains(&it.server);
-        let wanted = members.iter().filter(|it| it.is_complete && is_wanted(it));
+        let is_wanted = |member: &Member| group.voters.contains(&member.server);
+        let wanted = members
+            .iter()
+            .filter(|member| member.is_complete && is_wanted(member));
         // Those that should leave stay until most of the others can replace them, and until they have applied
         // the orders by which their clients' answers are sent to them.
         let are_replaced = 2 * wanted.count() > group.voters.len()
             && members
                 .iter()
-                .all(|it| is_wanted(it) || has_caught_up(it.server));
-        members.retain(|it| is_wanted(it) || !are_replaced);
+                .all(|member| is_wanted(member) || has_caught_up(member.server));
+        members.retain(|member| is_wanted(member) || !are_replaced);
         let outside = group.voters.iter().filter(|id| self.member(**id).is_none());
         let joining: Vec<_> = outside.filter_map(|id| member(id, false)).collect();
-        if joining.iter().all(|it| has_caught_up(it.server)) {
+        if joining.iter().all(|member| has_caught_up(member.server)) {
             members.extend(joining);
         }
         members
@@ -112,10 +120,10 @@ impl Chain {
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.number(self.version);
-        out.list(&self.members, |out, it| {
-            out.number(it.server.into());
-            out.number(it.disk);
-            out.push(it.is_complete.into());
+        out.list(&self.members, |out, member| {
+            out.number(member.server.into());
+            out.number(member.disk);
+            out.push(member.is_complete.into());
         });
     }
 
@@ -154,19 +162,19 @@ impl Group {
     pub(crate) fn has_open_chain(&self) -> bool {
         self.chain.as_ref().is_some_and(|chain| {
             !chain.is_within(&self.voters)
-                || !self.voters.iter().all(|it| chain.is_complete_at(*it))
+                || !self.voters.iter().all(|voter| chain.is_complete_at(*voter))
         })
     }
 }
 
 impl Table {
     /// Returns the next version, if any chain should have other members. It is in the same stage.
-    pub(crate) fn mend_chains(&self, servers: &impl Servers) -> Option<Self> {
+    pub(crate) fn repair_chains(&self, servers: &impl Servers) -> Option<Self> {
         let mut next = None;
-        for (agent, listed) in self.agents.iter().enumerate() {
-            for (shard, group) in listed.groups.iter().enumerate() {
+        for (agent, table_entry) in self.agents.iter().enumerate() {
+            for (shard, group) in table_entry.groups.iter().enumerate() {
                 if let Some(chain) = &group.chain
-                    && let members = chain.mended(group, servers)
+                    && let members = chain.repaired(group, servers)
                     && members != chain.members
                 {
                     let next = next.get_or_insert_with(|| self.clone());
@@ -174,18 +182,20 @@ impl Table {
                     let (group, mut version) =
                         (&mut next.agents[agent].groups[shard], chain.version);
                     // Members that become complete decide as before.
-                    if !{ members.iter().map(|it| it.server) }
-                        .eq(chain.members.iter().map(|it| it.server))
+                    if !members
+                        .iter()
+                        .map(|member| member.server)
+                        .eq(chain.members.iter().map(|member| member.server))
                     {
                         (group.version, version) = (next.version, next.version);
                     }
                     group.chain = Some(Chain { version, members });
                     // No group takes a bucket from one with later orders.
-                    if version == next.version && !listed.owners.is_empty() {
+                    if version == next.version && !table_entry.owners.is_empty() {
                         next.agents[agent]
                             .groups
                             .iter_mut()
-                            .for_each(|it| it.version = version);
+                            .for_each(|group| group.version = version);
                     }
                 }
             }

@@ -1,6 +1,6 @@
 //! From one version of the table to the next.
 
-use super::{Group, GroupId, Listed, Seat, Stage, Table, own_spec, place};
+use super::{Group, GroupId, ReplicaHost, Stage, Table, TableEntry, own_spec, place_replicas};
 use crate::composition::{AgentSpec, Composition, Mistake};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -18,12 +18,12 @@ pub(super) fn distribute(homes: &[u16], shards: usize) -> Vec<u16> {
     }
     let mut room: Vec<_> = (0..shards).map(share).collect();
     let mut stays = |home: &u16| {
-        let room = room.get_mut(usize::from(*home)).filter(|it| **it > 0)?;
+        let room = room.get_mut(usize::from(*home)).filter(|room| **room > 0)?;
         *room -= 1;
         Some(*home)
     };
     let kept: Vec<_> = homes.iter().map(&mut stays).collect();
-    let mut free = { (0..).zip(room) }.flat_map(|(shard, room)| vec![shard; room]);
+    let mut free = (0..).zip(room).flat_map(|(shard, room)| vec![shard; room]);
     let owners = kept.into_iter().map(|kept| kept.or_else(|| free.next()));
     owners.map(Option::unwrap_or_default).collect()
 }
@@ -32,12 +32,13 @@ pub(super) fn same(a: &[u32], b: &[u32]) -> bool {
     a.len() == b.len() && a.iter().all(|id| b.contains(id))
 }
 
-impl Listed {
+impl TableEntry {
     /// Returns the servers that should vote in a shard, with these settings.
     pub(super) fn voters(&self, spec: &AgentSpec, zones: &[String], shard: usize) -> Vec<u32> {
-        match spec.durable && shard < spec.shards.unwrap_or(1) as usize {
-            true => place(zones, spec, shard),
-            false => self.groups[shard].voters.clone(),
+        if spec.durable && shard < spec.shards.unwrap_or(1) as usize {
+            place_replicas(zones, spec, shard)
+        } else {
+            self.groups[shard].voters.clone()
         }
     }
 
@@ -50,7 +51,9 @@ impl Listed {
     fn obstacle(&self, spec: &AgentSpec, goal: &Composition) -> Option<(&str, String, String)> {
         const ANEW: &str = "remove the agent with one change, and add it with the next";
         let was = &self.spec;
-        let shards = spec.shards.map_or_else(String::new, |it| it.to_string());
+        let shards = spec
+            .shards
+            .map_or_else(String::new, |count| count.to_string());
         if spec.durable != was.durable {
             let why = format!("this can't change while the agent exists: {ANEW}");
             return Some(("durable", spec.durable.to_string(), why));
@@ -116,7 +119,7 @@ impl Listed {
             self.owners = distribute(&self.homes, spec.shards.unwrap_or(1) as usize);
         }
         if spec.kind != self.spec.kind {
-            self.former.retain(|it| *it != self.spec.kind);
+            self.former.retain(|kind| *kind != self.spec.kind);
             self.former.push(self.spec.kind.clone());
             self.is_upgrading = true;
         }
@@ -137,10 +140,10 @@ impl Listed {
             self.homes = core::mem::take(&mut self.owners);
         }
         self.is_upgrading = false;
-        for group in self.groups.iter_mut().filter(|it| it.is_changing) {
-            let seats = group.seats.iter_mut();
-            let left = seats.filter(|it| !group.voters.contains(&it.server));
-            left.for_each(|seat| seat.since = None);
+        for group in self.groups.iter_mut().filter(|group| group.is_changing) {
+            let replicas = group.replicas.iter_mut();
+            let left = replicas.filter(|host| !group.voters.contains(&host.server));
+            left.for_each(|host| host.since = None);
             group.steady.clone_from(&group.voters);
             (group.version, group.is_changing) = (version, false);
         }
@@ -151,16 +154,16 @@ impl Group {
     /// Lets its buckets change, and its voters become these. All replicas stay until that has happened.
     fn move_to(&mut self, voters: Vec<u32>, version: u64) {
         for &server in &voters {
-            match self.seats.iter_mut().find(|it| it.server == server) {
-                Some(seat) => seat.since = seat.since.or(Some(version)),
-                None => self.seats.push(Seat {
+            match self.replicas.iter_mut().find(|host| host.server == server) {
+                Some(host) => host.since = host.since.or(Some(version)),
+                None => self.replicas.push(ReplicaHost {
                     server,
                     since: Some(version),
                 }),
             }
         }
         self.steady.retain(|id| voters.contains(id));
-        (self.voters, self.founders) = (voters, 0);
+        (self.voters, self.initial_voters) = (voters, 0);
         (self.version, self.is_changing) = (version, true);
     }
 }
@@ -182,16 +185,19 @@ impl Table {
         next.goal.clone_from(&goal.agents);
         next.goal.push(own_spec(&goal.agents, &next.zones));
         // What an earlier change has only prepared is not needed.
-        next.agents.retain(|it| !it.is_spare());
+        next.agents.retain(|agent| !agent.is_spare());
         for agent in &mut next.agents {
-            agent.groups.retain(|it| !it.is_spare);
-            agent.groups.iter_mut().for_each(|it| it.must_begin = false);
+            agent.groups.retain(|group| !group.is_spare);
+            agent
+                .groups
+                .iter_mut()
+                .for_each(|group| group.must_begin = false);
         }
         let known = next.by_name();
         for spec in &next.goal {
             let Some(agent) = known.get(&spec.name).map(|at| &mut next.agents[*at]) else {
                 next.agents
-                    .push(Listed::new(spec, &next.zones, next.version));
+                    .push(TableEntry::new(spec, &next.zones, next.version));
                 continue;
             };
             if let Some((setting, value, problem)) = agent.obstacle(spec, goal) {
@@ -209,10 +215,10 @@ impl Table {
                 let moves = agent.reshards(spec) || !same(&voters, &agent.groups[shard].voters);
                 let group = &mut agent.groups[shard];
                 // Once it may have moved, nobody can begin it.
-                group.must_begin = moves && group.founders > 0;
+                group.must_begin = moves && group.initial_voters > 0;
             }
             for shard in agent.groups.len()..spec.shards.unwrap_or(1) as usize {
-                let voters = place(&next.zones, spec, shard);
+                let voters = place_replicas(&next.zones, spec, shard);
                 agent.groups.push(Group::new(
                     (agent.id, spec),
                     shard,
@@ -222,9 +228,10 @@ impl Table {
                 ));
             }
         }
-        match mistakes.is_empty() {
-            true => Ok(next),
-            false => Err(mistakes),
+        if mistakes.is_empty() {
+            Ok(next)
+        } else {
+            Err(mistakes)
         }
     }
 
@@ -252,7 +259,7 @@ impl Table {
     }
 
     fn by_name(&self) -> BTreeMap<String, usize> {
-        let names = self.agents.iter().map(|it| it.spec.name.clone());
+        let names = self.agents.iter().map(|agent| agent.spec.name.clone());
         names.zip(0..).collect()
     }
 
@@ -270,27 +277,34 @@ impl Table {
     fn start(&mut self) {
         self.stage = Stage::Moving;
         let (known, before) = (self.by_name(), self.settings());
-        self.agents.iter_mut().for_each(|it| it.is_leaving = true);
+        self.agents
+            .iter_mut()
+            .for_each(|agent| agent.is_leaving = true);
         let goal = core::mem::take(&mut self.goal);
         for spec in &goal {
             self.agents[known[&spec.name]].start(spec, &self.zones, self.version);
         }
         let differs = before.into_iter().zip(self.settings()).map(|(a, b)| a != b);
-        for (agent, _) in self.agents.iter_mut().zip(differs).filter(|(_, it)| *it) {
+        for (agent, _) in self
+            .agents
+            .iter_mut()
+            .zip(differs)
+            .filter(|(_, differs)| *differs)
+        {
             for group in &mut agent.groups {
                 (group.version, group.is_changing) = (self.version, true);
             }
         }
-        let order: BTreeMap<_, _> = goal.iter().map(|it| &it.name).zip(0..).collect();
-        let rank = |it: &Listed| order.get(&it.spec.name).copied().unwrap_or(usize::MAX);
+        let order: BTreeMap<_, _> = goal.iter().map(|spec| &spec.name).zip(0..).collect();
+        let rank = |agent: &TableEntry| order.get(&agent.spec.name).copied().unwrap_or(usize::MAX);
         self.agents.sort_by_cached_key(rank);
     }
 
     fn settle(&mut self) {
         (self.stage, self.settled) = (Stage::Settled, self.version);
-        let leaving = self.agents.iter().filter(|it| it.is_leaving);
-        let leaving: BTreeSet<_> = leaving.map(|it| it.id).collect();
-        self.agents.retain(|it| !it.is_leaving);
+        let leaving = self.agents.iter().filter(|agent| agent.is_leaving);
+        let leaving: BTreeSet<_> = leaving.map(|agent| agent.id).collect();
+        self.agents.retain(|agent| !agent.is_leaving);
         self.removed.extend(leaving);
         for agent in &mut self.agents {
             agent.settle(self.version);
@@ -307,7 +321,7 @@ mod tests {
     fn goal(lines: &[&str]) -> Composition {
         Composition {
             types: types(),
-            agents: lines.iter().map(|it| it.parse().unwrap()).collect(),
+            agents: lines.iter().map(|line| line.parse().unwrap()).collect(),
             has_table: true,
             ..Composition::default()
         }
@@ -336,7 +350,7 @@ mod tests {
             for shard in 0..shards {
                 let count = owners
                     .iter()
-                    .filter(|it| usize::from(**it) == shard)
+                    .filter(|owner| usize::from(**owner) == shard)
                     .count();
                 assert!(
                     count.abs_diff(homes.len() / shards) <= 1,

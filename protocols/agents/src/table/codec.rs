@@ -1,6 +1,6 @@
 //! The table as bytes, for links and disks.
 
-use super::{Chain, Group, Listed, Seat, Stage, Table};
+use super::{Chain, Group, ReplicaHost, Stage, Table, TableEntry};
 use crate::codec::{Read, Write};
 use crate::composition::AgentSpec;
 use crate::keys::BUCKETS;
@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 const STAGES: [Stage; 3] = [Stage::Settled, Stage::Preparing, Stage::Moving];
 
 fn write_texts(out: &mut Vec<u8>, texts: &[impl ToString]) {
-    out.list(texts, |out, it| out.bytes(it.to_string().as_bytes()));
+    out.list(texts, |out, text| out.bytes(text.to_string().as_bytes()));
 }
 
 fn texts(from: &mut &[u8]) -> Option<Vec<String>> {
@@ -29,7 +29,7 @@ impl Table {
         out.number(self.settled);
         write_texts(&mut out, &self.goal);
         write_texts(&mut out, &self.zones);
-        out.list(&self.agents, |out, it| it.write(out));
+        out.list(&self.agents, |out, agent| agent.write(out));
         out.numbers(&Vec::from_iter(self.removed.iter().copied()));
         out
     }
@@ -42,18 +42,18 @@ impl Table {
             settled: from.number()?,
             goal: from.list(spec)?,
             zones: texts(from)?,
-            agents: from.list(Listed::read)?,
+            agents: from.list(TableEntry::read)?,
             removed: from.numbers()?.into_iter().collect(),
         };
-        let groups = table.agents.iter().flat_map(|it| &it.groups);
-        let mut seats = groups.flat_map(|it| &it.seats);
-        let has_servers = seats.all(|it| (it.server as usize) < table.zones.len());
-        drop(seats);
+        let groups = table.agents.iter().flat_map(|agent| &agent.groups);
+        let mut replicas = groups.flat_map(|group| &group.replicas);
+        let has_servers = replicas.all(|host| (host.server as usize) < table.zones.len());
+        drop(replicas);
         (has_servers && from.is_empty()).then_some(table)
     }
 }
 
-impl Listed {
+impl TableEntry {
     fn write(&self, out: &mut Vec<u8>) {
         out.number(self.id);
         out.bytes(self.spec.to_string().as_bytes());
@@ -61,7 +61,7 @@ impl Listed {
         out.extend([self.is_upgrading, self.is_leaving].map(u8::from));
         out.numbers(&self.homes);
         out.numbers(&self.owners);
-        out.list(&self.groups, |out, it| it.write(out));
+        out.list(&self.groups, |out, group| group.write(out));
     }
 
     fn read(from: &mut &[u8]) -> Option<Self> {
@@ -78,7 +78,7 @@ impl Listed {
             groups: from.list(|from| Group::read(from, by_chain))?,
         };
         let mut shards = agent.homes.iter().chain(&agent.owners);
-        let is_valid = shards.all(|it| usize::from(*it) < agent.groups.len())
+        let is_valid = shards.all(|shard| usize::from(*shard) < agent.groups.len())
             && agent.homes.len() == agent.spec.shards.map_or(1, |_| BUCKETS.into());
         is_valid.then_some(agent)
     }
@@ -90,11 +90,11 @@ impl Group {
         out.number(self.version);
         out.number(self.buckets.start.into());
         out.number(self.buckets.end.into());
-        out.list(&self.seats, |out, seat| {
-            out.number(seat.server.into());
-            out.number(seat.since.map_or(0, |since| since + 1));
+        out.list(&self.replicas, |out, host| {
+            out.number(host.server.into());
+            out.number(host.since.map_or(0, |since| since + 1));
         });
-        out.number(self.founders.into());
+        out.number(self.initial_voters.into());
         out.numbers(&self.voters);
         out.numbers(&self.steady);
         out.extend([self.is_spare, self.must_begin, self.is_changing].map(u8::from));
@@ -104,30 +104,31 @@ impl Group {
     }
 
     fn read(from: &mut &[u8], by_chain: bool) -> Option<Self> {
-        let seat = |from: &mut &[u8]| {
+        let host = |from: &mut &[u8]| {
             let (server, since) = (from.small()?, from.number()?.checked_sub(1));
-            Some(Seat { server, since })
+            Some(ReplicaHost { server, since })
         };
         let group = Self {
             id: from.number()?,
             version: from.number()?,
             buckets: from.small()?..from.small()?,
-            seats: from.list(seat)?,
-            founders: from.small()?,
+            replicas: from.list(host)?,
+            initial_voters: from.small()?,
             voters: from.numbers()?,
             steady: from.numbers()?,
             is_spare: from.flag()?,
             must_begin: from.flag()?,
             is_changing: from.flag()?,
-            chain: match by_chain {
-                true => Some(Chain::read(from)?),
-                false => None,
+            chain: if by_chain {
+                Some(Chain::read(from)?)
+            } else {
+                None
             },
         };
-        let mut members = group.chain.iter().flat_map(|it| &it.members);
-        let has_members = members.all(|it| group.since(it.server).is_some());
+        let mut members = group.chain.iter().flat_map(|chain| &chain.members);
+        let has_members = members.all(|member| group.since(member.server).is_some());
         let is_valid = group.voters.iter().all(|id| group.since(*id).is_some())
-            && group.founders as usize <= group.seats.len()
+            && group.initial_voters as usize <= group.replicas.len()
             && !group.voters.is_empty()
             && has_members;
         is_valid.then_some(group)

@@ -32,7 +32,10 @@ impl Table {
 
     /// Returns all groups but that of the table itself.
     pub fn placements(&self) -> impl Iterator<Item = Placement> {
-        let agents = self.agents.iter().filter(|it| it.spec.name != super::TABLE);
+        let agents = self
+            .agents
+            .iter()
+            .filter(|agent| agent.spec.name != super::TABLE);
         agents.flat_map(|agent| {
             let groups = agent.groups.iter().enumerate();
             groups.map(|(shard, group)| Placement {

@@ -1,7 +1,7 @@
 //! The agent that decides the versions of the table: it takes each one that follows its own.
 
 use crate::agent::{Agent, Turn};
-use crate::codec::{PIECE, Read, Write};
+use crate::codec::{CHUNK_SIZE, Read, Write};
 use crate::keys::hash;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -26,17 +26,17 @@ pub(crate) struct Register {
 
 /// Returns the messages with which a server proposes a table.
 pub(crate) fn put(server: u32, table: &[u8]) -> Vec<Vec<u8>> {
-    let sum = hash(table);
-    let message = |(index, piece): (usize, &[u8])| {
+    let checksum = hash(table);
+    let message = |(index, chunk): (usize, &[u8])| {
         let mut out = Vec::new();
-        let (at, length) = ((index * PIECE) as u64, table.len() as u64);
-        for number in [server.into(), at, length, sum] {
+        let (at, length) = ((index * CHUNK_SIZE) as u64, table.len() as u64);
+        for number in [server.into(), at, length, checksum] {
             out.number(number);
         }
-        out.bytes(piece);
+        out.bytes(chunk);
         out
     };
-    table.chunks(PIECE).enumerate().map(message).collect()
+    table.chunks(CHUNK_SIZE).enumerate().map(message).collect()
 }
 
 /// Returns the message with which a server registers its disk.
@@ -69,16 +69,16 @@ impl Register {
     fn add(&mut self, mut message: &[u8]) -> Option<bool> {
         let from = &mut message;
         let (server, at, length) = (from.small()?, from.number()?, from.number()?);
-        let (sum, piece) = (from.number()?, from.bytes()?);
+        let (checksum, chunk) = (from.number()?, from.bytes()?);
         let draft = self.drafts.entry(server).or_default();
         draft.truncate(at.try_into().ok()?);
-        draft.extend_from_slice(piece);
-        if at + (piece.len() as u64) < length {
+        draft.extend_from_slice(chunk);
+        if at + (chunk.len() as u64) < length {
             return None;
         }
         // A server gives up messages that wait for too long, so pieces may be missing.
         let draft = self.drafts.remove(&server)?;
-        let follows = hash(&draft) == sum && version(&draft) == version(&self.table) + 1;
+        let follows = hash(&draft) == checksum && version(&draft) == version(&self.table) + 1;
         if follows {
             self.table = draft;
         }
@@ -139,9 +139,13 @@ mod tests {
     fn only_a_whole_table_that_follows_is_taken() {
         let mut register = Register::default();
         let mut propose = |version, missing| {
-            let pieces = put(0, &vec![version; 3 * PIECE]).into_iter().enumerate();
-            let pieces = pieces.filter(|(index, _)| *index != missing);
-            let taken: Vec<_> = pieces.filter_map(|(_, it)| register.add(&it)).collect();
+            let chunks = put(0, &vec![version; 3 * CHUNK_SIZE])
+                .into_iter()
+                .enumerate();
+            let chunks = chunks.filter(|(index, _)| *index != missing);
+            let taken: Vec<_> = chunks
+                .filter_map(|(_, chunk)| register.add(&chunk))
+                .collect();
             taken
         };
         assert_eq!(propose(2, 9), [false]);

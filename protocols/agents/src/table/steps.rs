@@ -1,7 +1,7 @@
 //! What a change does, in words.
 
 use super::change::{distribute, same};
-use super::{Group, GroupId, Listed, TABLE, Table};
+use super::{Group, GroupId, TABLE, Table, TableEntry};
 use crate::composition::AgentSpec;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -24,7 +24,7 @@ fn amount(bytes: u64) -> String {
     }
 }
 
-impl Listed {
+impl TableEntry {
     /// Returns the name of a group: that of its agent, with the shard if there may be several.
     pub(crate) fn name_of(&self, shard: usize) -> String {
         match self.spec.shards {
@@ -41,11 +41,11 @@ impl Listed {
         size: &dyn Fn(GroupId) -> u64,
     ) -> Vec<String> {
         let (name, was, mut steps) = (&spec.name, &self.spec, Vec::new());
-        let spare = || self.groups.iter().filter(|it| it.is_spare);
-        let founders = servers(spare().flat_map(Group::hosts));
+        let spare = || self.groups.iter().filter(|group| group.is_spare);
+        let initial_voters = servers(spare().flat_map(Group::hosts));
         if self.is_spare() {
             return [format!(
-                "add {name}, of type {}; waits for {founders}",
+                "add {name}, of type {}; waits for {initial_voters}",
                 spec.kind
             )]
             .into();
@@ -96,13 +96,13 @@ impl Listed {
                 .zip(&owners)
                 .filter(|(from, to)| from != to)
                 .count();
-            let all: u64 = self.groups.iter().map(|it| size(it.id)).sum();
+            let all: u64 = self.groups.iter().map(|group| size(group.id)).sum();
             let bytes = amount(all * moved as u64 / now.len() as u64);
             let verb = if to > from { "split" } else { "merge" };
             let mut step =
                 format!("{verb} {name} from {from} to {to} shards: moves {moved} buckets, {bytes}");
             if spare().next().is_some() {
-                step += &format!("; waits for {founders}");
+                step += &format!("; waits for {initial_voters}");
             }
             steps.push(step);
         }
@@ -117,15 +117,18 @@ impl Table {
     /// Returns the steps of the change that this version [prepares](Self::prepare) after another one.
     /// `size` returns that of a group's state in bytes. Those that begin with `delete` come last.
     pub(crate) fn steps(&self, before: &Self, size: &dyn Fn(GroupId) -> u64) -> Vec<String> {
-        let mut listed: BTreeMap<_, _> =
-            self.agents.iter().map(|it| (&*it.spec.name, it)).collect();
+        let mut table_entry: BTreeMap<_, _> = self
+            .agents
+            .iter()
+            .map(|agent| (&*agent.spec.name, agent))
+            .collect();
         let mut steps = Vec::new();
-        let first = |table: &Self| table.wanted().next().map(|it| it.name.clone());
+        let first = |table: &Self| table.wanted().next().map(|spec| spec.name.clone());
         if let Some(name) = first(self).filter(|_| first(self) != first(before)) {
             steps.push(format!("send clients that name no agent to {name}"));
         }
         for spec in &self.goal {
-            if let Some(agent) = listed.remove(&*spec.name) {
+            if let Some(agent) = table_entry.remove(&*spec.name) {
                 steps.extend(agent.steps(spec, &self.zones, size));
             }
         }
@@ -144,8 +147,8 @@ impl Table {
                 }
             }
         }
-        for (name, agent) in listed.into_iter().filter(|(name, _)| *name != TABLE) {
-            let bytes = amount(agent.groups.iter().map(|it| size(it.id)).sum());
+        for (name, agent) in table_entry.into_iter().filter(|(name, _)| *name != TABLE) {
+            let bytes = amount(agent.groups.iter().map(|group| size(group.id)).sum());
             steps.push(format!("delete {name} with its state, {bytes}"));
         }
         steps

@@ -45,9 +45,9 @@ fn execute<S: StateMachine>(service: &mut S, index: u64, line: &[u8]) -> Result<
             let mut answer = service.read(&query);
             let mut from = answer.from;
             while from < answer.to {
-                let piece = service.shared(from, answer.to);
-                answer.head.push_str(&String::from_utf8_lossy(piece));
-                from += piece.len().max(1) as u64;
+                let chunk = service.shared(from, answer.to);
+                answer.head.push_str(&String::from_utf8_lossy(chunk));
+                from += chunk.len().max(1) as u64;
             }
             Ok(answer.head)
         }

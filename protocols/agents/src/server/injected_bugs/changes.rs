@@ -1,46 +1,56 @@
 //! The flaws that concern changes of the table.
 
 use super::{Agents, Cx, Flaw, Flawed};
+use crate::envelope::{Content, Envelope};
 use crate::keys::hash;
-use crate::letter::{Entry, Part, Party};
-use crate::parcel::{Content, Parcel};
+use crate::message::{BucketChunk, Endpoint, Entry};
 use crate::replica::Replica;
-use crate::state::{ALL, Packed, Scope};
+use crate::state::{ALL_RECEIVED, Packed, Scope};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::PAUSE;
 
 impl Flawed {
     /// Changes part of a bucket that a peer sent, and returns it as an entry.
-    pub(super) fn alter_part(&mut self, mut part: Part<'_>) -> Vec<u8> {
+    pub(super) fn inject_chunk_bug(&mut self, mut chunk: BucketChunk<'_>) -> Vec<u8> {
         let (directory, mut entry) = (Arc::clone(&self.agents.directory), Vec::new());
-        let group = directory.find_group(part.from);
+        let group = directory.find_group(chunk.from);
         let scope = group.map(|group| Scope::new(&directory, group));
-        let packed = scope.and_then(|scope| Some((scope, Packed::read(scope, part.bytes)?)));
-        let bytes = packed.map_or_else(|| part.bytes.into(), |(scope, it)| self.spoil(scope, it));
-        if part.bytes.len() as u64 == part.length {
-            (part.length, part.sum) = (bytes.len() as u64, hash(&bytes));
+        let packed = scope.and_then(|scope| Some((scope, Packed::read(scope, chunk.bytes)?)));
+        let bytes = packed.map_or_else(
+            || chunk.bytes.into(),
+            |(scope, packed)| self.inject_move_bug(scope, packed),
+        );
+        if chunk.bytes.len() as u64 == chunk.length {
+            (chunk.length, chunk.checksum) = (bytes.len() as u64, hash(&bytes));
         }
         if self.has(Flaw::TakenTwice) {
-            let counts = self.replicas().map(|it| it.state.moves.count(part.bucket));
-            part.count = part.count.max(counts.max().unwrap_or_default() + 1);
+            let counts = self
+                .replicas()
+                .map(|replica| replica.state.moves.count(chunk.bucket));
+            chunk.count = chunk.count.max(counts.max().unwrap_or_default() + 1);
         }
         if self.has(Flaw::ArrivedEarly) {
-            let content = Content::Arrived((part.bucket, part.count), ALL);
-            let to = Party::Group(part.from);
-            self.agents.parcels.push_back((0, Parcel { to, content }));
+            let content = Content::ChunkAck {
+                moved: (chunk.bucket, chunk.count),
+                arrived: ALL_RECEIVED,
+            };
+            let to = Endpoint::Group(chunk.from);
+            self.agents
+                .envelopes
+                .push_back((0, Envelope { to, content }));
         }
-        Entry::Part(Part {
+        Entry::BucketChunk(BucketChunk {
             bytes: &bytes,
-            ..part
+            ..chunk
         })
         .write(&mut entry);
         entry
     }
 
-    fn spoil(&self, scope: Scope<'_>, mut packed: Packed) -> Vec<u8> {
+    fn inject_move_bug(&self, scope: Scope<'_>, mut packed: Packed) -> Vec<u8> {
         let bucket = &mut packed.bucket;
-        match self.flaw {
+        match self.bug {
             Some(Flaw::MovedWithoutState) => bucket.agent = (scope.agent.kind.new)().into(),
             Some(Flaw::MovedWithoutInbox) => bucket.inbox.clear(),
             Some(Flaw::MovedWithoutOutbox) => bucket.outbox.clear(),
@@ -54,29 +64,29 @@ impl Flawed {
     }
 
     /// Called before the server does what follows from its input.
-    pub(super) fn spoil_change(&mut self, cx: &mut Cx<'_>) {
-        let (agents, flaw) = (&mut self.agents, self.flaw);
+    pub(super) fn inject_change_bug(&mut self, cx: &mut Cx<'_>) {
+        let (agents, bug) = (&mut self.agents, self.bug);
         let directory = Arc::clone(&agents.directory);
         for group in 0..agents.replicas.len() {
             let scope = Scope::new(&directory, group);
-            if flaw == Some(Flaw::DeletedEarly) && scope.group.is_changing {
+            if bug == Some(Flaw::DeletedEarly) && scope.group.is_changing {
                 agents
                     .peers
                     .iter_mut()
-                    .for_each(|it| it.done.extend([scope.group.id]));
+                    .for_each(|peer| peer.done.extend([scope.group.id]));
                 agents.versions.done.insert(scope.group.id);
             }
-            if flaw == Some(Flaw::JoinedEarly) {
-                let peers = agents.peers.iter_mut().map(|it| &mut it.done);
+            if bug == Some(Flaw::JoinedEarly) {
+                let peers = agents.peers.iter_mut().map(|peer| &mut peer.done);
                 let all = peers.chain([&mut agents.versions.done]);
                 all.for_each(|done| done.extend([scope.group.chain_report()]));
             }
             let Some(Replica { state, next, .. }) = &mut agents.replicas[group] else {
                 continue;
             };
-            match flaw {
+            match bug {
                 Some(Flaw::AnswersNotSent) if scope.group.is_changing => {
-                    state.orders.steady = (0..agents.peers.len() as u32).collect();
+                    state.assignment.steady = (0..agents.peers.len() as u32).collect();
                 }
                 Some(Flaw::UpgradedLocally)
                     if state.has_begun() && state.settings != scope.agent.settings =>
@@ -90,16 +100,16 @@ impl Flawed {
                     state
                         .buckets
                         .values_mut()
-                        .for_each(|it| it.agent = new().into());
+                        .for_each(|bucket| bucket.agent = new().into());
                 }
                 Some(Flaw::NewcomersBegin)
                     if *next == 0
-                        && scope.group.founders == 0
+                        && scope.group.initial_voters == 0
                         && scope.group.voters == [agents.id]
-                        && !self.founded.contains(&scope.group.id) =>
+                        && !self.bootstrapped.contains(&scope.group.id) =>
                 {
-                    self.founded.push(scope.group.id);
-                    found(agents, cx, group);
+                    self.bootstrapped.push(scope.group.id);
+                    bootstrap_alone(agents, cx, group);
                 }
                 _ => {}
             }
@@ -108,13 +118,13 @@ impl Flawed {
 }
 
 /// Replaces a replica by one that takes itself for the only founder of its group.
-fn found(agents: &mut Agents, cx: &mut Cx<'_>, group: usize) {
+fn bootstrap_alone(agents: &mut Agents, cx: &mut Cx<'_>, group: usize) {
     let directory = Arc::clone(&agents.directory);
     let mut alone = directory.group(group).clone();
-    let mut here = agents.here(cx, &directory, group);
-    alone.seats.retain(|it| it.server == agents.id);
-    alone.founders = 1;
-    here.scope.group = &alone;
-    agents.replicas[group] = Some(Replica::new(here, false, PAUSE));
+    let mut env = agents.env(cx, &directory, group);
+    alone.replicas.retain(|host| host.server == agents.id);
+    alone.initial_voters = 1;
+    env.scope.group = &alone;
+    agents.replicas[group] = Some(Replica::new(env, false, PAUSE));
     agents.start_replica(cx, group);
 }

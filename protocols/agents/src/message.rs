@@ -3,12 +3,12 @@
 //! Every sender numbers what it sends to a place, and keeps it until it took effect there. So a message
 //! that is repeated takes effect once, and none takes effect before an earlier one.
 
-use crate::agent::{Address, Origin, Place};
+use crate::agent::{Address, BucketAddress, Origin};
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use crate::keys::GroupId;
 use crate::reply::Reply;
-use crate::settings::{Orders, Settings};
+use crate::settings::{Assignment, Settings};
 use crate::state::Bounds;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -18,14 +18,14 @@ use chatroom_machine::Duration;
 
 /// How long a letter may wait for its effect before everything that waits is sent again. The pause
 /// doubles.
-pub(crate) const RESEND: Duration = Duration::from_millis(300);
+pub(crate) const RESEND_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The sender of a stream of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Party {
+pub(crate) enum Endpoint {
     /// A server, for its clients.
     Server(u32),
-    Agent(Place),
+    Agent(BucketAddress),
     /// A group, for the buckets that it gives and takes.
     Group(GroupId),
 }
@@ -40,10 +40,10 @@ pub(crate) struct Position {
 
 /// A message to an agent, or a run of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Letter<'a> {
+pub(crate) struct AgentMessage<'a> {
     /// The bucket of the agent that receives it.
     pub(crate) bucket: u16,
-    pub(crate) from: Party,
+    pub(crate) from: Endpoint,
     pub(crate) at: Position,
     /// The number of the message before it that may not have taken effect yet, or 0.
     pub(crate) after: u64,
@@ -54,10 +54,10 @@ pub(crate) struct Letter<'a> {
     /// distance of its request from the one before. A run is routed and admitted at the price of one.
     pub(crate) more: (u64, &'a [u8]),
     /// Whether the replies must be sent to the client's server even if that has a replica. Needs [`Format::V1`].
-    pub(crate) wants_mail: bool,
+    pub(crate) wants_relay: bool,
 }
 
-impl Letter<'_> {
+impl AgentMessage<'_> {
     /// Returns the position of its last message.
     pub(crate) const fn last(&self) -> Position {
         Position {
@@ -82,7 +82,7 @@ impl Letter<'_> {
 
 /// A piece of a bucket that moves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Part<'a> {
+pub(crate) struct BucketChunk<'a> {
     pub(crate) from: GroupId,
     pub(crate) bucket: u16,
     /// The number of this move of the bucket.
@@ -90,7 +90,7 @@ pub(crate) struct Part<'a> {
     /// The version of the giver's orders.
     pub(crate) version: u64,
     /// The sum and the length of all pieces, and the offset of this one.
-    pub(crate) sum: u64,
+    pub(crate) checksum: u64,
     pub(crate) length: u64,
     pub(crate) at: u64,
     pub(crate) bytes: &'a [u8],
@@ -106,14 +106,25 @@ pub(crate) struct Probe {
 /// What a group decides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Entry<'a> {
-    Letter(Letter<'a>),
+    Message(AgentMessage<'a>),
     /// What a bucket sent to a party took effect up to this position.
-    Took(u16, Party, Position),
+    Ack {
+        bucket: u16,
+        by: Endpoint,
+        at: Position,
+    },
     /// What the table says of the group from here on. The first one also gives the group its epoch.
-    Settings(u64, Settings, Orders),
-    Part(Part<'a>),
+    Settings {
+        epoch: u64,
+        settings: Settings,
+        assignment: Assignment,
+    },
+    BucketChunk(BucketChunk<'a>),
     /// A bucket has arrived at another group, in the move with this number.
-    Gave(u16, u64),
+    MoveDone {
+        bucket: u16,
+        count: u64,
+    },
     /// All later entries are applied by the rules of this format.
     Format(Format),
     /// Proposed only once no bucket is unchecked. It ends the migration of keys.
@@ -178,7 +189,7 @@ impl Confirmation {
     }
 }
 
-impl Party {
+impl Endpoint {
     pub(crate) const fn is_agent(self) -> bool {
         matches!(self, Self::Agent(_))
     }
@@ -189,9 +200,9 @@ impl Party {
                 out.push(0);
                 out.number(server.into());
             }
-            Self::Agent(place) => {
+            Self::Agent(address) => {
                 out.push(1);
-                place.write(out);
+                address.write(out);
             }
             Self::Group(group) => {
                 out.push(2);
@@ -203,7 +214,7 @@ impl Party {
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
         match from.byte()? {
             0 => Some(Self::Server(from.small()?)),
-            1 => Some(Self::Agent(Place::read(from)?)),
+            1 => Some(Self::Agent(BucketAddress::read(from)?)),
             2 => Some(Self::Group(from.number()?)),
             _ => None,
         }
@@ -241,46 +252,60 @@ impl Position {
 impl Entry<'_> {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Letter(letter) => {
-                out.push(match (letter.more.0, letter.wants_mail) {
+            Self::Message(message) => {
+                out.push(match (message.more.0, message.wants_relay) {
                     (0, false) => 1,
                     (_, false) => 6,
                     (0, true) => 18,
                     (_, true) => 19,
                 });
-                out.number(letter.bucket.into());
-                letter.from.write(out);
-                letter.at.write(out);
-                out.number(letter.after);
-                out.bytes(letter.port.as_bytes());
-                letter.sender.write(out);
-                out.bytes(letter.body);
-                if let (count @ 1.., more) = letter.more {
+                out.number(message.bucket.into());
+                message.from.write(out);
+                message.at.write(out);
+                out.number(message.after);
+                out.bytes(message.port.as_bytes());
+                message.sender.write(out);
+                out.bytes(message.body);
+                if let (count @ 1.., more) = message.more {
                     out.number(count);
                     out.bytes(more);
                 }
             }
-            Self::Took(bucket, party, at) => {
+            Self::Ack {
+                bucket,
+                by: endpoint,
+                at,
+            } => {
                 out.push(2);
                 out.number((*bucket).into());
-                party.write(out);
+                endpoint.write(out);
                 at.write(out);
             }
-            Self::Settings(epoch, settings, orders) => {
+            Self::Settings {
+                epoch,
+                settings,
+                assignment,
+            } => {
                 out.push(3);
                 out.number(*epoch);
                 settings.write(out);
-                orders.write(out);
+                assignment.write(out);
             }
-            Self::Part(it) => {
+            Self::BucketChunk(chunk) => {
                 out.push(4);
-                let bucket = it.bucket.into();
+                let bucket = chunk.bucket.into();
                 for number in [
-                    it.from, bucket, it.count, it.version, it.sum, it.length, it.at,
+                    chunk.from,
+                    bucket,
+                    chunk.count,
+                    chunk.version,
+                    chunk.checksum,
+                    chunk.length,
+                    chunk.at,
                 ] {
                     out.number(number);
                 }
-                out.bytes(it.bytes);
+                out.bytes(chunk.bytes);
             }
             Self::Confirmation(confirmation) => {
                 out.push(17);
@@ -300,7 +325,7 @@ impl Entry<'_> {
                 out.number(probe.from);
                 out.numbers(&probe.unchecked);
             }
-            Self::Gave(bucket, count) => {
+            Self::MoveDone { bucket, count } => {
                 out.push(5);
                 out.number((*bucket).into());
                 out.number(*count);
@@ -312,33 +337,44 @@ impl Entry<'_> {
 impl<'a> Entry<'a> {
     pub(crate) fn read(from: &mut &'a [u8]) -> Option<Self> {
         Some(match from.byte()? {
-            tag @ (1 | 6 | 18 | 19) => Self::Letter(Letter {
+            tag @ (1 | 6 | 18 | 19) => Self::Message(AgentMessage {
                 bucket: from.small()?,
-                from: Party::read(from)?,
+                from: Endpoint::read(from)?,
                 at: Position::read(from)?,
                 after: from.number()?,
                 port: from.text()?,
                 sender: Address::read(from)?,
                 body: from.bytes()?,
-                wants_mail: tag >= 18,
+                wants_relay: tag >= 18,
                 more: match tag {
                     1 | 18 => (0, &[]),
                     _ => (from.number()?, from.bytes()?),
                 },
             }),
-            2 => Self::Took(from.small()?, Party::read(from)?, Position::read(from)?),
-            3 => Self::Settings(from.number()?, Settings::read(from)?, Orders::read(from)?),
-            4 => Self::Part(Part {
+            2 => Self::Ack {
+                bucket: from.small()?,
+                by: Endpoint::read(from)?,
+                at: Position::read(from)?,
+            },
+            3 => Self::Settings {
+                epoch: from.number()?,
+                settings: Settings::read(from)?,
+                assignment: Assignment::read(from)?,
+            },
+            4 => Self::BucketChunk(BucketChunk {
                 from: from.number()?,
                 bucket: from.small()?,
                 count: from.number()?,
                 version: from.number()?,
-                sum: from.number()?,
+                checksum: from.number()?,
                 length: from.number()?,
                 at: from.number()?,
                 bytes: from.bytes()?,
             }),
-            5 => Self::Gave(from.small()?, from.number()?),
+            5 => Self::MoveDone {
+                bucket: from.small()?,
+                count: from.number()?,
+            },
             7 => Self::Format(Format::read(from)?),
             8 => Self::Probe(Probe {
                 from: from.number()?,
@@ -354,12 +390,20 @@ impl<'a> Entry<'a> {
 
 /// What an agent sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Mail {
+pub(crate) enum OutboxEntry {
     /// A message for an agent, after its port and that for answers.
-    Message(Box<str>, Box<str>, Vec<u8>),
+    Message {
+        port: Box<str>,
+        reply_port: Box<str>,
+        body: Vec<u8>,
+    },
     /// The answer to a client's request, by its server's incarnation and number. `None` if the agent
     /// has no answer yet.
-    Answer(u64, u64, Option<Vec<u8>>),
+    Answer {
+        incarnation: u64,
+        request: u64,
+        text: Option<Vec<u8>>,
+    },
     /// A client's message was handled, and can never be answered.
     OneWay { incarnation: u64, request: u64 },
     /// A client's request had no effect, because the group is at a bound.
@@ -370,13 +414,15 @@ pub(crate) enum Mail {
     },
 }
 
-impl Mail {
+impl OutboxEntry {
     /// Returns what it answers, and how, if it is an answer.
     pub(crate) fn into_answer(self) -> Option<(u64, u64, Reply)> {
         match self {
-            Self::Answer(incarnation, request, text) => {
-                Some((incarnation, request, Reply::Text(text.map(Into::into))))
-            }
+            Self::Answer {
+                incarnation,
+                request,
+                text,
+            } => Some((incarnation, request, Reply::Text(text))),
             Self::OneWay {
                 incarnation,
                 request,
@@ -386,16 +432,20 @@ impl Mail {
                 request,
                 reason,
             } => Some((incarnation, request, Reply::Error(ErrorCode::Full, reason))),
-            Self::Message(..) => None,
+            Self::Message { .. } => None,
         }
     }
 
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Message(port, answers, body) => {
+            Self::Message {
+                port,
+                reply_port,
+                body,
+            } => {
                 out.push(0);
                 out.bytes(port.as_bytes());
-                out.bytes(answers.as_bytes());
+                out.bytes(reply_port.as_bytes());
                 out.bytes(body);
             }
             Self::OneWay {
@@ -416,7 +466,11 @@ impl Mail {
                 out.number(*request);
                 out.bytes(reason.as_bytes());
             }
-            Self::Answer(incarnation, request, text) => {
+            Self::Answer {
+                incarnation,
+                request,
+                text,
+            } => {
                 out.push(if text.is_some() { 2 } else { 1 });
                 out.number(*incarnation);
                 out.number(*request);
@@ -429,13 +483,21 @@ impl Mail {
 
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
         Some(match from.byte()? {
-            0 => Self::Message(
-                from.text()?.into(),
-                from.text()?.into(),
-                from.bytes()?.into(),
-            ),
-            1 => Self::Answer(from.number()?, from.number()?, None),
-            2 => Self::Answer(from.number()?, from.number()?, Some(from.bytes()?.into())),
+            0 => Self::Message {
+                port: from.text()?.into(),
+                reply_port: from.text()?.into(),
+                body: from.bytes()?.into(),
+            },
+            1 => Self::Answer {
+                incarnation: from.number()?,
+                request: from.number()?,
+                text: None,
+            },
+            2 => Self::Answer {
+                incarnation: from.number()?,
+                request: from.number()?,
+                text: Some(from.bytes()?.into()),
+            },
             3 => Self::OneWay {
                 incarnation: from.number()?,
                 request: from.number()?,

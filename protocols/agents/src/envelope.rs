@@ -1,9 +1,9 @@
 //! What servers send to each other: messages within a group of replicas, and parcels to whoever leads
 //! the group of an agent, or to a server with clients.
 
-use crate::agent::Place;
+use crate::agent::BucketAddress;
 use crate::codec::{Read, Write};
-use crate::letter::{Mail, Party, Position};
+use crate::message::{Endpoint, OutboxEntry, Position};
 use alloc::vec::Vec;
 
 /// How often a parcel may be forwarded. Its sender repeats it if it does not arrive.
@@ -11,44 +11,57 @@ pub(crate) const MAX_HOPS: u8 = 3;
 
 /// Something for a party, wherever that is now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Parcel {
-    pub(crate) to: Party,
+pub(crate) struct Envelope {
+    pub(crate) to: Endpoint,
     pub(crate) content: Content,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
     /// An [`Entry`](crate::letter::Entry) for the agent's log: a letter, or part of a bucket.
-    Letter(Vec<u8>),
+    Entry(Vec<u8>),
     /// What the receiver sent to this party took effect up to a position.
-    Took(Party, Position),
+    Ack { by: Endpoint, at: Position },
     /// An answer for a server's client, from a place, after the one with a number.
-    Answer(Place, Position, u64, Mail),
+    Answer {
+        from: BucketAddress,
+        at: Position,
+        after: u64,
+        outgoing: OutboxEntry,
+    },
     /// So many bytes have arrived of a bucket that the receiver gave away, in the move with a number.
-    Arrived((u16, u64), u64),
+    ChunkAck { moved: (u16, u64), arrived: u64 },
 }
 
-impl Parcel {
+impl Envelope {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         self.to.write(out);
         match &self.content {
-            Content::Letter(entry) => {
+            Content::Entry(entry) => {
                 out.push(0);
                 out.bytes(entry);
             }
-            Content::Took(by, at) => {
+            Content::Ack { by, at } => {
                 out.push(1);
                 by.write(out);
                 at.write(out);
             }
-            Content::Answer(place, at, after, mail) => {
+            Content::Answer {
+                from: address,
+                at,
+                after,
+                outgoing,
+            } => {
                 out.push(2);
-                place.write(out);
+                address.write(out);
                 at.write(out);
                 out.number(*after);
-                mail.write(out);
+                outgoing.write(out);
             }
-            Content::Arrived((bucket, count), arrived) => {
+            Content::ChunkAck {
+                moved: (bucket, count),
+                arrived,
+            } => {
                 out.push(3);
                 for number in [(*bucket).into(), *count, *arrived] {
                     out.number(number);
@@ -58,17 +71,23 @@ impl Parcel {
     }
 
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        let to = Party::read(from)?;
+        let to = Endpoint::read(from)?;
         let content = match from.byte()? {
-            0 => Content::Letter(from.bytes()?.into()),
-            1 => Content::Took(Party::read(from)?, Position::read(from)?),
-            2 => Content::Answer(
-                Place::read(from)?,
-                Position::read(from)?,
-                from.number()?,
-                Mail::read(from)?,
-            ),
-            3 => Content::Arrived((from.small()?, from.number()?), from.number()?),
+            0 => Content::Entry(from.bytes()?.into()),
+            1 => Content::Ack {
+                by: Endpoint::read(from)?,
+                at: Position::read(from)?,
+            },
+            2 => Content::Answer {
+                from: BucketAddress::read(from)?,
+                at: Position::read(from)?,
+                after: from.number()?,
+                outgoing: OutboxEntry::read(from)?,
+            },
+            3 => Content::ChunkAck {
+                moved: (from.small()?, from.number()?),
+                arrived: from.number()?,
+            },
             _ => return None,
         };
         Some(Self { to, content })

@@ -3,7 +3,7 @@
 //! Each stream has its own window and timer, so a receiver that is slow or down costs one window per
 //! retransmission, however long the outbox is, and neither delays nor hides the losses of other streams.
 
-use crate::letter::{Mail, Position, RESEND};
+use crate::message::{OutboxEntry, Position, RESEND_TIMEOUT};
 use alloc::collections::VecDeque;
 use alloc::format;
 use chatroom_consensus::Attempt;
@@ -16,7 +16,7 @@ const OVERHEAD: usize = 64;
 const MAX_REPLY: usize = PEER_TEXT - (1 << 20);
 
 #[derive(Debug, Default)]
-pub(super) struct Flight {
+pub(super) struct SendWindow {
     /// The last message that was sent.
     pub(super) last: Position,
     /// The sizes of the unacknowledged messages, which end with that one, and their sum.
@@ -28,9 +28,15 @@ pub(super) struct Flight {
     is_repeating: bool,
 }
 
-impl Flight {
+impl SendWindow {
     /// Notes that a message is sent, unless more than `window` bytes are unacknowledged.
-    pub(super) fn admit(&mut self, now: Instant, at: Position, mail: &Mail, window: usize) -> bool {
+    pub(super) fn admit(
+        &mut self,
+        now: Instant,
+        at: Position,
+        outgoing: &OutboxEntry,
+        window: usize,
+    ) -> bool {
         // The log may have had an acknowledgement that only an earlier leader received.
         if (at.epoch, at.number) != (self.last.epoch, self.last.number + 1) {
             self.rewind();
@@ -41,7 +47,7 @@ impl Flight {
         if self.sizes.is_empty() && !self.is_repeating {
             self.attempt = Attempt::first(now);
         }
-        let size = OVERHEAD + payload(mail);
+        let size = OVERHEAD + payload(outgoing);
         self.sizes.push_back(size);
         self.bytes += size;
         self.last = at;
@@ -64,7 +70,7 @@ impl Flight {
 
     /// Goes back to the start of the outbox if acknowledgements are overdue. Returns whether they are.
     pub(super) fn time_out(&mut self, now: Instant) -> bool {
-        let is_late = self.attempt.is_late(now, RESEND);
+        let is_late = self.attempt.is_late(now, RESEND_TIMEOUT);
         if is_late {
             self.attempt.repeat(now);
             self.is_repeating = true;
@@ -79,24 +85,35 @@ impl Flight {
     }
 }
 
-fn payload(mail: &Mail) -> usize {
-    match mail {
-        Mail::Message(.., body) | Mail::Answer(.., Some(body)) => body.len(),
-        Mail::Answer(.., None) | Mail::OneWay { .. } => 0,
-        Mail::Full { reason, .. } => reason.len(),
+fn payload(outgoing: &OutboxEntry) -> usize {
+    match outgoing {
+        OutboxEntry::Message { body, .. }
+        | OutboxEntry::Answer {
+            text: Some(body), ..
+        } => body.len(),
+        OutboxEntry::Answer { text: None, .. } | OutboxEntry::OneWay { .. } => 0,
+        OutboxEntry::Full { reason, .. } => reason.len(),
     }
 }
 
 /// Returns an answer as it is sent: an error if no link would take it.
-pub(super) fn sendable(mail: &Mail) -> Mail {
-    let size = payload(mail);
-    if let Mail::Answer(incarnation, request, _) = *mail
+pub(super) fn sendable(outgoing: &OutboxEntry) -> OutboxEntry {
+    let size = payload(outgoing);
+    if let OutboxEntry::Answer {
+        incarnation,
+        request,
+        ..
+    } = *outgoing
         && size > MAX_REPLY
     {
         let error = format!(
             "error the message took effect, but its reply has {size} bytes: expected at most {MAX_REPLY}"
         );
-        return Mail::Answer(incarnation, request, Some(error.into()));
+        return OutboxEntry::Answer {
+            incarnation,
+            request,
+            text: Some(error.into()),
+        };
     }
-    mail.clone()
+    outgoing.clone()
 }

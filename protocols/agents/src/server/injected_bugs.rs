@@ -4,13 +4,13 @@
 mod changes;
 
 use super::{Agents, Command, Cx};
-use crate::agent::{Address, Origin, Place};
+use crate::agent::{Address, BucketAddress, Origin};
 use crate::codec::{Read, Write};
 use crate::composition::Composition;
+use crate::envelope::{Content, Envelope};
 use crate::event::AgentsEvent;
 use crate::frame::Item;
-use crate::letter::{Entry, Letter, Mail, Party};
-use crate::parcel::{Content, Parcel};
+use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry};
 use crate::replica::Replica;
 use crate::state::State;
 use alloc::string::String;
@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use chatroom_core::{CloseReason, Config, Limits, Protocol, Receipt};
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId};
 
-macro_rules! flaws {
+macro_rules! injected_bugs {
     ($(#[doc = $about:literal] $name:ident: $text:literal,)*) => {
         /// A rule that is broken.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -50,7 +50,7 @@ macro_rules! flaws {
     };
 }
 
-flaws! {
+injected_bugs! {
     /// A letter takes effect although an earlier one has not.
     GapAdmitted: "gap-admitted",
     /// A restarted replica does not know which letters took effect.
@@ -148,76 +148,86 @@ pub struct Options {
 #[derive(Debug)]
 pub struct Flawed {
     agents: Agents,
-    flaw: Option<Flaw>,
+    bug: Option<Flaw>,
     /// The groups that this server led before.
     led: Vec<bool>,
     /// The groups that it has begun by itself.
-    founded: Vec<u64>,
+    bootstrapped: Vec<u64>,
 }
 
 impl Flawed {
-    fn has(&self, flaw: Flaw) -> bool {
-        self.flaw == Some(flaw)
+    fn has(&self, bug: Flaw) -> bool {
+        self.bug == Some(bug)
     }
 
     fn replicas(&mut self) -> impl Iterator<Item = &mut Replica> {
         self.agents.replicas.iter_mut().flatten()
     }
 
-    fn read_at_once(&mut self, cx: &mut Cx<'_>, client: Conn, message: &[u8]) -> Option<()> {
+    fn inject_early_read_bug(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        message: &[u8],
+    ) -> Option<()> {
         let directory = &self.agents.directory;
         let agent = directory.find(self.agents.gateway.agent_of(client)?);
-        let agent = agent.filter(|it| directory.agents[*it].local_reads)?;
-        let place = directory.place(agent, message)?;
-        self.agents.read_here(cx, client, (agent, place), message)
+        let agent = agent.filter(|agent| directory.agents[*agent].local_reads)?;
+        let address = directory.address(agent, message)?;
+        self.agents
+            .read_locally(cx, client, (agent, address), message)
     }
 
     /// Changes what a peer sent.
-    fn alter(&mut self, mut from: &[u8]) -> Option<Vec<u8>> {
+    fn inject_frame_bug(&mut self, mut from: &[u8]) -> Option<Vec<u8>> {
         let (mut out, from) = (Vec::new(), &mut from);
         while !from.is_empty() {
             match Item::read(from)? {
                 Item::Replica(id, mut message) if self.has(Flaw::GenerationsMixed) => {
                     let generation = message.number()?;
                     let group = self.agents.directory.find_group(id);
-                    let replica = group.and_then(|it| self.agents.replicas[it].as_ref());
+                    let replica = group.and_then(|group| self.agents.replicas[group].as_ref());
                     let mut body = Vec::new();
-                    body.number(replica.map_or(generation, |it| it.generation));
+                    body.number(replica.map_or(generation, |replica| replica.generation));
                     body.extend_from_slice(message);
                     Item::Replica(id, &body).write(&mut out);
                 }
-                Item::Parcel(hops, parcel) => {
-                    Item::Parcel(hops, self.alter_parcel(parcel)?).write(&mut out);
+                Item::Envelope { hops, envelope } => {
+                    Item::Envelope {
+                        hops,
+                        envelope: self.inject_envelope_bug(envelope)?,
+                    }
+                    .write(&mut out);
                 }
-                Item::Table(..) if self.has(Flaw::TableKeptSecret) => {}
+                Item::Table { .. } if self.has(Flaw::TableKeptSecret) => {}
                 item @ (Item::Replica(..)
                 | Item::Hello(_)
-                | Item::Leads(..)
+                | Item::Leads { .. }
                 | Item::Follows(_)
                 | Item::Elects(..)
                 | Item::Stranded { .. }
-                | Item::Table(..)
+                | Item::Table { .. }
                 | Item::Holds(..)
                 | Item::Format(_)
-                | Item::Done(..)) => item.write(&mut out),
+                | Item::Done { .. }) => item.write(&mut out),
             }
         }
         Some(out)
     }
 
-    fn alter_parcel(&mut self, mut parcel: Parcel) -> Option<Parcel> {
-        match &mut parcel.content {
-            Content::Letter(entry) => {
+    fn inject_envelope_bug(&mut self, mut envelope: Envelope) -> Option<Envelope> {
+        match &mut envelope.content {
+            Content::Entry(entry) => {
                 let bytes = core::mem::take(entry);
-                let mut letter = match Entry::read(&mut &*bytes)? {
-                    Entry::Letter(letter) => letter,
-                    Entry::Part(part) => {
-                        *entry = self.alter_part(part);
-                        return Some(parcel);
+                let mut message = match Entry::read(&mut &*bytes)? {
+                    Entry::Message(message) => message,
+                    Entry::BucketChunk(chunk) => {
+                        *entry = self.inject_chunk_bug(chunk);
+                        return Some(envelope);
                     }
-                    Entry::Took(..)
-                    | Entry::Settings(..)
-                    | Entry::Gave(..)
+                    Entry::Ack { .. }
+                    | Entry::Settings { .. }
+                    | Entry::MoveDone { .. }
                     | Entry::Format(_)
                     | Entry::Probe(_)
                     | Entry::Bounds(_)
@@ -227,22 +237,33 @@ impl Flawed {
                     }
                 };
                 if self.has(Flaw::GapAdmitted) {
-                    letter.after = 0;
+                    message.after = 0;
                 }
-                if self.has(Flaw::ConfirmedEarly) && matches!(letter.from, Party::Agent(_)) {
-                    let took = Parcel {
-                        to: letter.from,
-                        content: Content::Took(parcel.to, letter.at),
+                if self.has(Flaw::ConfirmedEarly) && matches!(message.from, Endpoint::Agent(_)) {
+                    let ack = Envelope {
+                        to: message.from,
+                        content: Content::Ack {
+                            by: envelope.to,
+                            at: message.at,
+                        },
                     };
-                    self.agents.parcels.push_back((0, took));
+                    self.agents.envelopes.push_back((0, ack));
                 }
                 if self.has(Flaw::WrongBucket) {
-                    letter.bucket = 0;
+                    message.bucket = 0;
                 }
-                Entry::Letter(letter).write(entry);
+                Entry::Message(message).write(entry);
             }
-            Content::Took(_, at) if self.has(Flaw::TookTooMuch) => at.number += 1,
-            Content::Answer(_, _, _, Mail::Answer(incarnation, request, text)) => {
+            Content::Ack { at, .. } if self.has(Flaw::TookTooMuch) => at.number += 1,
+            Content::Answer {
+                outgoing:
+                    OutboxEntry::Answer {
+                        incarnation,
+                        request,
+                        text,
+                    },
+                ..
+            } => {
                 if self.has(Flaw::OldAnswers) {
                     *incarnation = self.agents.incarnation;
                 }
@@ -253,22 +274,22 @@ impl Flawed {
                     *text = None;
                 }
             }
-            Content::Took(..) | Content::Answer(..) | Content::Arrived(..) => {}
+            Content::Ack { .. } | Content::Answer { .. } | Content::ChunkAck { .. } => {}
         }
-        Some(parcel)
+        Some(envelope)
     }
 
     /// Called once the replicas are recovered.
-    fn forget(&mut self) {
-        let flaw = self.flaw;
+    fn inject_recovery_bug(&mut self) {
+        let bug = self.bug;
         for replica in self.replicas() {
-            match flaw {
+            match bug {
                 Some(Flaw::TimersForgotten) => replica.state.timers.clear(),
                 Some(Flaw::InboxForgotten) => {
                     let buckets = replica.state.buckets.values_mut();
                     buckets.for_each(|bucket| bucket.inbox.clear());
                 }
-                Some(Flaw::OutboxForgotten) => drop_mail(&mut replica.state),
+                Some(Flaw::OutboxForgotten) => clear_outboxes(&mut replica.state),
                 Some(Flaw::LeavingForgotten) => replica.state.moves.leaving.clear(),
                 Some(Flaw::MovesForgotten) => replica.state.moves.last.clear(),
                 _ => {}
@@ -277,63 +298,71 @@ impl Flawed {
     }
 
     /// Called when this server may have become the leader of a group.
-    fn lead(&mut self) {
-        let flaw = self.flaw;
+    fn inject_leader_bug(&mut self) {
+        let bug = self.bug;
         self.led.resize(self.agents.replicas.len(), false);
         for (replica, led) in self.agents.replicas.iter_mut().zip(&mut self.led) {
             let leads = replica.as_ref().is_some_and(Replica::leads);
             let begins = leads && !core::mem::replace(led, leads);
             if let Some(replica) = replica.as_mut().filter(|_| begins)
-                && flaw == Some(Flaw::NobodySends)
+                && bug == Some(Flaw::NobodySends)
             {
-                drop_mail(&mut replica.state);
+                clear_outboxes(&mut replica.state);
             }
         }
     }
 
     /// Sends what the agents of replicas that follow have sent.
-    fn send_all(&mut self) {
-        let mut parcels = Vec::new();
+    fn inject_follower_send_bug(&mut self) {
+        let mut envelopes = Vec::new();
         let server = u64::from(self.agents.id);
         for (group, replica) in self.agents.replicas.iter().enumerate() {
-            let Some(replica) = replica.as_ref().filter(|it| !it.leads()) else {
+            let Some(replica) = replica.as_ref().filter(|replica| !replica.leads()) else {
                 continue;
             };
             let agent = self.agents.directory.agent_of(group).id;
-            for (bucket, to) in replica.state.addressees() {
-                for (at, after, mail) in replica.state.mail(bucket, to, Default::default()) {
-                    let (Party::Agent(place), Mail::Message(port, answers, body)) = (to, mail)
+            for (bucket, to) in replica.state.receivers() {
+                for (at, after, outgoing) in replica.state.outgoing(bucket, to, Default::default())
+                {
+                    let (
+                        Endpoint::Agent(address),
+                        OutboxEntry::Message {
+                            port,
+                            reply_port,
+                            body,
+                        },
+                    ) = (to, outgoing)
                     else {
                         continue;
                     };
-                    let from = Place { agent, bucket };
-                    let own = Place {
+                    let from = BucketAddress { agent, bucket };
+                    let own = BucketAddress {
                         agent: agent ^ server,
                         bucket,
                     };
                     let mut entry = Vec::new();
-                    Entry::Letter(Letter {
-                        bucket: place.bucket,
-                        from: Party::Agent(own),
+                    Entry::Message(AgentMessage {
+                        bucket: address.bucket,
+                        from: Endpoint::Agent(own),
                         at,
                         after,
                         port,
-                        sender: Address::new(Origin::Agent(from, answers.clone())),
+                        sender: Address::new(Origin::Agent(from, reply_port.clone())),
                         body,
                         more: (0, &[]),
-                        wants_mail: false,
+                        wants_relay: false,
                     })
                     .write(&mut entry);
-                    let content = Content::Letter(entry);
-                    parcels.push((0, Parcel { to, content }));
+                    let content = Content::Entry(entry);
+                    envelopes.push((0, Envelope { to, content }));
                 }
             }
         }
-        self.agents.parcels.extend(parcels);
+        self.agents.envelopes.extend(envelopes);
     }
 }
 
-fn drop_mail(state: &mut State) {
+fn clear_outboxes(state: &mut State) {
     let buckets = state.buckets.values_mut();
     for stream in buckets.flat_map(|bucket| bucket.outbox.values_mut()) {
         stream.waiting.clear();
@@ -352,8 +381,8 @@ impl Protocol for Flawed {
     type Command<'a> = Command<'a>;
 
     fn new(config: &Config<Options>) -> Self {
-        let flaw = config.protocol.flaw;
-        let incarnation = match flaw {
+        let bug = config.protocol.flaw;
+        let incarnation = match bug {
             Some(Flaw::SameIncarnation) => 1,
             _ => config.incarnation,
         };
@@ -368,9 +397,9 @@ impl Protocol for Flawed {
         });
         Self {
             agents,
-            flaw,
+            bug,
             led: Vec::new(),
-            founded: Vec::new(),
+            bootstrapped: Vec::new(),
         }
     }
 
@@ -399,7 +428,7 @@ impl Protocol for Flawed {
 
     fn start(&mut self, cx: &mut Cx<'_>) {
         self.agents.start(cx);
-        self.forget();
+        self.inject_recovery_bug();
     }
 
     fn stored(&mut self, cx: &mut Cx<'_>, volume: VolumeId, next: u64) {
@@ -421,10 +450,10 @@ impl Protocol for Flawed {
         conn: Conn,
         body: &[u8],
     ) -> Result<Receipt, CloseReason> {
-        let body = self.alter(body).ok_or(CloseReason::Malformed)?;
+        let body = self.inject_frame_bug(body).ok_or(CloseReason::Malformed)?;
         let receipt = self.agents.message(cx, peer, conn, &body);
         if self.has(Flaw::SkippedSilently) {
-            self.agents.wishes.skipped.clear();
+            self.agents.outputs.skipped.clear();
         }
         receipt
     }
@@ -432,7 +461,9 @@ impl Protocol for Flawed {
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
         if let Command::Message(message) = &command
             && self.has(Flaw::ReadOvertakes)
-            && self.read_at_once(cx, client, message.as_bytes()).is_some()
+            && self
+                .inject_early_read_bug(cx, client, message.as_bytes())
+                .is_some()
         {
             return;
         }
@@ -452,11 +483,11 @@ impl Protocol for Flawed {
     }
 
     fn flush(&mut self, cx: &mut Cx<'_>) {
-        match self.flaw {
+        match self.bug {
             Some(Flaw::LocalClock) => {
                 let now = cx.now().since(Instant::ZERO).as_micros();
                 self.replicas()
-                    .for_each(|it| it.state.now = it.state.now.max(now));
+                    .for_each(|replica| replica.state.now = replica.state.now.max(now));
             }
             Some(Flaw::LocalSettings) => {
                 let id = self.agents.id;
@@ -481,12 +512,12 @@ impl Protocol for Flawed {
                     replica.state.timers = timers.into_iter().map(shift).collect();
                 }
             }
-            Some(Flaw::AllSend) => self.send_all(),
+            Some(Flaw::AllSend) => self.inject_follower_send_bug(),
             _ => {}
         }
-        self.spoil_change(cx);
+        self.inject_change_bug(cx);
         self.agents.flush(cx);
-        self.lead();
+        self.inject_leader_bug();
         if self.has(Flaw::AnyOrder) {
             let mut replies = Vec::new();
             for (conn, client) in &mut self.agents.gateway.clients {

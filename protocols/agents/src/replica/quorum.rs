@@ -1,10 +1,10 @@
 //! Which votes a group needs.
 
-use super::Here;
+use super::ReplicaEnv;
 use chatroom_consensus::{InitialQuorum, Members, Quorums};
 
 #[derive(Clone, Copy, Debug, Hash)]
-pub(super) struct Rule {
+pub(super) struct QuorumRule {
     /// Whether the replicas are a [chain](crate::table::Chain), which needs all of its members.
     pub(super) is_chain: bool,
     /// Whether this replica is in a chain, but not its head.
@@ -15,26 +15,29 @@ pub(super) struct Rule {
     pub(super) is_stopped: bool,
 }
 
-impl Rule {
-    pub(super) fn of(here: Here<'_>) -> Self {
+impl QuorumRule {
+    pub(super) fn of(env: ReplicaEnv<'_>) -> Self {
         Self {
-            is_chain: here.chain.is_some(),
-            follows: here.chain.is_some_and(|it| it.head() != Some(here.server)),
+            is_chain: env.chain.is_some(),
+            follows: env
+                .chain
+                .is_some_and(|chain| chain.head() != Some(env.server)),
             is_retiring: false,
             is_stopped: false,
         }
     }
 }
 
-impl Quorums for Rule {
+impl Quorums for QuorumRule {
     fn has_begun(&self, members: &Members) -> bool {
         InitialQuorum::All.has_begun(members)
     }
 
     fn size(&self, members: &Members) -> usize {
-        match self.is_chain {
-            true => members.ids().count(),
-            false => InitialQuorum::All.size(members),
+        if self.is_chain {
+            members.ids().count()
+        } else {
+            InitialQuorum::All.size(members)
         }
     }
 
