@@ -1,11 +1,12 @@
-//! Addresses as text, for snapshots and messages that are lines.
+//! The text form of an [`Address`], so that agents can put one into a line-based snapshot or
+//! message.
 
 use crate::agent::Address;
 use alloc::vec::Vec;
 use core::fmt;
 use core::str::FromStr;
 
-/// A word of hexadecimal digits, which [`from_str`](FromStr) reads.
+/// Prints the address as one word of hexadecimal digits, which [`from_str`](FromStr) parses.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = self.to_bytes().into_iter();

@@ -1,4 +1,4 @@
-//! The interface of an agent: what a developer writes.
+//! The [`Agent`] trait, which developers implement, and the types that its methods use.
 
 use crate::codec::{Read, Write};
 use crate::format::Format;
@@ -17,16 +17,17 @@ use core::any::{Any, TypeId};
 use core::fmt;
 use core::hash::{Hash, Hasher};
 
-/// The maximum length in bytes of what an agent sends, to whomever.
+/// The maximum size in bytes of a message, reply or timer payload that an agent sends.
 pub const MAX_MESSAGE: usize = 1 << 20;
 
 /// A deterministic state machine that handles one message at a time.
 ///
-/// Whether it is replicated, sharded or stored, and to which agents its routes lead, is written in the
-/// grid's file and does not concern it. It must depend on nothing but its state, the message and the
-/// [`Turn`], because every replica handles the same messages by itself.
+/// The configuration file of the grid (the cluster of servers) says whether an agent is replicated,
+/// sharded or durable, and which agents its routes lead to. The agent's code is the same in every
+/// case. Every replica handles each message independently, so the result must depend only on the
+/// agent's state, the message and the [`Turn`].
 ///
-/// This one hands out numbers:
+/// This agent hands out ticket numbers:
 /// ```
 /// use chatroom_agents::{Agent, Turn, harness};
 ///
@@ -53,31 +54,36 @@ pub const MAX_MESSAGE: usize = 1 << 20;
 /// harness::check::<Tickets>(1_000);
 /// ```
 pub trait Agent: Clone + fmt::Debug + Default + Hash + Send + Sync + 'static {
-    /// Examples of all messages, for checks of the grid's file, for clients in simulations and for help.
+    /// An example of each kind of message that the agent accepts. The examples are used to validate
+    /// the grid's file, to generate requests in tests and simulations, and in help texts.
     ///
-    /// A word in capitals stands for a word, which is the same now and then; `A..B` for a number;
-    /// `REPLY` for the last word of an earlier reply. All other words stand for themselves. Placeholders also
-    /// work between punctuation, as in `{"name":"NAME","amount":1..9}`.
+    /// Examples may contain placeholders. A word in capitals becomes one of a few random words, so
+    /// that messages often share a key. `A..B` becomes a number from `A` to `B`, and `REPLY` the
+    /// last word of an earlier reply. All other words are literal. Placeholders also work between
+    /// punctuation, as in `{"name":"NAME","amount":1..9}`.
     const MESSAGES: &'static [&'static str];
 
-    /// The routes to which it [sends](Turn::send). The grid's file says where each one leads. With `*` it
-    /// may have any others too.
+    /// The names of the routes on which the agent [sends](Turn::send) messages. The grid's file
+    /// connects each route to its receiving agents. The name `*` allows undeclared routes too.
     const ROUTES: &'static [&'static str] = &[];
 
-    /// The attributes that it [reads](Turn::attribute). The grid's file may set them.
+    /// The names of the configuration values that the agent [reads](Turn::attribute). The grid's
+    /// file may set only these.
     const ATTRIBUTES: &'static [&'static str] = &[];
 
-    /// Handles a message.
+    /// Handles one message. Use `turn` to reply, to send messages and to set timers.
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]);
 
-    /// Appends the whole state.
+    /// Serializes the agent's whole state, and appends it to `out`.
     fn snapshot(&self, out: &mut Vec<u8>);
 
-    /// Appends the next part of the [snapshot](Self::snapshot), of about `size` bytes, and returns whether
-    /// nothing is left. `from` is empty at first, and says where to continue.
+    /// Appends the next chunk of the [snapshot](Self::snapshot), of about `size` bytes, to `out`.
+    /// Returns whether the snapshot is complete. `from` is the agent's own cursor: it is empty on
+    /// the first call, and is passed unchanged to the next call.
     ///
-    /// By default all is one part, and the server does nothing else while it writes that. An agent with
-    /// many MiB should have parts, and a clone that shares most of its state: they are written from one.
+    /// The default writes the whole snapshot at once, which blocks the server meanwhile. An agent
+    /// with many MiB of state should override it, and should be cheap to clone: the server clones
+    /// an agent that must handle a message while its snapshot is being written.
     fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
         let _ = (from, size);
         self.snapshot(out);
@@ -87,25 +93,29 @@ pub trait Agent: Clone + fmt::Debug + Default + Hash + Send + Sync + 'static {
     /// Restores the output of [`snapshot`](Self::snapshot), or returns `None` if it is invalid.
     fn restore(snapshot: &[u8]) -> Option<Self>;
 
-    /// Restores about `size` bytes of a snapshot from the offset `at`, which is 0 for a new state. Returns the
-    /// next offset, the length of the snapshot at its end, or `None` if it is invalid. By default all is one
-    /// [part](Self::snapshot_part).
+    /// Restores about `size` bytes of `snapshot`, starting at the offset `at`. The first call is on
+    /// a default state, with offset 0.
+    ///
+    /// Returns the offset for the next call, `snapshot.len()` when done, or `None` if the snapshot
+    /// is invalid. The default restores the whole snapshot at once.
     fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
         let _ = (at, size);
         *self = Self::restore(snapshot)?;
         Some(snapshot.len())
     }
 
-    /// Returns which part of the state a message concerns. Only an agent for which this is a single key
-    /// can be sharded: each shard has a state of its own.
+    /// Returns the key that `message` reads or writes, which selects the shard that handles it.
+    /// Shards share no state, so a sharded agent can't handle a message with [`Key::All`], the
+    /// default.
     #[must_use]
     fn key(message: &[u8]) -> Key<'_> {
         let _ = message;
         Key::All
     }
 
-    /// Returns whether a message can do more than read the state and answer. If the grid's file has
-    /// `reads = "local"`, any replica answers the other messages by itself.
+    /// Returns whether handling `message` may do more than read the state and reply. The default is
+    /// `true`. If the grid's file has `reads = "local"`, any replica may answer the read-only
+    /// messages from its own state, without the log.
     #[must_use]
     fn changes(message: &[u8]) -> bool {
         let _ = message;
@@ -113,38 +123,40 @@ pub trait Agent: Clone + fmt::Debug + Default + Hash + Send + Sync + 'static {
     }
 }
 
-/// What a message concerns.
+/// The part of an agent's state that a message reads or writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Key<'a> {
     /// The whole state.
     All,
-    /// What belongs to this key, and nothing else.
+    /// Only the state that belongs to this key.
     One(&'a [u8]),
 }
 
-/// Who sent a message, and may be answered, at once or later. An agent can keep it in its state, and
-/// send it to others, as [bytes](Self::to_bytes).
+/// The sender of a message, to which an agent can reply now or in a later turn. An agent can keep
+/// an address in its state, or send it to other agents as [bytes](Self::to_bytes).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address(pub(crate) Origin, pub(crate) Probe);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Origin {
-    /// The agent itself, some time ago.
+    /// A timer that the agent set for itself.
     Timer,
-    /// A request of one of a server's clients. The incarnation is that of the server.
+    /// A client's request, identified by the server that received it, that server's incarnation
+    /// (which differs after each restart), and the request's number there.
     Client {
         server: u32,
         incarnation: u64,
         request: u64,
     },
-    /// An agent, which receives answers at this port.
+    /// A bucket of an agent, and the port at which it receives the reply.
     Agent(BucketAddress, Box<str>),
 }
 
-/// One state of an agent: all of it, or one of the buckets of a sharded one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+/// Identifies a bucket: one independent instance of an agent's state. A sharded agent has
+/// [`BUCKETS`](crate::BUCKETS) of them, and any other agent has only bucket 0.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BucketAddress {
-    /// The identity that the table gives the agent.
+    /// The agent's id in the table of agents.
     pub(crate) agent: u64,
     pub(crate) bucket: u16,
 }
@@ -169,7 +181,7 @@ impl Address {
         Self::read(&mut bytes).filter(|_| bytes.is_empty())
     }
 
-    /// Describes it for logs.
+    /// Describes the sender in words, for log lines.
     pub(crate) fn describe(&self) -> String {
         match &self.0 {
             Origin::Timer => "a timer".into(),
@@ -217,6 +229,17 @@ impl Address {
     }
 }
 
+/// Prints the released name `Place`. An agent may put the `Debug` text of an [`Address`] or a
+/// [`TurnId`] into its outputs, and a replay of its log must produce the same bytes.
+impl fmt::Debug for BucketAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Place")
+            .field("agent", &self.agent)
+            .field("bucket", &self.bucket)
+            .finish()
+    }
+}
+
 impl BucketAddress {
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         out.number(self.agent);
@@ -231,11 +254,12 @@ impl BucketAddress {
     }
 }
 
-/// One message's turn: what the agent may know besides its state, and what it sends. That leaves once
-/// the message is decided and, if the agent is stored, durable.
+/// The context in which an agent handles one message. It provides the sender, the time and the
+/// attributes, and collects the agent's replies, messages and timers. The server sends these
+/// outputs only after the message is committed and, for a durable agent, on disk.
 #[derive(Debug)]
 pub struct Turn<'a> {
-    /// The format of the log at this message.
+    /// The format version in force at this position of the log.
     pub(crate) format: Format,
     /// The bucket that handles the message, and the epoch in which its state began.
     pub(crate) address: BucketAddress,
@@ -245,17 +269,29 @@ pub struct Turn<'a> {
     pub(crate) port: &'a str,
     pub(crate) sender: &'a Address,
     pub(crate) attributes: &'a BTreeMap<Arc<str>, Arc<str>>,
-    /// The only attributes that the agent may ask for, if the harness checks that.
+    /// The attributes that the agent declares. Only the test harness sets this, to make reading any
+    /// other attribute panic.
     pub(crate) declared: Option<&'a [&'a str]>,
     pub(crate) outputs: &'a mut Vec<Output>,
 }
 
 /// The unique [id](Turn::id) of a message. It prints as one word of at most 64 characters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TurnId {
     address: BucketAddress,
     epoch: u64,
     index: u64,
+}
+
+// Keeps the released field name `place`, since an agent's logged outputs may contain this text.
+impl fmt::Debug for TurnId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TurnId")
+            .field("place", &self.address)
+            .field("epoch", &self.epoch)
+            .field("index", &self.index)
+            .finish()
+    }
 }
 
 impl fmt::Display for TurnId {
@@ -273,34 +309,38 @@ impl fmt::Display for TurnId {
     }
 }
 
-/// What an agent sends.
+/// An effect that an agent requests while it handles a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// An answer.
+    /// A reply: its receiver and its payload.
     Answer(Address, Vec<u8>),
-    /// A message by a route.
+    /// A message to other agents: the name of the route, and the payload.
     Send(String, Vec<u8>),
-    /// A message to itself, after this time.
+    /// A timer: its delay, and the message that the agent then receives.
     Wake(Duration, Vec<u8>),
 }
 
 impl Turn<'_> {
-    /// The port at which an agent receives its own [`wake`](Self::wake).
+    /// The [port](Self::port) at which an agent receives the timers that it set with
+    /// [`wake`](Self::wake).
     pub const TIMER: &'static str = "timer";
 
-    /// Returns how many messages this state of the agent has handled before, which is the same on all replicas.
+    /// Returns how many messages this agent, or this bucket of a sharded agent, has handled before
+    /// the current one. The count is the same on all replicas.
     ///
-    /// The number is not unique: each bucket of a sharded agent counts from 0, and so does an agent that has
-    /// lost its state. Use [`id`](Self::id) to name orders, receipts or idempotency keys.
+    /// The number is not unique: each bucket of a sharded agent counts from 0, and so does an agent
+    /// that has lost its state. Use [`id`](Self::id) to name orders, receipts or idempotency keys.
     #[must_use]
     pub const fn index(&self) -> u64 {
         self.index
     }
 
-    /// Returns an id that is the same on all replicas, and that no other message in the grid has: not in
-    /// another agent or bucket, nor after the agent has lost its state or was deleted and added again.
+    /// Returns an id that is the same on all replicas, and that no other message in the grid has:
+    /// not in another agent or bucket, nor after the agent has lost its state or was deleted and
+    /// added again.
     ///
-    /// A [local read](Agent::changes) is not in the log, and sees the id of the bucket's next message.
+    /// A [local read](Agent::changes) is not in the log, and sees the id of the bucket's next
+    /// message.
     #[must_use]
     pub const fn id(&self) -> TurnId {
         TurnId {
@@ -310,21 +350,27 @@ impl Turn<'_> {
         }
     }
 
-    /// Returns the number from which this history's tokens, leases and revisions count.
+    /// Returns the number from which lock tokens, lease ids and revisions count. It changes when
+    /// the agent loses its state, so that old ids are not reused.
     pub(crate) const fn first_id(&self) -> u64 {
         crate::state::first_id(self.epoch)
     }
 
-    /// Returns the time since the agent began, on the clock of its log: it never goes back, and stands
-    /// still while nobody can decide anything. So a lease never ends early, whatever the servers' clocks
-    /// say.
+    /// Returns the time since the agent was created, as recorded in its replicated log. This time
+    /// never goes back, and pauses while the replicas have no quorum. So a lease measured by it
+    /// never expires early, whatever the servers' wall clocks say.
     #[must_use]
     pub const fn now(&self) -> Duration {
         self.now
     }
 
-    /// Returns at which of its ports the message arrived: the one that the sender's route names, or
-    /// that route's own name for an answer. Empty for messages of clients, and if the route names none.
+    /// Returns the port at which the message arrived, a label by which an agent tells its inputs
+    /// apart.
+    ///
+    /// - A message on a route that leads to `AGENT.PORT` arrives at `PORT`.
+    /// - A reply arrives at the name of the route on which this agent sent the request.
+    /// - A timer arrives at [`TIMER`](Self::TIMER).
+    /// - The port is empty for a client's request, and for a route that names no port.
     #[must_use]
     pub const fn port(&self) -> &str {
         self.port
@@ -348,25 +394,27 @@ impl Turn<'_> {
         self.attributes.get(name).map(|value| &**value)
     }
 
-    /// Answers the sender. For a client this is a line. If an agent answers a client with nothing, the
-    /// client receives nothing. If it copies the [sender](Self::sender)'s address instead, it owes one later
-    /// [answer](Self::answer), for which the client's further replies wait.
+    /// Replies to the sender of the current message. A client receives the reply as a line.
+    ///
+    /// If the agent does not reply to a client, the client receives nothing. But if the agent
+    /// clones or serializes the [sender](Self::sender)'s address without replying, it owes one
+    /// [`answer`](Self::answer) in a later turn, and the client's further replies wait for that.
     ///
     /// # Panics
-    /// Like all ways to send, if there are more than [`MAX_MESSAGE`] bytes.
+    /// If the message has more than [`MAX_MESSAGE`] bytes. So do `answer`, `send` and `wake`.
     pub fn reply(&mut self, message: impl Into<Vec<u8>>) {
         self.answer(self.sender, message);
     }
 
-    /// Answers a sender of this message or an earlier one.
+    /// Sends a reply to `to`, the sender of the current message or of an earlier one.
     pub fn answer(&mut self, to: &Address, message: impl Into<Vec<u8>>) {
         self.push(message.into(), |message| {
             Output::Answer(to.clone(), message)
         });
     }
 
-    /// Sends a message by a route, to each agent to which the grid's file leads it. Each receives it once,
-    /// and the messages of one sender in order.
+    /// Sends a message to every agent that the grid's file connects to `route`. Each receiver gets
+    /// it exactly once, and gets the messages of one sender in order.
     pub fn send(&mut self, route: &str, message: impl Into<Vec<u8>>) {
         self.push(message.into(), |message| {
             Output::Send(route.into(), message)
@@ -388,7 +436,7 @@ impl Turn<'_> {
     }
 }
 
-/// An agent of any type.
+/// The object-safe form of [`Agent`], so that a server can host agents of different types.
 pub(crate) trait AnyAgent: Any + fmt::Debug + Send + Sync {
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]);
     fn snapshot(&self, out: &mut Vec<u8>);
@@ -424,10 +472,11 @@ impl<A: Agent> AnyAgent for A {
     }
 }
 
-/// Calls a function, and returns whether it ended without a panic. That takes `std`, so programs have one.
+/// A function that calls its argument, catches any panic, and returns `true` if there was none.
+/// Catching a panic needs `std`, so the program supplies this function.
 pub type Guard = fn(&mut dyn FnMut()) -> bool;
 
-/// How a turn ended.
+/// How a call of an agent's handler ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
@@ -439,10 +488,11 @@ pub(crate) enum Outcome {
 /// The reply to a request on which its agent panicked.
 pub(crate) const PANICKED: &str = "error the agent has failed on this message";
 
-/// A type of agents, by the name that it has in the grid's file.
+/// An implementation of [`Agent`], registered under the name that the grid's file uses in
+/// `type = "NAME"`.
 #[derive(Clone, Copy)]
 pub struct AgentType {
-    /// The name.
+    /// The name by which the grid's file refers to this type.
     pub name: &'static str,
     /// See [`Agent::MESSAGES`].
     pub messages: &'static [&'static str],
@@ -450,23 +500,25 @@ pub struct AgentType {
     pub routes: &'static [&'static str],
     /// See [`Agent::ATTRIBUTES`].
     pub attributes: &'static [&'static str],
-    /// Whether its code is ours: deterministic, and changed only with the [`Format`].
+    /// Whether this crate provides the type. Built-in types are deterministic and change their
+    /// behaviour only with the [`Format`], so their outputs need no checksums.
     pub(crate) is_built_in: bool,
     pub(crate) counts_ids_from_zero: bool,
     pub(crate) guard: Option<Guard>,
     pub(crate) supervisor: Option<&'static dyn Supervisor>,
-    /// Adds the service of a group agent with a name.
+    /// For a [group agent](Self::group): adds its protocol to a list of services, under a given
+    /// name.
     pub(crate) service: Option<fn(ServiceList, &str) -> ServiceList>,
     pub(crate) type_id: fn() -> TypeId,
     pub(crate) key: fn(&[u8]) -> Key<'_>,
     pub(crate) changes: fn(&[u8]) -> bool,
     pub(crate) new: fn() -> Box<dyn AnyAgent>,
-    /// Returns `None` for the state of any other type than the one that this can follow.
+    /// Converts the state of the type that this one upgrades. Returns `None` for any other state.
     pub(crate) convert: fn(&dyn Any) -> Option<Box<dyn AnyAgent>>,
 }
 
 impl AgentType {
-    /// Describes the agent `A`.
+    /// Registers the agent `A` under the type name `name`.
     #[must_use]
     pub const fn of<A: Agent>(name: &'static str) -> Self {
         Self {
@@ -487,11 +539,11 @@ impl AgentType {
         }
     }
 
-    /// Describes the agent `A`, to which a running agent of the type `Old` can be upgraded: all its
-    /// replicas convert their states at the same place of their log.
+    /// Registers the agent `A` as an upgrade of `Old`. When a running agent changes to this type,
+    /// all its replicas convert their states with `From` at the same log position.
     ///
-    /// The program needs both types, and both must have the same [key](Agent::key) for a message. If
-    /// `Old` is described in the same way, an upgrade can be taken back.
+    /// The program must register both types, and both must return the same [key](Agent::key) for a
+    /// message. To allow a rollback, also register `Old` as an upgrade of `A`.
     #[must_use]
     pub const fn upgrading<Old: Agent, A: Agent + From<Old>>(name: &'static str) -> Self {
         Self {
@@ -500,9 +552,10 @@ impl AgentType {
         }
     }
 
-    /// Describes a *group agent*: the protocol `P` with its default options, which runs on each of the
-    /// agent's servers and replicates in its own way. It is a [service](crate::Composition::services) beside
-    /// the other agents, so only clients reach it, by their first line.
+    /// Registers a *group agent*: the protocol `P` with its default options, which runs on each of
+    /// the agent's servers and does its own replication. It runs as a separate
+    /// [service](crate::Composition::services), so other agents can't send to it. Clients select it
+    /// by name in the first line of their connection.
     #[must_use]
     pub const fn group<P: Protocol + 'static>(name: &'static str) -> Self
     where
@@ -523,7 +576,9 @@ impl AgentType {
         }
     }
 
-    /// Makes tokens, leases and revisions the same in every run, for `grid what-if`. Servers would reuse them.
+    /// Makes lock tokens, lease ids and revisions count from 0, so that `grid what-if` prints the
+    /// same ids in every run. Real servers must not use this: they would reuse ids after a state
+    /// loss.
     #[doc(hidden)]
     #[must_use]
     pub const fn counting_ids_from_zero(self) -> Self {
@@ -546,15 +601,17 @@ impl AgentType {
         }
     }
 
-    /// Returns whether it is that of [group agents](Self::group).
+    /// Returns whether this type was registered with [`group`](Self::group).
     #[must_use]
     pub const fn is_group(&self) -> bool {
         self.service.is_some()
     }
 
-    /// Lets servers survive a message on which the agent panics, as each replica would in turn, and again
-    /// after every start. What it has sent in that turn is dropped, the sender is told, and its state stays as
-    /// the panic left it, alike on all replicas.
+    /// Catches this type's panics with `guard`. Otherwise a message on which the agent panics
+    /// crashes each replica's server, and does so again when the log is replayed after a restart.
+    ///
+    /// After a caught panic, the outputs of that turn are dropped and the sender gets an error. The
+    /// state stays as the panic left it, which is the same on all replicas.
     #[must_use]
     pub const fn guarded(self, guard: Guard) -> Self {
         Self {
@@ -572,7 +629,8 @@ impl AgentType {
         }
     }
 
-    /// Runs `code`, which calls `function` of the agent named `agent`. Returns `None` if it panicked.
+    /// Runs `code`, which calls `function` of the agent named `agent`. Returns `None` if it
+    /// panicked.
     pub(crate) fn call<T>(
         &self,
         agent: &str,
@@ -591,7 +649,8 @@ impl AgentType {
         result
     }
 
-    /// Lets the agent named `name` handle a message.
+    /// Runs the handler of the agent named `name`. If it panics, its outputs are dropped, and a
+    /// request gets an error reply.
     pub(crate) fn handle(
         &self,
         name: &str,
@@ -636,15 +695,15 @@ impl AgentType {
         (self.convert)(old)
     }
 
-    /// Tries the upgrade on a default state. Returns `None` if that panics.
+    /// Returns whether this type can convert the default state of `old`, or `None` if that panics.
     pub(crate) fn can_upgrade(&self, old: &Self) -> Option<bool> {
         self.call(self.name, "upgrade", || {
             self.upgrade(&*(old.new)()).is_some()
         })
     }
 
-    /// Returns the examples among its messages that concern the whole state, so that a shard has no
-    /// answer to them.
+    /// Returns the example [messages](Self::messages) whose key is [`Key::All`]. A sharded agent
+    /// can't handle these.
     pub fn unsharded(&self) -> impl Iterator<Item = &'static str> {
         let concerns_all = |message: &&str| {
             self.call(self.name, "key", || (self.key)(message.as_bytes())) == Some(Key::All)
@@ -657,7 +716,7 @@ fn is_error(message: &[u8]) -> bool {
     message.split(|byte| b" :".contains(byte)).next() == Some(b"error")
 }
 
-/// The state of a group agent, which has none here.
+/// Stands in for the state of a group agent, whose real state is in a separate service.
 #[derive(Clone, Debug, Default, Hash)]
 struct GroupPlaceholder;
 
@@ -695,7 +754,7 @@ impl Hash for AgentType {
     }
 }
 
-/// Returns the first line of a message, shortened, for errors.
+/// Returns the first 40 characters of a message in quotes, for use in error texts.
 pub(crate) fn echo(message: &[u8]) -> String {
     let text = String::from_utf8_lossy(message);
     let short: String = text.chars().take(40).collect();

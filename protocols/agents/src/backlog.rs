@@ -1,28 +1,31 @@
-//! What waits for room on the link to one peer.
+//! Outgoing traffic that waits for room on the link to one peer.
 //!
-//! The node closes a link whose queue exceeds [`Limits::lag`](chatroom_core::Limits::lag), so a server keeps
-//! that queue short and the rest here. This needs nothing from the peer but that it reads.
+//! The node closes a link whose send queue exceeds [`Limits::lag`](chatroom_core::Limits::lag). So
+//! a server keeps that queue short, and holds further traffic here, in per-agent queues called
+//! lanes, which are served round-robin. The peer sends no credits; it only has to read.
 //!
-//! | traffic | waits | at its bound |
-//! | --- | --- | --- |
-//! | parcels and proposals | in a lane of their agent; lanes take turns | dropped; the sender repeats them |
-//! | missed slots, snapshots, promises | as the request for them, one for each group | a later request replaces it |
-//! | other messages of replicas, which are small | in their agent's lane | the link is closed |
-//! | tables and announcements | ahead of all lanes | the link is closed |
+//! - Envelopes and Paxos proposals wait in a lane. If it is full they are dropped, and their sender
+//!   retransmits them.
+//! - Missed slots, snapshots and promises can be large, so the peer's request waits instead of the
+//!   response. A later request of the same kind for the same group replaces it.
+//! - Other messages between replicas are small, and wait in a lane. Tables and announcements wait
+//!   ahead of all lanes. Neither may be dropped, so the link is closed if they overflow.
 
 use crate::keys::{GroupId, hash, mix};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use chatroom_core::PEER_TEXT;
 
-/// How many bytes a lane sends before the next one's turn.
+/// How many bytes a lane may send before the next lane is served.
 const QUANTUM: usize = 16 << 10;
 /// How many agents may each have one answer to a catch-up request waiting.
 const MAX_CATCH_UPS: usize = 4;
-/// How many bytes at the start of a parcel or proposal contain all of its numbers, and so identify it.
+/// How many leading bytes of an envelope or proposal are hashed to detect duplicates. They contain
+/// all of its sequence numbers, and so identify it.
 const HEADER: usize = 128;
 
-/// A queue whose items keep their order. An agent's parcels have their own, so that they delay no decision.
+/// Identifies a FIFO queue in the backlog. Each agent has separate lanes for consensus and for
+/// envelopes, so that a flood of envelopes does not delay commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     Replicas { agent: u64 },
@@ -34,25 +37,27 @@ pub(crate) enum Lane {
 pub(crate) struct Request {
     pub(crate) agent: u64,
     pub(crate) group: GroupId,
-    /// Whether it asks for a promise, rather than for slots or a snapshot. Elections wait for no transfer.
+    /// Whether this is a Paxos prepare rather than a catch-up request. Prepares have their own
+    /// limit, so that an election never waits for a snapshot transfer.
     pub(crate) is_prepare: bool,
 }
 
+/// The traffic that waits for room on the link to one peer.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// Encoded items that precede all lanes.
     first: VecDeque<Vec<u8>>,
-    /// None of them is empty.
+    /// The lanes that have items. An empty lane is removed.
     lanes: BTreeMap<Lane, Queue>,
-    /// The lanes in turn, and how many bytes the first one has sent in its turn.
+    /// The round-robin order of the lanes. `turn_bytes` counts what the first has sent in its turn.
     turns: VecDeque<Lane>,
     turn_bytes: usize,
-    /// The size of all items.
+    /// The total size of all items in bytes.
     bytes: usize,
     /// The peer's requests that wait, as they were encoded, and their order of arrival.
     requests: BTreeMap<Request, Vec<u8>>,
     request_order: VecDeque<Request>,
-    /// For each lane with an answer to a catch-up request, how many items are left up to its end.
+    /// For each lane that holds a catch-up response, how many more items must be sent to finish it.
     catch_ups: BTreeMap<Lane, usize>,
 }
 
@@ -60,7 +65,8 @@ pub(crate) struct Backlog {
 struct Queue {
     items: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// The fingerprints of the repeatable items, so that a narrow link carries no copies of them.
+    /// The fingerprints of the queued items that their senders retransmit, so that a slow link
+    /// carries no duplicates.
     repeatable: BTreeSet<u64>,
 }
 
@@ -73,8 +79,8 @@ impl Backlog {
         self.bytes == 0
     }
 
-    /// Returns whether the peer does not even read what is neither dropped nor postponed. Single answers and
-    /// tables may be far larger than a small `lag`.
+    /// Returns whether so much undroppable traffic has piled up that the link should be closed. The
+    /// bound allows for a single response or table, which may be far larger than a small `lag`.
     pub(crate) const fn has_overflowed(&self, lag: usize) -> bool {
         self.bytes / 2 > lag + PEER_TEXT
     }
@@ -85,7 +91,8 @@ impl Backlog {
         self.first.push_back(items);
     }
 
-    /// Adds items that begin or end sessions between replicas, and so must overtake none of their messages.
+    /// Adds items that start or end sessions between replicas. They are sent after all queued
+    /// messages between replicas, and before all later ones.
     pub(crate) fn push_barrier(&mut self, items: Vec<u8>) {
         self.lanes.retain(|lane, queue| {
             if let Lane::Replicas { .. } = lane {
@@ -109,7 +116,7 @@ impl Backlog {
         queue.items.push_back(item);
     }
 
-    /// Adds an item that its sender repeats, unless it waits already or its lane is full.
+    /// Adds an item that its sender retransmits. Drops it if a copy is queued or its lane is full.
     pub(crate) fn offer(&mut self, lane: Lane, item: Vec<u8>, lag: usize) {
         // When others have taken all the room, an agent with little traffic still loses nothing.
         let share = if self.bytes < lag / 2 {
@@ -181,7 +188,8 @@ impl Backlog {
         }
     }
 
-    /// Removes the oldest request for whose answer there is room, and returns its group and message.
+    /// Removes the oldest request for whose answer there is room, and returns its group and
+    /// message.
     pub(crate) fn next_request(&mut self, lag: usize) -> Option<(GroupId, Vec<u8>)> {
         let at = self
             .request_order
@@ -191,7 +199,8 @@ impl Backlog {
         Some((request.group, self.requests.remove(&request)?))
     }
 
-    /// Notes that the answer to a request was just sent or added.
+    /// Records that the response to `request` was just sent or queued. Further catch-up requests
+    /// for the agent wait until it has left the backlog.
     pub(crate) fn note_answer(&mut self, request: Request) {
         let lane = Lane::Replicas {
             agent: request.agent,

@@ -1,9 +1,10 @@
-//! A replica's estimate of the time of its group's log.
+//! A replica's estimate of log time: the clock with which a group's leader timestamps log values.
 //!
-//! Between two values the log's time must not advance by more than true time does, or a lock would end
-//! early. So a replica sets its clock to each value that it applies, which was stamped earlier and can only
-//! put it behind, and a new leader continues from that clock once it has applied all that it inherited.
-//! Values that a deposed leader stamped by another clock are [skipped](crate::state::Audit::admit).
+//! Between two values, log time must not advance by more than real time, or a lock would expire
+//! early. So a follower sets its clock to the timestamp of each value that it applies. The
+//! timestamp is from the past, so this clock can only be behind. A new leader continues from its
+//! clock once it has applied all values of earlier leaders. Late values from a deposed leader,
+//! which used another clock, are [skipped](crate::state::Audit::admit).
 
 use chatroom_machine::{Duration, Instant};
 

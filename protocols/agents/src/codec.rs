@@ -1,18 +1,19 @@
-//! The encoding of everything that servers send and store: numbers in groups of seven bits, and bytes
-//! after their length.
+//! The binary encoding of all that servers send and store: LEB128 varints, and length-prefixed byte
+//! strings.
 
 use alloc::vec::Vec;
 
-/// The length in bytes of the pieces in which anything long is sent.
+/// The size in bytes of the chunks in which snapshots, buckets and tables are sent.
 pub(crate) const CHUNK_SIZE: usize = 32 << 10;
 
 pub(crate) trait Write {
     fn number(&mut self, number: u64);
     fn bytes(&mut self, bytes: &[u8]);
-    /// Writes eight bytes, which is shorter for a number whose bits are all in use.
+    /// Writes a checksum as eight bytes, which is shorter than a varint when all 64 bits are in
+    /// use.
     fn checksum(&mut self, checksum: u64);
 
-    /// Writes items after their number.
+    /// Writes the number of items, then each item.
     fn list<I>(&mut self, items: I, mut write: impl FnMut(&mut Self, I::Item))
     where
         I: IntoIterator<IntoIter: ExactSizeIterator>,
@@ -46,14 +47,14 @@ impl Write for Vec<u8> {
     }
 }
 
-/// Reads what [`Write`] wrote. Everything returns `None` if the input ends too early or is invalid.
+/// Decodes what [`Write`] encoded. Every method returns `None` for truncated or invalid input.
 pub(crate) trait Read<'a> {
     fn byte(&mut self) -> Option<u8>;
     fn number(&mut self) -> Option<u64>;
     fn checksum(&mut self) -> Option<u64>;
     fn bytes(&mut self) -> Option<&'a [u8]>;
 
-    /// Returns a number that must fit into a smaller type.
+    /// Reads a varint, and fails if it does not fit into `T`.
     fn small<T: TryFrom<u64>>(&mut self) -> Option<T> {
         self.number()?.try_into().ok()
     }
@@ -62,7 +63,8 @@ pub(crate) trait Read<'a> {
         self.byte().map(|byte| byte != 0)
     }
 
-    /// `read` must take at least a byte.
+    /// Reads a count, then that many items. `read` must consume at least one byte, so that a
+    /// corrupt count can't exhaust memory.
     fn list<T>(&mut self, mut read: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         (0..self.number()?).map(|_| read(self)).collect()
     }

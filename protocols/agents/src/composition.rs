@@ -1,4 +1,4 @@
-//! The agents as the grid's file has them, and every mistake that it can contain.
+//! The configuration of a grid's agents, and its validation.
 
 use crate::agent::AgentType;
 use crate::keys::BUCKETS;
@@ -13,54 +13,61 @@ pub const MAX_AGENTS: usize = 1 << 16;
 /// The maximum length of names in bytes.
 const MAX_NAME: usize = 63;
 
-/// The agents of a grid, and how each is composed. The same on all servers.
+/// The configuration of the agents of a grid (a cluster of servers): their types, routes, replicas
+/// and shards. All servers start with the same one, apart from `own_zone`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Composition {
     /// The types that the program knows.
     pub types: Vec<AgentType>,
-    /// The agents. Clients that name none reach the first one.
+    /// The agents. A client that selects none by name talks to the first.
     pub agents: Vec<AgentSpec>,
-    /// The failure domain of each server, by id. Empty if each is its own.
+    /// The failure domain of each server, by server id. A server without one counts as its own
+    /// domain.
     pub zones: Vec<String>,
-    /// The failure domain of this server as its surroundings report it, or an empty text. It counts
-    /// where `zones` has none, and differs between servers.
+    /// This server's failure domain as its environment reports it, or an empty string. It is used
+    /// if `zones` has none for this server.
     pub own_zone: String,
-    /// Whether the agents can change while the grid runs. These are then only the first version of its
-    /// [`Table`](crate::Table), and no agent runs before the servers have decided that.
+    /// Whether the agents can be reconfigured while the grid runs. If so, `agents` is only the
+    /// first version of the replicated [`Table`](crate::Table), and a server with a disk runs no
+    /// agent until that version is committed.
     pub has_table: bool,
 }
 
-/// One agent.
+/// The configuration of one agent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct AgentSpec {
-    /// Its name, which also identifies its stored state.
+    /// The agent's name, which also identifies its stored state.
     pub name: String,
-    /// The name of its type.
+    /// The name of the agent's [type](AgentType).
     pub kind: String,
-    /// The values of its attributes.
+    /// The configuration values that the agent reads with
+    /// [`Turn::attribute`](crate::Turn::attribute).
     pub attributes: BTreeMap<String, String>,
-    /// Where each of its routes leads: to agents, each `AGENT` or `AGENT.PORT`.
+    /// The receivers of each of the agent's routes, each written as `AGENT` or `AGENT.PORT`.
     pub routes: BTreeMap<String, Vec<String>>,
-    /// How many servers have a replica of it, or of each shard. A majority of them must be up.
+    /// The number of replicas of the agent, or of each shard. Unless they form a chain, a majority
+    /// of them must be up.
     pub voters: u32,
-    /// Among how many groups of replicas its keys are distributed, if it is sharded.
+    /// The number of shards, each a replica group with part of the keys. `None` if not sharded.
     pub shards: Option<u32>,
-    /// The first words of the messages that it does without because it is sharded.
+    /// The commands, by first word, that the operator gives up in order to shard the agent. It must
+    /// list every command that spans all keys, such as `scan`.
     pub without: BTreeSet<String>,
-    /// The servers that may have replicas. Empty for all.
+    /// The ids of the servers that may host replicas. An empty set allows all servers.
     pub servers: BTreeSet<u32>,
-    /// Whether any replica answers messages that change nothing. Its answers may be older than those of
-    /// others, but never older than what the same client was told by the same server.
+    /// Whether any replica may answer read-only messages from its own state. Such a read can be
+    /// stale, but is never older than an earlier reply to the same client from the same server.
     pub local_reads: bool,
-    /// Whether its state is stored. If not, it is lost once a majority of its replicas has ended.
+    /// Whether the state is stored on disk. If not, it is lost when a majority of the replicas
+    /// exit.
     pub durable: bool,
-    /// Whether its replicas are a chain, which stores everything on all of them and goes on with the last one,
-    /// rather than deciding by a majority. The table takes those out that fail.
+    /// Whether to use chain replication instead of majority quorums. A chain stores each write on
+    /// all its replicas. Failed replicas are removed from it, so it can continue with only one.
     pub by_chain: bool,
 }
 
 impl AgentSpec {
-    /// Creates an agent with one replica, which is stored.
+    /// Creates the configuration of a durable, unsharded agent with one replica.
     #[must_use]
     pub fn new(name: &str, kind: &str) -> Self {
         Self {
@@ -83,14 +90,14 @@ impl AgentSpec {
     }
 }
 
-/// A mistake in a [`Composition`].
+/// A validation error in a [`Composition`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
-    /// The agent, or an empty text.
+    /// The name of the agent, or an empty string if the error concerns no single agent.
     pub agent: String,
     /// The setting, as in `routes.stock`.
     pub setting: String,
-    /// Its value, or an empty text if it is missing.
+    /// The setting's value, or an empty string if it is missing.
     pub value: String,
     /// What is wrong, and what was expected.
     pub problem: String,
@@ -128,7 +135,8 @@ impl Check<'_> {
         });
     }
 
-    /// Adds a mistake unless `name`, which the setting has or contains, is among the known names.
+    /// Reports a mistake unless `name` is among the `known` names, and suggests a similar one.
+    /// `what` says what is named, such as `route`.
     fn name(
         &mut self,
         setting: impl Into<String>,
@@ -178,7 +186,8 @@ impl Composition {
         self.kind(&agent.kind).is_some_and(AgentType::is_group)
     }
 
-    /// Returns it without its [group agents](AgentType::group), as [`Agents`](crate::Agents) runs it.
+    /// Returns a copy without the [group agents](AgentType::group), which run as separate services.
+    /// The rest is what [`Agents`](crate::Agents) hosts.
     #[must_use]
     pub fn without_groups(&self) -> Self {
         let others = self.agents.iter().filter(|agent| !self.is_group(agent));
@@ -196,7 +205,7 @@ impl Composition {
         }
     }
 
-    /// Returns every mistake, for a grid of this many servers.
+    /// Validates the composition for a grid of `servers` servers, and returns all errors.
     #[must_use]
     pub fn mistakes(&self, servers: u32) -> Vec<Mistake> {
         // No route leads to a group agent.
@@ -240,7 +249,8 @@ impl Composition {
         found
     }
 
-    /// Checks the type, and what only that knows.
+    /// Checks that the agent's type exists, and that its attributes, routes, sharding and local
+    /// reads suit that type.
     fn check_wiring(&self, check: &mut Check<'_>, agent: &AgentSpec, names: &BTreeSet<&str>) {
         let Some(kind) = self.kind(&agent.kind) else {
             let types = self.types.iter().map(|kind| kind.name).collect();
@@ -321,7 +331,7 @@ impl Composition {
     }
 }
 
-/// Returns names as in the grid's file.
+/// Formats names as a TOML string or array, as they appear in the grid's file.
 fn shown<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names: Vec<_> = names.into_iter().map(|name| format!("{name:?}")).collect();
     match &*names {
@@ -330,8 +340,8 @@ fn shown<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     }
 }
 
-/// Checks the numbers, and whether there are enough servers. `zones` has the failure domain of each
-/// server, and `all` each of them once.
+/// Checks the numbers of shards and voters, and that there are enough servers and zones for them.
+/// `zones` has each server's failure domain, and `all` is the set of these domains.
 fn check_replicas(
     check: &mut Check<'_>,
     agent: &AgentSpec,

@@ -11,7 +11,7 @@ fn write_ballot(out: &mut Vec<u8>, ballot: Ballot) {
     out.number(ballot.server.into());
 }
 
-/// Reads a ballot in a group of so many replicas.
+/// Reads a ballot, and fails unless its replica id is below `replicas`.
 fn ballot(from: &mut &[u8], replicas: u32) -> Option<Ballot> {
     let (round, server) = (from.number()?, from.small()?);
     (server < replicas).then_some(Ballot { round, server })
@@ -174,7 +174,7 @@ pub(crate) fn read_record(from: &mut &[u8], replicas: u32) -> Option<Record<Byte
     })
 }
 
-/// Returns the members of a snapshot as text.
+/// Encodes a group's voter configurations as text, for a snapshot's header.
 pub(crate) fn members(memberships: &chatroom_consensus::Memberships) -> String {
     let mut text = String::new();
     memberships.write(&mut text);

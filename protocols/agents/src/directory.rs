@@ -1,4 +1,4 @@
-//! One version of the table, as a server looks things up in it.
+//! Lookup indexes over one version of the table of agents.
 
 use crate::agent::{AgentType, BucketAddress, Key};
 use crate::format::Format;
@@ -13,6 +13,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+/// An agent of the table, with its type and routes resolved.
 #[derive(Clone, Debug)]
 pub(crate) struct Agent {
     pub(crate) name: Arc<str>,
@@ -22,9 +23,10 @@ pub(crate) struct Agent {
     pub(crate) durable: bool,
     pub(crate) local_reads: bool,
     pub(crate) is_sharded: bool,
-    /// Whether the operator wants this server to run none of its handlers.
+    /// Whether the operator has suspended the agent on this server, so that its handler must not
+    /// run.
     pub(crate) is_suspended: bool,
-    /// The index of its first group.
+    /// The index of the agent's first group in [`Directory::groups`].
     first: usize,
 }
 
@@ -33,12 +35,13 @@ impl Agent {
         self.is_sharded && self.kind.is_store()
     }
 
-    /// Returns the buckets of a message, if they depend on the format.
+    /// For a sharded store, returns the old and the new bucket of a message whose key hashes
+    /// differently in formats 0 and 1.
     pub(crate) fn respelled(&self, message: &[u8]) -> Option<Respelled> {
         self.is_sharded_store().then(|| Respelled::of(message))?
     }
 
-    /// Explains why a message has no bucket.
+    /// Returns the error text for a message that can't be routed to a single bucket.
     pub(crate) fn why_unroutable(&self, message: &[u8]) -> String {
         let (name, echo) = (&self.name, crate::agent::echo(message));
         if self
@@ -53,7 +56,8 @@ impl Agent {
     }
 }
 
-/// Agents and groups are known by their index here, which is another one in the next version.
+/// One version of the table of agents, indexed by name and id. Methods identify agents and replica
+/// groups by their index here. Indexes are valid for this version only, whereas ids are stable.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Directory {
     pub(crate) table: Arc<Table>,
@@ -65,17 +69,18 @@ pub(crate) struct Directory {
     by_id: BTreeMap<u64, usize>,
     groups_by_id: BTreeMap<GroupId, usize>,
     pub(crate) types: Vec<AgentType>,
-    /// The agent that decides the versions of the table, if there is one.
+    /// The index of the metadata agent, which replicates the table. `None` if the agents can't
+    /// change.
     pub(crate) register: Option<usize>,
-    /// The groups that are chains, and should have other members.
+    /// The chain-replicated groups whose up-to-date members differ from their configured voters.
     pub(crate) open_chains: Vec<usize>,
 }
 
 impl Directory {
-    /// Creates the directory of a program that knows these types.
+    /// Indexes `table` for a program that has the given agent types.
     ///
     /// # Errors
-    /// A sentence that names a type which the table needs.
+    /// The table needs a type that is not in `types`. The text names it.
     pub(crate) fn new(table: Arc<Table>, types: &[AgentType]) -> Result<Self, String> {
         let mut directory = Self {
             table: Arc::clone(&table),
@@ -89,7 +94,8 @@ impl Directory {
         }
         for (table_entry, settings) in table.agents.iter().zip(table.settings()) {
             let (index, spec) = (directory.agents.len(), &table_entry.spec);
-            // Whether an upgrade still needs the former type depends on each replica's log and peers.
+            // Whether an upgrade still needs the former type depends on each replica's log and
+            // peers.
             let kind = directory.kind(&spec.kind).copied().ok_or_else(|| {
                 format!(
                     "the grid's agent {} needs the type {}, which this program lacks: start one that has it",
@@ -146,7 +152,8 @@ impl Directory {
         self.by_id.get(&id).copied()
     }
 
-    /// Returns the group that had a place when the table was last settled, if there is one.
+    /// Returns the group that held a bucket after the last completed reconfiguration, or `None` if
+    /// the bucket does not exist.
     pub(crate) fn home_of(&self, address: BucketAddress) -> Option<usize> {
         let agent = self.agent(address.agent)?;
         let home = self.table.agents[agent]
@@ -180,18 +187,18 @@ impl Directory {
         &self.agents[self.groups[group].0]
     }
 
-    /// Returns the name of a group: that of its agent, with the shard if there may be several.
+    /// Returns a group's display name: `AGENT`, or `AGENT/SHARD` for a sharded agent.
     pub(crate) fn name_of(&self, group: usize) -> String {
         self.table_entry(group).name_of(self.groups[group].1)
     }
 
-    /// Returns the group that decides the versions of the table.
+    /// Returns the replica group of the metadata agent, which replicates the table.
     pub(crate) fn register_group(&self) -> Option<usize> {
         self.register.map(|agent| self.agents[agent].first)
     }
 
-    /// Returns the place that a message to an agent concerns in the latest format; `None` if it concerns
-    /// several, or `key` panics.
+    /// Returns the bucket of `agent` that handles `message` in the latest format. Returns `None` if
+    /// the agent is sharded and the message has no single key, or `key` panics.
     pub(crate) fn address(&self, agent: usize, message: &[u8]) -> Option<BucketAddress> {
         let agent = &self.agents[agent];
         let bucket = if agent.is_sharded {
@@ -205,12 +212,13 @@ impl Directory {
         })
     }
 
-    /// Does the same for a message by a route.
+    /// Returns the bucket of a route's `target` that handles `message` in the latest format.
     pub(crate) fn target(&self, target: &Target, message: &[u8]) -> Option<BucketAddress> {
         self.target_in(Format::LATEST, target, message)
     }
 
-    /// Does the same for a sender whose log has this format.
+    /// Returns the bucket of a route's `target` that handles `message`, hashing its key as `format`
+    /// prescribes. A sender passes its own log's format, so that a replay routes the same way.
     pub(crate) fn target_in(
         &self,
         format: Format,
@@ -219,7 +227,8 @@ impl Directory {
     ) -> Option<BucketAddress> {
         let bucket = if target.is_sharded {
             let agent = self.agent(target.agent).map(|index| &self.agents[index]);
-            // A replay may name a type that was upgraded and dropped. Its successor has the same keys.
+            // A replay may name a type that was upgraded and dropped. Its successor has the same
+            // keys.
             let kind = self.kind(&target.kind).or(agent.map(|agent| &agent.kind))?;
             bucket(
                 kind,

@@ -1,15 +1,15 @@
-//! What servers send to each other: messages within a group of replicas, and parcels to whoever leads
-//! the group of an agent, or to a server with clients.
+//! Envelopes: messages that servers route to the current leader of a group, or to a client's
+//! server.
 
 use crate::agent::BucketAddress;
 use crate::codec::{Read, Write};
 use crate::message::{Endpoint, OutboxEntry, Position};
 use alloc::vec::Vec;
 
-/// How often a parcel may be forwarded. Its sender repeats it if it does not arrive.
+/// How many hops an envelope may make before it is dropped. Its sender then retransmits it.
 pub(crate) const MAX_HOPS: u8 = 3;
 
-/// Something for a party, wherever that is now.
+/// A message with its destination. Each server forwards it to where it believes that endpoint is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub(crate) to: Endpoint,
@@ -18,18 +18,21 @@ pub(crate) struct Envelope {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// An [`Entry`](crate::letter::Entry) for the agent's log: a letter, or part of a bucket.
+    /// An encoded [`Entry`](crate::message::Entry) for the receiver's log: a message, a chunk of a
+    /// bucket, or a migration probe.
     Entry(Vec<u8>),
-    /// What the receiver sent to this party took effect up to a position.
+    /// The endpoint `by` has applied the messages from this envelope's receiver up to position
+    /// `at`.
     Ack { by: Endpoint, at: Position },
-    /// An answer for a server's client, from a place, after the one with a number.
+    /// A reply from the bucket `from` for a client. `at` is its stream position, and `after` the
+    /// sequence number of the reply that must arrive first, or 0.
     Answer {
         from: BucketAddress,
         at: Position,
         after: u64,
         outgoing: OutboxEntry,
     },
-    /// So many bytes have arrived of a bucket that the receiver gave away, in the move with a number.
+    /// The destination of a move has committed `arrived` bytes. `moved` is (bucket, move number).
     ChunkAck { moved: (u16, u64), arrived: u64 },
 }
 

@@ -9,87 +9,90 @@ use alloc::vec::Vec;
 use chatroom_machine::{Conn, Event, Level};
 use core::fmt;
 
-/// An event of a server with agents.
+/// An event that a server running [`Agents`](crate::Agents) reports to logs, traces and checkers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum AgentsEvent {
-    /// This server decides what the replicas of a shard receive.
+    /// This server's replica has become the leader of a shard.
     Leading {
         /// The name of the agent.
         agent: Arc<str>,
         /// The number of the shard; 0 if there is only one.
         shard: u32,
     },
-    /// An agent without stored state has lost it, because most of its replicas ended.
+    /// A non-durable agent has lost its state because most of its replicas exited. It restarts
+    /// empty.
     Lost {
         /// The name of the agent.
         agent: Arc<str>,
     },
-    /// This server goes on with another version of the table.
+    /// This server has installed a version of the table of agents.
     Table(Arc<Table>),
-    /// This server's file has other agents than the table, which counts.
+    /// The agents in this server's configuration file differ from the stored table. The table wins.
     Outdated,
-    /// An agent could not restore what its own snapshot says of a bucket that moves.
+    /// An agent failed to restore the snapshot of a bucket that is moving between its shards.
     Unreadable {
         /// The name of the agent.
         agent: Arc<str>,
     },
-    /// An agent has panicked on a message, and goes on without what it sent in that turn.
+    /// An agent panicked while handling a message. Its outputs for that message were dropped, and
+    /// it keeps running.
     Panicked {
         /// The name of the agent.
         agent: Arc<str>,
     },
-    /// A peer's file has other agents, and there is no table yet. They share only those that both have.
+    /// A peer's configuration file lists different agents, and no table is committed yet. The two
+    /// servers cooperate only on the agents that both files have.
     Differs {
         /// The peer.
         peer: u32,
     },
-    /// A replica has learned something else than another one for a slot of its log.
+    /// Two replicas have committed different values for the same log slot, which violates safety.
     Disagreement {
         /// The name of the agent.
         agent: Arc<str>,
         /// The slot.
         slot: u64,
     },
-    /// A replica on this server was behind, and goes on with the state of another one.
+    /// A replica on this server has caught up by installing a peer's snapshot.
     Restored {
         /// The name of the agent.
         agent: Arc<str>,
         /// The number of the shard.
         shard: u32,
     },
-    /// A client of this server sent a message to an agent. Only emitted with
-    /// [`Config::observe`](chatroom_core::Config::observe) or while a client [traces](crate::Order::Trace),
-    /// like all that follow.
+    /// A client of this server sent a request to an agent. Like `Answered` and `Handled`, this is
+    /// emitted only with [`Config::observe`](chatroom_core::Config::observe) or while a client
+    /// [traces](crate::Order::Trace).
     Asked {
         /// The client.
         client: Conn,
-        /// How the agent knows it, for this message.
+        /// The address that the agent sees as the sender, which identifies this request.
         sender: Address,
         /// The name of the agent.
         agent: Arc<str>,
         /// The message.
         message: Vec<u8>,
     },
-    /// A client of this server is sent an answer, or an error instead.
+    /// This server sent a reply or an error to a client.
     Answered {
         /// The client.
         client: Conn,
-        /// The sender of the message that is answered.
+        /// The sender address of the request, as in its `Asked` event.
         sender: Address,
-        /// Whether it is sent an error, since the answer is unknown.
+        /// Whether the server sent an error of its own instead of the agent's reply.
         is_error: bool,
         /// The answer without its last newline, or the reason for the error.
         text: Vec<u8>,
     },
-    /// A replica on this server answered a local read by its state after so many messages. A client that
-    /// traces is not told.
+    /// A replica on this server answered a read from its own state, without the log. Emitted only
+    /// with [`Config::observe`](chatroom_core::Config::observe), and not included in traces.
     Read {
         /// The client.
         client: Conn,
         /// The name of the agent.
         agent: Arc<str>,
-        /// The message.
+        /// The request, with the number of messages that the state had applied.
         observed: Observed,
     },
     /// A replica on this server handled a message.
@@ -101,13 +104,14 @@ pub enum AgentsEvent {
         /// The message.
         observed: Observed,
     },
-    /// A peer is ignored, because its release can't read the format that the grid has moved on to.
+    /// This server ignores a peer whose release is too old to read the grid's current format.
     #[non_exhaustive]
     EarlierRelease {
         /// The peer.
         peer: u32,
     },
-    /// Something about an agent needs the attention of its developer or operator. The agent goes on.
+    /// Something about an agent needs the attention of its developer or operator. The agent keeps
+    /// running.
     #[non_exhaustive]
     Warning {
         /// The name of the agent.

@@ -1,17 +1,18 @@
-//! Messages made from the [examples](crate::Agent::MESSAGES) of an agent, for tests and simulations.
+//! Messages made from the [examples](crate::Agent::MESSAGES) of an agent, for tests and
+//! simulations.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// The words for which a word in capitals stands. There are few, so that messages concern the same
-/// things.
+/// The values for a placeholder in capitals. They are few, so that messages often share a key.
 const WORDS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// Returns the message for an example. `choose` returns a number below its argument, and `reply` is an
-/// earlier answer.
+/// Generates a message from `example` by replacing its [placeholders](crate::Agent::MESSAGES).
+/// `choose(n)` must return a random number below `n`. `REPLY` becomes the last word of `reply`.
 ///
-/// Placeholders may also stand between punctuation, as in `{"name":"NAME","amount":1..9}`. Capitals there
-/// may be meant literally, as in `{"method":"GET"}`, so they are replaced only half of the time.
+/// Placeholders may also stand between punctuation, as in `{"name":"NAME","amount":1..9}`. Capitals
+/// there may be meant literally, as in `{"method":"GET"}`, so they are replaced only half of the
+/// time.
 pub fn fill(example: &str, mut choose: impl FnMut(u64) -> u64, reply: &str) -> String {
     let words = example.split(' ').map(|word| {
         if word == "REPLY" {
@@ -30,7 +31,7 @@ pub fn fill(example: &str, mut choose: impl FnMut(u64) -> u64, reply: &str) -> S
 fn fill_within(mut rest: &str, choose: &mut impl FnMut(u64) -> u64, reply: &str) -> String {
     let mut filled = String::new();
     while let Some(first) = rest.chars().next() {
-        // In `seat-1..9` the hyphen is no sign.
+        // In `row-1..9` the hyphen is not a minus sign.
         if !filled.ends_with(char::is_alphanumeric)
             && let Some((from, after)) = split_number(rest)
             && let Some((to, after)) = after.strip_prefix("..").and_then(split_number)

@@ -1,9 +1,10 @@
 //! The version of the agents' records and messages, and of the rules by which a log is applied.
 //!
-//! Stored logs are replayed, so a change to what an entry does must leave older entries their meaning. A
-//! format therefore takes effect in two steps. First the servers agree that all of them support it
-//! (`server/upgrade.rs`), and may then send and store what it adds. Then each group's leader proposes an
-//! [`Entry::Format`](crate::letter::Entry::Format), and the new rules apply to the entries after that one.
+//! Stored logs are replayed, so a change to what an entry does must not alter the meaning of older
+//! entries. A format therefore takes effect in two steps. First the servers agree that all of them
+//! support it (`server/upgrade.rs`), and may then send and store what it adds. Then each group's
+//! leader proposes an [`Entry::Format`](crate::message::Entry::Format), and the new rules apply to
+//! the entries after that one.
 
 use crate::codec::Read;
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! What a frame between two servers consists of.
+//! The wire format between two servers. A frame is a sequence of [`Item`]s.
 
 use crate::codec::{Read, Write};
 use crate::envelope::Envelope;
@@ -11,47 +11,52 @@ use alloc::vec::Vec;
 pub(crate) enum Item<'a> {
     /// A message to the receiver's replica of a group.
     Replica(GroupId, &'a [u8]),
-    /// A parcel, after the number of servers that have passed it on.
+    /// An envelope, with the number of hops that it has made.
     Envelope { hops: u8, envelope: Envelope },
-    /// The first item of a session, and again whenever it changes.
+    /// The sender's description of itself. It opens a session, and is sent again whenever it
+    /// changes.
     Hello(Hello),
-    /// The sender leads a group, whose state has about so many bytes.
+    /// The sender leads `group`, whose state has about `size` bytes.
     Leads { group: GroupId, size: u64 },
     /// The sender no longer leads a group.
     Follows(GroupId),
-    /// Whether the sender's replica of a group has enough others to elect a leader, and none yet.
+    /// Whether a group is electing a leader: the sender's replica reaches a quorum but knows no
+    /// leader.
     Elects(GroupId, bool),
-    /// Whether the sender's replica of a group knows too few voters that still have their disks, in a version
-    /// of the table.
+    /// Whether the sender's replica of `group` is stranded, as of a table version: so many of the
+    /// voters that it knows have lost their disks that the rest are not a quorum.
     Stranded {
         version: u64,
         group: GroupId,
         is_stranded: bool,
     },
-    /// A piece of the sender's table, and whether it is the last one. It precedes everything that
-    /// depends on that version.
+    /// A chunk of the sender's table of agents. A table precedes all items that depend on its
+    /// version.
     Table { is_last: bool, chunk: &'a [u8] },
-    /// A group has these buckets, each after so many moves.
+    /// A group now holds these buckets. Each has its move number, so that stale news can be
+    /// ignored.
     Holds(GroupId, Vec<(u16, u64)>),
-    /// The sender's replicas of these groups have stored what a version of the table waits for.
+    /// The sender's replicas of `groups` have durably completed the reconfiguration step of this
+    /// table version.
     Done { version: u64, groups: Vec<GroupId> },
-    /// The grid has moved on to a format. Precedes everything that is written in it.
+    /// The grid has adopted this format version. It precedes all items that use the format.
     Format(Format),
 }
 
-/// What a server says of itself.
+/// The handshake in which a server describes itself to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// The version of its table, and a sum of that.
+    /// The version of the sender's table of agents. `checksum` covers that table's contents.
     pub(crate) version: u64,
     pub(crate) checksum: u64,
-    /// Whether it has all replicas that this version gives it, rather than that of the table alone.
+    /// Whether the sender runs all replicas that the table assigns to it. If not, it runs at most a
+    /// replica of the metadata agent.
     pub(crate) runs_agents: bool,
     pub(crate) is_ephemeral: bool,
-    /// The identity of its disk, or 0 until that is durable.
+    /// The id of the sender's disk, or 0 until the id is durable.
     pub(crate) disk: u64,
     pub(crate) zone: String,
-    /// The types that its program knows.
+    /// The names of the agent types in the sender's program.
     pub(crate) types: Vec<String>,
 }
 

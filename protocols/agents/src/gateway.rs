@@ -1,8 +1,9 @@
-//! The clients of a server, and what they wait for. Towards agents the server is a sender like any other:
-//! it numbers its clients' messages, and repeats them until they took effect.
+//! Tracks the requests of a server's clients from submission to reply. The server gives each
+//! request a sequence number, and retransmits it to the agent until it is applied or times out.
 //!
-//! Backpressure is per client: one that has too much open, or adds to an agent's full backlog, is not read from
-//! until half of that is left. All others go on.
+//! Backpressure is per client. The server stops reading from a client that has too many open
+//! requests, or that adds to an agent's full backlog, until half of the limit is free again. Other
+//! clients are not affected.
 
 mod barrier;
 mod pipeline;
@@ -27,30 +28,33 @@ use core::iter::from_fn;
 use pipeline::Pipeline;
 use relay::Relays;
 
-/// What is counted for a waiting message in addition to its payload.
+/// The bytes that a waiting request counts towards a backlog, in addition to its payload.
 const OVERHEAD: usize = 128;
-/// How many requests with replies of unknown size a client may have in flight, however small its replies have
-/// been. The next ones may be large, and the server keeps them until the client reads.
+/// How many requests with replies of unknown size a client may have in flight, however small its
+/// replies have been. The next ones may be large, and the server keeps them until the client reads.
 const MAX_IN_FLIGHT: usize = 2_048;
-/// How many requests that ended without their answer are remembered. Beyond that, a further answer to an older
-/// request causes no warning.
+/// How many abandoned requests are remembered, to tell a late reply from a second reply. A second
+/// reply to a request older than these causes no warning.
 const MAX_GIVEN_UP: usize = 4_096;
-/// The size in bytes beyond which a letter gets no more messages.
+/// The size in bytes at which a batch of requests to one bucket is closed.
 const MAX_BATCH_BYTES: usize = 16 << 10;
-/// The room in bytes with which a place begins: to grow step by step costs more than its messages.
+/// The initial capacity in bytes of a stream's payload buffer. Growing it from empty would cost
+/// more than handling the requests.
 const INITIAL_CAPACITY: usize = 1_000;
-/// From how many places with messages on their way each place gets its next ones only with the answers to
-/// those. Otherwise a client that alternates between many agents has a slot decided for nearly each message.
+/// Once this many buckets have requests in flight, a bucket's new requests are batched until its
+/// earlier ones are answered. Otherwise a client that alternates between many agents would use a
+/// log slot for nearly every request.
 const BATCHING_THRESHOLD: usize = 8;
-/// How many messages are worth a letter even then.
+/// A batch with this many requests is sent without waiting for earlier ones to be answered.
 const FULL_BATCH: usize = 64;
-/// How many times longer a message may wait while its agent has a leader or elects one: the disks or
-/// links are just slow.
+/// The factor by which the request timeout grows while the agent has a leader or is electing one. A
+/// delay then means only that disks or links are slow.
 pub(crate) const LEADER_TIMEOUT_FACTOR: u64 = 16;
 
-/// What clients may be sent now, each after the number of its request.
+/// Replies that are ready to send, as (connection, request number, reply).
 pub(crate) type Replies = Vec<(Conn, u64, Reply)>;
 
+/// The open requests of this server's clients, and their streams to the agents' buckets.
 #[derive(Debug, Default)]
 pub(crate) struct Gateway {
     server: u32,
@@ -58,86 +62,93 @@ pub(crate) struct Gateway {
     /// The number of the last request.
     last: u64,
     pub(crate) clients: BTreeMap<Conn, Client>,
-    /// Who sent each request that may still be answered, unless the server itself did, and to which place.
+    /// The connection and the target bucket of each open request. The server's own requests have no
+    /// connection, and requests that it answers itself have no bucket.
     requests: Window<(Option<Conn>, Option<BucketAddress>)>,
     /// The replies to the server's own requests.
     pub(crate) own: Vec<(u64, Reply)>,
-    /// The last request whose answer this server may have missed, because its replicas changed.
+    /// Requests up to this number may never get their reply, because this server's replicas changed
+    /// while they were open. They get the short timeout.
     maybe_missed: u64,
     pub(crate) streams: BTreeMap<BucketAddress, Stream>,
-    /// How many of them have messages that wait.
+    /// How many streams have waiting requests.
     busy: usize,
-    /// The places with messages that may be due to be sent.
+    /// The buckets with unsent requests, for the next [`flush`](Self::flush) to consider.
     pub(crate) unsent: Vec<BucketAddress>,
-    /// The last answer of each place that this server was sent.
+    /// The position of the last reply received from each bucket, for deduplication.
     answered: BTreeMap<BucketAddress, Position>,
-    /// The size of the waiting messages of each agent that has any.
+    /// The bytes of waiting requests, by agent id. Agents without any have no entry.
     backlogs: BTreeMap<u64, usize>,
-    /// The size of a client's or an agent's backlog beyond which a client that adds to it is throttled.
+    /// The size in bytes of a client's or an agent's backlog beyond which a client that adds to it
+    /// is throttled.
     budget: usize,
-    /// The size of an agent's backlog beyond which its messages are refused. Only clients that leave their
-    /// requests behind get there.
+    /// The size in bytes of an agent's backlog beyond which requests are refused. Throttling keeps
+    /// a backlog below this, unless clients disconnect and leave their requests behind.
     max_backlog: usize,
-    /// The clients that are not read from, each with its latest request.
+    /// The clients that the server has stopped reading from, each with its latest request number.
     throttled: BTreeMap<Conn, u64>,
-    /// One of them that the node does not know of yet.
+    /// A client that was just throttled, and that the node has yet to be told to pause.
     pub(crate) newly_throttled: Option<Conn>,
     /// Whether any reply may be waiting for an earlier one.
     is_blocked: bool,
     /// The clock for deferred requests: the number of calls of [`Self::tick_deferred`].
     ticks: u64,
-    /// The latest requests that ended without their answer.
+    /// The most recent requests that were abandoned before their agent replied.
     given_up: BTreeSet<u64>,
-    /// When a peer last sent a hello, after which replicas need some round trips to find each other.
+    /// When a peer last sent a hello, after which replicas need some round trips to find each
+    /// other.
     pub(crate) last_hello_at: Instant,
     pub(crate) relays: Relays,
 }
 
-/// Whether an agent can decide, as far as this server knows; from best to worst.
+/// Whether an agent can commit requests, as far as this server knows. Ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Availability {
-    /// It has a leader, or is about to.
+    /// The agent has a leader, or is electing one.
     Deciding,
-    /// Enough of its servers are up, but they elect nobody.
+    /// Enough of the agent's servers are up, but there is neither a leader nor an election.
     NoLeader,
     NoQuorum,
 }
 
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// The name of the agent that it chose.
+    /// The agent that the client selected with `agent NAME`.
     agent: Option<String>,
-    /// The lines that describe the agents which it wants, as an operator.
+    /// The desired configuration that the client has sent with `@grid want`, one item per line.
     wants: String,
-    /// The request after which it is told how many lines a reply has.
+    /// Multi-line replies to requests above this number are preceded by their line count.
+    /// `u64::MAX` until the client sends `@grid lines`.
     counts_lines_after: u64,
     pub(crate) pipeline: Pipeline,
     barrier: Option<Barrier>,
 }
 
-/// What was sent to a place and is not known to have taken effect.
+/// This server's requests to one bucket that are not yet known to be applied.
 #[derive(Debug)]
 pub(crate) struct Stream {
     pub(crate) last: Position,
-    /// In ascending order of numbers and of requests.
+    /// The requests, in ascending order of both sequence number and request number.
     pub(crate) waiting: VecDeque<Waiting>,
-    /// How many of the last ones were not sent yet.
+    /// How many requests at the end of `waiting` have not been sent yet.
     unsent: usize,
     sent: Attempt,
-    /// Whether a message took effect since the last tick. Then the rest is queued somewhere, not lost.
+    /// Whether a request was applied since the last tick. If so, the others are probably queued
+    /// rather than lost, and are not retransmitted yet.
     has_progressed: bool,
-    /// The last tick at which its agent could decide.
+    /// The time of the last tick at which the agent had a leader or was electing one.
     led_at: Instant,
-    /// Their texts, from the offset `dropped` among all that it ever had.
+    /// The requests' payloads, concatenated. `dropped` bytes have been removed from the front.
     payloads: Vec<u8>,
     dropped: u64,
 }
 
+/// A request that its bucket is not yet known to have applied.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) number: u64,
     request: u64,
-    /// The offset and the length of its text.
+    /// The payload's offset and length in [`Stream::payloads`]. The offset includes dropped bytes.
     text: (u64, usize),
     since: Instant,
 }
@@ -151,7 +162,7 @@ impl Stream {
         &self.payloads[(of.text.0 - self.dropped) as usize..][..of.text.1]
     }
 
-    /// Returns whether anything was sent that still waits.
+    /// Returns whether any waiting request has been sent.
     fn has_in_flight(&self) -> bool {
         self.waiting.len() > self.unsent
     }
@@ -190,7 +201,7 @@ impl Gateway {
         }
     }
 
-    /// Returns whether any message waits.
+    /// Returns whether any request has yet to be applied by its agent.
     pub(crate) const fn is_waiting(&self) -> bool {
         self.busy > 0
     }
@@ -200,13 +211,13 @@ impl Gateway {
         self.is_waiting() || self.is_blocked || !self.throttled.is_empty()
     }
 
-    /// Returns whether a client waits for anything.
+    /// Returns whether a client has open requests.
     pub(crate) fn owes(&self, conn: Conn) -> bool {
         let client = self.clients.get(&conn);
         client.is_some_and(|client| !client.pipeline.is_empty() || client.barrier.is_some())
     }
 
-    /// Returns why no further message to an agent is accepted, if that is so.
+    /// Returns an error text if the agent's backlog is too large to accept another request.
     pub(crate) fn overload(&self, agent: u64) -> Option<String> {
         let (size, most) = (*self.backlogs.get(&agent)?, self.max_backlog);
         (size > most).then(|| {
@@ -225,8 +236,8 @@ impl Gateway {
     pub(crate) fn unthrottle(&mut self) -> Vec<Conn> {
         let mut resumed = Vec::new();
         self.throttled.retain(|conn, request| {
-            // Once its own request has left the agent's backlog it may send another one, so that a flood
-            // starves no other client.
+            // A client may send again once its own request has left the agent's backlog, so that
+            // another client's flood can't starve it.
             let is_in_backlog = |address: BucketAddress| {
                 self.backlogs
                     .get(&address.agent)
@@ -261,7 +272,8 @@ impl Gateway {
         if self.clients.len() == count {
             return;
         }
-        // Those that wait are kept until they took effect, or their time is up.
+        // A closed connection's requests that are still in a stream stay until they are applied or
+        // time out.
         let orphans = self.requests.iter().filter(|(request, (conn, address))| {
             let stream = || self.streams.get(address.as_ref()?);
             !conn.is_none_or(&is_open) && !stream().is_some_and(|stream| stream.has(*request))
@@ -271,7 +283,7 @@ impl Gateway {
         }
     }
 
-    /// Ends a request whose answer may still arrive.
+    /// Abandons a request, and remembers that its reply may still arrive.
     fn give_up(&mut self, request: u64) {
         self.requests.remove(request);
         self.given_up.insert(request);
@@ -341,13 +353,15 @@ impl Gateway {
         self.last
     }
 
-    /// Gives a reply of the server itself, in order with the answers to earlier messages.
+    /// Queues a reply from the server itself behind the client's open requests. Returns the replies
+    /// that are ready to send.
     pub(crate) fn reply(&mut self, conn: Conn, reply: Reply) -> Replies {
         let request = self.begin(Some(conn), None, 0);
         self.complete(request, reply)
     }
 
-    /// Does the same for an answer that needs no log. Returns the number of the request too.
+    /// Queues the result of a local read behind the client's open requests. Returns the read's
+    /// request number, and the replies that are ready to send.
     pub(crate) fn answer(&mut self, conn: Conn, text: Vec<u8>) -> (u64, Replies) {
         let request = self.begin(Some(conn), None, 0);
         (request, self.complete(request, Reply::text(text)))
@@ -357,7 +371,7 @@ impl Gateway {
         self.reply(conn, Reply::Error(code, why))
     }
 
-    /// Returns how agents know the sender of a request.
+    /// Returns the address that agents see as the sender of a request.
     pub(crate) const fn sender(&self, request: u64) -> Address {
         Address::new(Origin::Client {
             server: self.server,
@@ -366,7 +380,8 @@ impl Gateway {
         })
     }
 
-    /// Sends a message to a place: a client's, or the server's own. Returns the number of the request.
+    /// Queues a request for a bucket, and returns its request number. `conn` is `None` for the
+    /// server's own requests.
     pub(crate) fn submit(
         &mut self,
         now: Instant,
@@ -417,7 +432,7 @@ impl Gateway {
         request
     }
 
-    /// Sends what was submitted, as far as it is due.
+    /// Appends the unsent requests to `envelopes`, except those that are held back for batching.
     pub(crate) fn flush(&mut self, now: Instant, envelopes: &mut Vec<Envelope>) {
         for address in core::mem::take(&mut self.unsent) {
             let Some(stream) = self.streams.get_mut(&address) else {
@@ -433,7 +448,7 @@ impl Gateway {
         }
     }
 
-    /// Sends the last `count` messages to a place.
+    /// Appends a bucket's last `count` waiting requests to `envelopes`, in batches.
     fn send(&mut self, address: BucketAddress, count: usize, envelopes: &mut Vec<Envelope>) {
         let Some(stream) = self.streams.get_mut(&address) else {
             return;
@@ -480,7 +495,7 @@ impl Gateway {
         }
     }
 
-    /// Sends everything again that waits for a place.
+    /// Retransmits all requests that wait for a bucket.
     pub(crate) fn send_all(
         &mut self,
         now: Instant,
@@ -493,7 +508,8 @@ impl Gateway {
         self.send(address, usize::MAX, envelopes);
     }
 
-    /// Handles answers, each after the incarnation and the number of its request.
+    /// Completes requests with their replies, given as (server incarnation, request number, reply).
+    /// Ignores replies to other incarnations. Returns the replies that are ready to send.
     pub(crate) fn handle_answers(&mut self, answers: Vec<(u64, u64, Reply)>) -> Replies {
         let mut sends = Vec::with_capacity(answers.len());
         for (incarnation, request, reply) in answers {
@@ -504,7 +520,8 @@ impl Gateway {
         sends
     }
 
-    /// Handles an answer that an agent keeps until it is told that it arrived.
+    /// Acknowledges a reply from a bucket's outbox. Returns whether it is the next of its stream,
+    /// rather than a duplicate or out of order.
     pub(crate) fn receive(
         &mut self,
         from: BucketAddress,
@@ -513,7 +530,7 @@ impl Gateway {
     ) -> bool {
         let known = self.answered.entry(from).or_default();
         if known.epoch != at.epoch {
-            // An answer that arrives again does no harm.
+            // Forgetting the old epoch is safe: a duplicate reply finds no open request.
             *known = Position { number: 0, ..at };
         }
         let is_new = known.admit(at, after);
@@ -582,8 +599,8 @@ impl Gateway {
         self.is_blocked |= pipeline.is_blocked();
     }
 
-    /// Fails the deferred requests that have held up their connection for `timeout` ticks. Returns what clients
-    /// may be sent now, and the agents that have not answered.
+    /// Fails the deferred requests that have held up their connection for `timeout` ticks. Returns
+    /// what clients may be sent now, and the agents that have not answered.
     pub(crate) fn tick_deferred(
         &mut self,
         timeout: u64,
@@ -624,8 +641,9 @@ impl Gateway {
         (sends, agents)
     }
 
-    /// Handles the news of how far this server's messages to a place took effect. Only matters if that
-    /// place knows a later epoch, as after a clock went back: then none of them did.
+    /// Handles a bucket's acknowledgement of this server's requests. It matters only if the bucket
+    /// has seen a higher epoch from this server, as when the clock went back across a restart. The
+    /// bucket has then ignored all requests, so they are resent in a still higher epoch.
     pub(crate) fn handle_ack(
         &mut self,
         address: BucketAddress,
@@ -640,8 +658,8 @@ impl Gateway {
         }
     }
 
-    /// Gives up the messages to a place that took effect up to this position without an answer, because
-    /// this server's replica has skipped them.
+    /// Fails the requests to a bucket up to position `at` as uncertain. They were applied, but the
+    /// local replica installed a snapshot that covers them, and so never computed their replies.
     pub(crate) fn skip(&mut self, address: BucketAddress, at: Position) -> Replies {
         let stream = self.streams.get(&address);
         let stream = stream.filter(|stream| stream.last.epoch == at.epoch);
@@ -656,12 +674,13 @@ impl Gateway {
         skipped.into_iter().flat_map(complete).collect()
     }
 
-    /// Lets all messages that wait now be given up as early as if their agents had no leader.
+    /// Gives all open requests the short timeout of an agent without a leader, because their
+    /// replies may never arrive.
     pub(crate) const fn mark_replies_maybe_missed(&mut self) {
         self.maybe_missed = self.last;
     }
 
-    /// Gives up all messages to agents that were removed.
+    /// Fails all open requests to the `removed` agents, and drops their streams.
     pub(crate) fn forget(&mut self, removed: &BTreeSet<u64>) -> Replies {
         let is_removed = |address: &BucketAddress| removed.contains(&address.agent);
         let requests = self.requests.iter();
@@ -676,7 +695,7 @@ impl Gateway {
         replies
     }
 
-    /// Returns the places to which something was sent that waits.
+    /// Returns the buckets that have waiting requests.
     pub(crate) fn addresses(&self) -> Vec<BucketAddress> {
         let waiting = self
             .streams
@@ -685,8 +704,8 @@ impl Gateway {
         waiting.map(|(address, _)| *address).collect()
     }
 
-    /// Sends everything again that waits for a place, if that is due, and gives up what has waited for
-    /// too long.
+    /// Fails a bucket's requests that have timed out, or else retransmits them if that is due.
+    /// Returns the replies that are ready to send.
     pub(crate) fn tick(
         &mut self,
         now: Instant,
@@ -701,7 +720,8 @@ impl Gateway {
         if availability == Availability::Deciding {
             stream.led_at = now;
         }
-        // With enough servers up, a moment without a leader is no reason to fail what has waited long.
+        // With enough servers up, a moment without a leader is no reason to fail what has waited
+        // long.
         let may_recover = now.since(stream.led_at.max(self.last_hello_at)) < timeout;
         let is_late = |waiting: &&Waiting| {
             let may_succeed = match availability {
@@ -742,7 +762,7 @@ impl Gateway {
 mod tests {
     use super::*;
 
-    /// Returns the messages of each letter that is due.
+    /// Flushes the gateway, and returns the concatenated payloads of each batch.
     fn messages(gateway: &mut Gateway) -> Vec<Vec<u8>> {
         let mut envelopes = Vec::new();
         gateway.flush(Instant::ZERO, &mut envelopes);

@@ -14,7 +14,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// One agent by itself, with a clock that the test moves.
+/// Runs a single agent in a unit test, without servers, on a clock that the test advances.
 ///
 /// ```
 /// use chatroom_agents::{Locks, harness::Alone};
@@ -28,22 +28,23 @@ use chatroom_machine::Duration;
 /// ```
 ///
 /// # Panics
-/// Its methods panic on output that servers would not deliver: a message by a route that is not among the
-/// agent's [`ROUTES`](Agent::ROUTES), or a further answer to a client's request after it was answered.
+/// Its methods panic on output that servers would not deliver: a message by a route that is not
+/// among the agent's [`ROUTES`](Agent::ROUTES), or a further answer to a client's request after it
+/// was answered.
 #[derive(Clone, Debug, Default)]
 pub struct Alone<A> {
     /// The agent.
     pub agent: A,
-    /// The attributes in the grid's file.
+    /// The attributes that the agent can read, which the grid's file would set on a server.
     pub attributes: BTreeMap<Arc<str>, Arc<str>>,
-    /// What it has sent by routes, each after the route.
+    /// The messages that the agent has sent to other agents, as (route, payload).
     pub sent: Vec<(String, Vec<u8>)>,
     index: u64,
     now: Duration,
     timers: BTreeMap<TimerId, Vec<u8>>,
-    /// The requests of clients that have their reply.
+    /// The numbers of the client requests that have been answered.
     answered: BTreeSet<u64>,
-    /// Whether to panic if the agent reads an attribute that no grid's file could set.
+    /// Whether to panic if the agent reads an attribute that it has not declared.
     checks_attributes: bool,
 }
 
@@ -78,13 +79,14 @@ impl<A: Agent> Alone<A> {
         self.handle(port, sender, message.as_bytes())
     }
 
-    /// Moves the clock, and delivers the agent's timers that become due. Returns the answers to earlier
-    /// messages that it sends then.
+    /// Advances the clock by `time`, and fires the timers that become due. Returns the replies that
+    /// the agent sends while it handles them.
     pub fn wait(&mut self, time: Duration) -> Vec<String> {
         self.wait_with(time, |_, index| index)
     }
 
-    /// Waits, and lets `index_for` replace the [index](Turn::index) of each timer's turn.
+    /// Advances the clock like [`wait`](Self::wait). `index_for` may override the
+    /// [index](Turn::index) that each timer's turn sees.
     fn wait_with(
         &mut self,
         time: Duration,

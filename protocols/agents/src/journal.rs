@@ -1,56 +1,57 @@
-//! The records of all groups of a server, in one log: syncing one file for many groups costs hardly more
-//! than for one.
+//! The write-ahead log that all replica groups of a server share, so that one sync serves them all.
 //!
-//! The log can only be shortened at its start, where the records of a quiet group may still be needed. So
-//! the group with the oldest records stores everything again that it needs, at the end.
+//! The log can be truncated only at its start, where an idle group may still have live records. To
+//! free that space, the group with the oldest records appends a checkpoint: a snapshot, together
+//! with the records that the snapshot does not cover.
 
 use crate::codec::{Read, Write};
 use crate::format::Format;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-/// The length of the parts of a snapshot, in bytes.
+/// The maximum number of snapshot bytes in one record.
 const CHUNK_SIZE: usize = 1 << 20;
-/// As how many bytes the smallest checkpoint counts: it takes time too.
+/// The minimum cost in bytes of a checkpoint when several are batched. Even a tiny one takes time.
 const MIN_CHECKPOINT_COST: usize = 2 << 10;
 
-/// Whose records they are: a replica's, or the server's own.
+/// Identifies whose records these are: a replica's, or the server's own (its disk id or its table).
 pub(crate) type Owner = u64;
 
-/// What a group stores.
+/// A replica's request to the journal.
 #[derive(Debug)]
 pub(crate) enum ToStore {
     /// A record. The replica must be told when it is durable.
     Record(Vec<u8>),
-    /// A record that nothing waits for.
+    /// A record whose durability need not be reported to the replica.
     Note(Vec<u8>),
-    /// The beginning of a checkpoint, which replaces all earlier records once it has ended. Records may come
-    /// between its parts.
+    /// Starts a checkpoint, which replaces the group's earlier records once it is complete. Other
+    /// records may come between its chunks.
     Begin,
-    /// A piece of its snapshot.
+    /// A chunk of the open checkpoint's snapshot.
     Chunk(Vec<u8>),
-    /// Its end, with the length of the snapshot.
+    /// Completes the open checkpoint, whose snapshot has this many bytes.
     End(usize),
-    /// It will not end.
+    /// Abandons the open checkpoint.
     Abandon,
     /// The group can store no checkpoint now. It is asked again when the log has doubled.
     Postpone,
 }
 
-/// What a group needs of the log.
+/// The part of the log that a group needs for recovery.
 #[derive(Clone, Copy, Debug, Default)]
 struct Needed {
-    /// The position of its first record.
+    /// The position of the group's first live record.
     from: u64,
-    /// The size of its last checkpoint.
+    /// The size in bytes of the group's last checkpoint.
     size: usize,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    /// The format of its records. Every checkpoint begins with it, so that an earlier release refuses the log.
+    /// The format version of the records. Every checkpoint begins with it, so that an earlier
+    /// release refuses the log.
     pub(crate) format: Format,
-    /// How many bytes that nobody needs may be in the log, in addition to as many as are needed.
+    /// Checkpoints are requested once the log exceeds twice `needed_size` by this many bytes.
     slack: usize,
     /// The lengths of all records, from the position `first` on.
     lengths: VecDeque<usize>,
@@ -61,34 +62,34 @@ pub(crate) struct Journal {
     /// The positions of records of which a group must be told when they are durable.
     awaited: VecDeque<(u64, Owner)>,
     needed: BTreeMap<Owner, Needed>,
-    /// The size of what is needed, in all.
+    /// The total size in bytes of all groups' latest checkpoints.
     pub(crate) needed_size: usize,
-    /// Each checkpoint that has not ended, with the size of the undecided records that it repeats. Those count as
-    /// needed, or a group that can't decide would store them again without end.
+    /// The unfinished checkpoints, each with the size of the uncommitted records that it copies.
+    /// These count as live data, or a group that can't commit would write checkpoints without end.
     open: BTreeMap<Owner, Needed>,
     /// The size of the log when a group last failed to store a checkpoint.
     postponed: BTreeMap<Owner, usize>,
     /// Checkpoints that are not durable yet: the position of the last and of the first record.
     checkpoints: VecDeque<(u64, u64, Owner)>,
-    /// Replicas that were deleted, each after the position of the record that says so. Until that is
-    /// durable they come back after a crash, and must be whole.
+    /// Deleted replicas, as (position of the deleting record, replica). Their records are kept
+    /// until that position is durable, because a crash would bring the replicas back.
     deleted: VecDeque<(u64, Owner)>,
 }
 
 /// What was recovered for a group.
 #[derive(Debug, Default)]
 pub(crate) struct Recovered {
-    /// Whether a whole checkpoint was recovered, without which the rest is worthless.
+    /// Whether a complete checkpoint was recovered. Without one the records are unusable.
     pub(crate) is_whole: bool,
     pub(crate) snapshot: Vec<u8>,
     /// The position of each record, and its contents.
     pub(crate) records: Vec<(u64, Vec<u8>)>,
     from: u64,
-    /// A checkpoint whose end has not been recovered: where it began, and its parts.
+    /// A checkpoint whose end has not been read yet: its start position, and its snapshot so far.
     open: Option<(u64, Vec<u8>)>,
 }
 
-/// Everything that was recovered.
+/// The records read from the journal at startup, by owner.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
     pub(crate) format: Format,
@@ -96,7 +97,7 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    /// Handles a record. Returns whether it is valid.
+    /// Adds a recovered record to its owner's data. Returns `None` if the record is invalid.
     fn read(&mut self, position: u64, mut record: &[u8]) -> Option<()> {
         let from = &mut record;
         let tag = from.byte()?;
@@ -111,7 +112,7 @@ impl Recovery {
                 }
             }
             3 => {
-                // What was discarded may be recovered in part.
+                // Truncation may have removed the start of an obsolete checkpoint and left its end.
                 if let Some((begin, snapshot)) = group.open.take() {
                     (group.is_whole, group.snapshot, group.from) = (true, snapshot, begin);
                     group.records.retain(|(at, _)| *at > begin);
@@ -143,21 +144,21 @@ impl Journal {
         self.size += length;
     }
 
-    /// Handles a record of an earlier incarnation. Returns whether it is valid.
+    /// Handles a record that is read from disk at startup. Returns whether it is valid.
     pub(crate) fn recover(&mut self, to: &mut Recovery, position: u64, record: &[u8]) -> bool {
         self.push(position, record.len());
         self.durable = position + 1;
         to.read(position, record).is_some()
     }
 
-    /// Notes what a recovered group needs.
+    /// Marks a recovered group's records as live, so that truncation keeps them.
     pub(crate) fn keep(&mut self, group: Owner, recovered: &Recovered) {
         let (from, size) = (recovered.from, recovered.snapshot.len());
         self.needed.insert(group, Needed { from, size });
         self.needed_size += size;
     }
 
-    /// Stores something for a group. `store` adds a record to the log and returns its position.
+    /// Carries out a group's request. `store` adds a record to the log and returns its position.
     pub(crate) fn store(
         &mut self,
         group: Owner,
@@ -236,8 +237,8 @@ impl Journal {
             .push_back((self.end().saturating_sub(1), owner));
     }
 
-    /// Notes that the log is durable below a position. Returns how many more awaited records each group
-    /// has, and up to where the log may be discarded.
+    /// Records that the log is durable below `next`. Returns how many awaited records of each group
+    /// became durable, and the last position that may now be discarded.
     pub(crate) fn stored(&mut self, next: u64) -> (BTreeMap<Owner, usize>, Option<u64>) {
         self.durable = next;
         let mut counts = BTreeMap::new();
@@ -274,8 +275,9 @@ impl Journal {
         (counts, from.map(|from| from - 1))
     }
 
-    /// Returns the groups that should store a checkpoint, because too much of the log is not needed: that with
-    /// the oldest records, and small ones behind it, which share its sync.
+    /// Returns the groups that should write a checkpoint now, if too much of the log is obsolete:
+    /// the group with the oldest records, and the next oldest ones if they are small enough to
+    /// share its sync.
     pub(crate) fn oldest(&self) -> Vec<Owner> {
         if self.size <= 2 * self.needed_size + self.slack {
             return Vec::new();

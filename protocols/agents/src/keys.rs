@@ -1,10 +1,10 @@
-//! Buckets of keys, and identities of groups: numbers that all servers compute alike.
+//! Stable hashes, from which every server computes the same bucket for a key and id for a group.
 
-/// The maximum number of shards of an agent, and the number of its buckets if it has any: each key
-/// belongs to a bucket, and each bucket to a shard.
+/// The number of buckets of a sharded agent, and so the maximum number of shards. Each key hashes
+/// to a bucket, and each bucket is assigned to a shard.
 pub const BUCKETS: u16 = 1_024;
 
-/// Returns a number that depends on all bytes (FNV-1a, with a final mix).
+/// Hashes bytes with FNV-1a and a final mixing step.
 pub(crate) fn hash(bytes: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325;
     for byte in bytes {
@@ -19,10 +19,10 @@ pub(crate) fn bucket_of(key: &[u8]) -> u16 {
     (hash(key) % u64::from(BUCKETS)) as u16
 }
 
-/// The identity of a group, which no earlier or later one has.
+/// The id of a replica group. Ids are never reused.
 pub(crate) type GroupId = u64;
 
-/// Returns a number that depends on both, and is none of those that have a meaning of their own.
+/// Hashes two numbers into an id. Never returns 0, 1 or `u64::MAX`, which are reserved.
 pub(crate) fn mix(a: u64, b: u64) -> u64 {
     hash([a, b].map(u64::to_le_bytes).as_flattened()).clamp(2, u64::MAX - 1)
 }

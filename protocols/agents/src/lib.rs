@@ -1,28 +1,39 @@
-//! Composed services: agents are simple deterministic state machines, and a table says how each is
-//! replicated, sharded and connected to others.
+//! Builds replicated, sharded services from *agents*: deterministic state machines that handle one
+//! message at a time. This crate does no I/O.
 //!
-//! A developer writes an [`Agent`]. A [`Composition`] names agents with their types and routes, and how
-//! many replicas and shards each has. [`Agents`] is a protocol for a [`Node`](chatroom_core::Node) that
-//! hosts all of them, together with the same protocol on the other servers.
+//! A developer implements [`Agent`]. A [`Composition`] lists the agents with their types, the
+//! routes between them, and their numbers of replicas and shards. [`Agents`] is the protocol that
+//! hosts them on each server's [`Node`](chatroom_core::Node).
 //!
-//! # Rules
-//! - An agent is a state machine on a log of its own with one to n replicas, which `chatroom-consensus`
-//!   decides, by a majority or along a chain. With a single replica that stores nothing, messages take effect at once.
-//! - Every sender numbers its messages to a place, and keeps them until they took effect there. So each
-//!   takes effect once and in order, whatever fails. What an agent sends is part of its state: the leader
-//!   of its replicas sends it once it is decided, and the next leader goes on.
-//! - The time of an agent is that of its log. It advances as fast as the leader's clock, and never goes
-//!   back.
-//! - What a user's agent answers or sends leaves only once its checksum is in the log. A replica that
-//!   computes another one, because the handler has changed or is not deterministic, stops.
-//! - A sharded agent has [`BUCKETS`] states, one for each part of the keys, and each group of replicas has
-//!   some of them.
-//! - The [`Table`] of agents is decided by an agent of its own, and every server stores it. A change gives
-//!   groups other voters, buckets or settings, each through its own log and while it runs.
+//! # Terms
+//! - A *grid* is a cluster of servers. The *grid's file* is its configuration file.
+//! - A *turn* is the handling of one message by an agent.
+//! - A *route* is a named output of an agent, which the configuration connects to other agents.
+//! - A *bucket* is one instance of an agent's state. A sharded agent hashes its keys to [`BUCKETS`]
+//!   buckets, and any other agent has one.
+//! - A *group* is the set of replicas of one shard, or of an unsharded agent. Like a Raft group, it
+//!   has its own log and leader.
+//! - The [`Table`] is the cluster metadata: it lists the agents, and places their replicas and
+//!   buckets. A built-in *metadata agent* replicates it, and every server stores a copy.
+//! - An *epoch* identifies one history of a state. A group that loses its state starts a new epoch.
+//!
+//! # How it works
+//! - **Replication.** `chatroom-consensus` commits each group's log, by majority or along a chain.
+//!   A single non-durable replica needs no consensus, and applies messages at once.
+//! - **Delivery.** A sender numbers its messages to each bucket and retransmits them until they are
+//!   applied, so each is applied once and in order despite failures. An agent's outbox is part of
+//!   its replicated state: the leader sends from it, and a new leader continues to.
+//! - **Time.** An agent sees the timestamps in its log. They advance at the rate of the leader's
+//!   clock, and never go back.
+//! - **Divergence.** The outputs of a user-defined agent are released only after their checksum is
+//!   committed. A replica stops if it computes a different checksum, because its handler has
+//!   changed or is not deterministic.
+//! - **Reconfiguration.** A new version of the table gives groups other voters, buckets or
+//!   settings. Each group applies the change through its own log while it keeps running.
 //!
 //! # Sources
-//! - Altinbuken and van Renesse, "Ovid: A Software-Defined Distributed Systems Framework", HotCloud 2016:
-//!   agents, and their transformations.
+//! - Altinbuken and van Renesse, "Ovid: A Software-Defined Distributed Systems Framework", HotCloud
+//!   2016: agents, and their transformations.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 

@@ -1,7 +1,8 @@
-//! Numbered messages: what is in a group's log, and how it got there.
+//! The entries of a replica group's log, and the messages that agents exchange through them.
 //!
-//! Every sender numbers what it sends to a place, and keeps it until it took effect there. So a message
-//! that is repeated takes effect once, and none takes effect before an earlier one.
+//! The messages from one sender to one bucket form a stream. The sender gives them sequence
+//! numbers, and retransmits each until it is applied. The receiver drops duplicates and messages
+//! that follow a gap, so each message is applied once and in order.
 
 use crate::agent::{Address, BucketAddress, Origin};
 use crate::codec::{Read, Write};
@@ -16,49 +17,54 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Duration;
 
-/// How long a letter may wait for its effect before everything that waits is sent again. The pause
-/// doubles.
+/// How long a sender waits for an acknowledgement before it retransmits. The timeout doubles with
+/// each attempt.
 pub(crate) const RESEND_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The sender of a stream of messages.
+/// The sender or receiver of a stream of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Endpoint {
-    /// A server, for its clients.
+    /// A server, acting for its clients.
     Server(u32),
     Agent(BucketAddress),
-    /// A group, for the buckets that it gives and takes.
+    /// A replica group, as the source or destination of a bucket move.
     Group(GroupId),
 }
 
-/// Where a stream is. A sender that has lost its numbers begins another epoch: a server a higher one, an agent
-/// any other, since the clocks of its leaders differ.
+/// A position in a stream of messages: the sender's epoch, and a sequence number in that epoch.
+///
+/// A sender that has lost its sequence numbers starts a new epoch. A server's epochs increase. An
+/// agent's epochs merely differ, because they come from the clocks of different leaders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Position {
     pub(crate) epoch: u64,
     pub(crate) number: u64,
 }
 
-/// A message to an agent, or a run of them.
+/// A message to a bucket of an agent, or a batch of consecutive client requests from one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AgentMessage<'a> {
-    /// The bucket of the agent that receives it.
+    /// The receiving bucket.
     pub(crate) bucket: u16,
     pub(crate) from: Endpoint,
     pub(crate) at: Position,
-    /// The number of the message before it that may not have taken effect yet, or 0.
+    /// The sequence number of the message that must be applied before this one, or 0 if there is
+    /// none.
     pub(crate) after: u64,
     pub(crate) port: &'a str,
     pub(crate) sender: Address,
     pub(crate) body: &'a [u8],
-    /// How many messages of a server's clients follow with the next numbers, and each of them after the
-    /// distance of its request from the one before. A run is routed and admitted at the price of one.
+    /// The further requests of a batch: their count, and their encoding. Each is encoded as the
+    /// difference from the previous request number, then its payload. They have consecutive
+    /// sequence numbers, so a batch is routed and deduplicated at the cost of one message.
     pub(crate) more: (u64, &'a [u8]),
-    /// Whether the replies must be sent to the client's server even if that has a replica. Needs [`Format::V1`].
+    /// Whether the leader must send the replies to the client's server, even if that server has its
+    /// own replica. Needs [`Format::V1`].
     pub(crate) wants_relay: bool,
 }
 
 impl AgentMessage<'_> {
-    /// Returns the position of its last message.
+    /// Returns the stream position of the last message in the batch.
     pub(crate) const fn last(&self) -> Position {
         Position {
             number: self.at.number.saturating_add(self.more.0),
@@ -66,7 +72,7 @@ impl AgentMessage<'_> {
         }
     }
 
-    /// Goes on to its next message, if there is one.
+    /// Advances to the next message of the batch. Returns `None` at the end.
     pub(crate) fn advance(&mut self) -> Option<()> {
         let (count, rest) = &mut self.more;
         let Origin::Client { request, .. } = &mut self.sender.0 else {
@@ -80,59 +86,65 @@ impl AgentMessage<'_> {
     }
 }
 
-/// A piece of a bucket that moves.
+/// A chunk of a serialized bucket that is moving to another replica group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BucketChunk<'a> {
     pub(crate) from: GroupId,
     pub(crate) bucket: u16,
-    /// The number of this move of the bucket.
+    /// The move number, which increases each time this bucket moves.
     pub(crate) count: u64,
-    /// The version of the giver's orders.
+    /// The table version under which the source group gave up the bucket.
     pub(crate) version: u64,
-    /// The sum and the length of all pieces, and the offset of this one.
+    /// The checksum of the whole serialized bucket. `length` is its size in bytes, and `at` the
+    /// offset of this chunk.
     pub(crate) checksum: u64,
     pub(crate) length: u64,
     pub(crate) at: u64,
     pub(crate) bytes: &'a [u8],
 }
 
-/// Asks whether all buckets of a store have handed over their misplaced keys: see `replica/rehash.rs`.
+/// A token that visits the shards of a store to detect the end of its key migration. `unchecked`
+/// lists the buckets that may still have keys to hand over. See `replica/rehash.rs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Probe {
     pub(crate) from: GroupId,
     pub(crate) unchecked: Vec<u16>,
 }
 
-/// What a group decides.
+/// An entry in a replica group's log. One consensus value holds a timestamp and many entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Entry<'a> {
     Message(AgentMessage<'a>),
-    /// What a bucket sent to a party took effect up to this position.
+    /// The receiver `by` has acknowledged the messages of `bucket` up to `at`, so they leave its
+    /// outbox.
     Ack {
         bucket: u16,
         by: Endpoint,
         at: Position,
     },
-    /// What the table says of the group from here on. The first one also gives the group its epoch.
+    /// The group's configuration from this log position on. The first such entry also sets its
+    /// epoch.
     Settings {
         epoch: u64,
         settings: Settings,
         assignment: Assignment,
     },
     BucketChunk(BucketChunk<'a>),
-    /// A bucket has arrived at another group, in the move with this number.
+    /// The destination of move number `count` has committed `bucket`, so this group can drop its
+    /// copy.
     MoveDone {
         bucket: u16,
         count: u64,
     },
     /// All later entries are applied by the rules of this format.
     Format(Format),
-    /// Proposed only once no bucket is unchecked. It ends the migration of keys.
+    /// Ends a store's key migration. Proposed once the probe has checked every bucket.
     Probe(Probe),
     Confirmation(Confirmation),
     /// The limits of the group's backlog from here on.
     Bounds(Bounds),
-    /// The confirmation of this value gets a checksum of the state: see `replica/comparison.rs`.
+    /// Makes the replicas checksum their states after this value, and compare the result with the
+    /// leader's. See `replica/comparison.rs`.
     CompareStates,
 }
 
@@ -140,9 +152,9 @@ pub(crate) enum Entry<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Confirmation {
     pub(crate) slot: u64,
-    /// Of the replies, messages and timers.
+    /// The checksum of the replies, messages and timers that the value caused.
     pub(crate) outputs: u64,
-    /// Of the state afterwards, if that was due to be compared.
+    /// The checksum of the resulting state, if a comparison was due.
     pub(crate) state: Option<StateChecksum>,
 }
 
@@ -153,8 +165,9 @@ pub(crate) struct StateChecksum {
 }
 
 impl StateChecksum {
-    /// Either half may differ between equal states: a snapshot may list entries in any order, and `Hash` may
-    /// cover a cache or depend on the platform.
+    /// Returns whether at least one of the two checksums matches. Either one may differ between
+    /// equal states: a snapshot may list entries in any order, and `Hash` may cover a cache or
+    /// depend on the platform.
     pub(crate) const fn matches(self, other: Self) -> bool {
         self.snapshot == other.snapshot || self.hash == other.hash
     }
@@ -234,7 +247,9 @@ impl Position {
         })
     }
 
-    /// Notes a message, unless it must not take effect: it did before, or an earlier one did not.
+    /// Advances this position to `at` if that message may be applied, and returns whether it may. A
+    /// message is rejected if it is a duplicate, is from an older epoch, or if its predecessor
+    /// `after` has not been applied.
     pub(crate) fn admit(&mut self, at: Self, after: u64) -> bool {
         let known = if at.epoch > self.epoch {
             0
@@ -388,25 +403,27 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// What an agent sent.
+/// A message or reply that stays in a bucket's outbox until its receiver acknowledges it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OutboxEntry {
-    /// A message for an agent, after its port and that for answers.
+    /// A message to an agent's `port`. `reply_port` is empty if no reply is expected.
     Message {
         port: Box<str>,
         reply_port: Box<str>,
         body: Vec<u8>,
     },
-    /// The answer to a client's request, by its server's incarnation and number. `None` if the agent
-    /// has no answer yet.
+    /// The reply to a client's request. `text` is `None` if the agent has handled the request and
+    /// may reply later.
     Answer {
         incarnation: u64,
         request: u64,
         text: Option<Vec<u8>>,
     },
-    /// A client's message was handled, and can never be answered.
+    /// The agent handled a client's request without replying or keeping its address, so no reply
+    /// follows.
     OneWay { incarnation: u64, request: u64 },
-    /// A client's request had no effect, because the group is at a bound.
+    /// A client's request was refused without effect, because the group's outboxes or timers are
+    /// full.
     Full {
         incarnation: u64,
         request: u64,
@@ -415,7 +432,8 @@ pub(crate) enum OutboxEntry {
 }
 
 impl OutboxEntry {
-    /// Returns what it answers, and how, if it is an answer.
+    /// Returns (server incarnation, request number, reply), unless the entry is addressed to an
+    /// agent.
     pub(crate) fn into_answer(self) -> Option<(u64, u64, Reply)> {
         match self {
             Self::Answer {

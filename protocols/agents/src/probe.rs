@@ -1,7 +1,8 @@
 //! Tells a one-way message from a request that is answered later.
 //!
-//! Both leave their turn without a reply, but only the second may hold back its client's later replies. To
-//! answer later, an agent must clone or serialise the sender's address, so the address notices that.
+//! The handler returns without a reply in both cases, but only the second may hold back its
+//! client's later replies. To answer later, an agent must clone or serialise the sender's address,
+//! so the address records whether it was copied.
 
 use alloc::sync::Arc;
 use core::cmp::Ordering;
@@ -9,10 +10,12 @@ use core::hash::{Hash, Hasher};
 use core::panic::RefUnwindSafe;
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Part of an address, without being part of its value: all probes are equal.
+/// A flag inside an address that records whether the address was copied. All probes compare and
+/// hash as equal, so the flag does not affect the address's value.
 pub(crate) struct Probe(Option<Arc<dyn Flag>>);
 
-/// Hides the atomic, for which clippy would object to users' maps with addresses as keys.
+/// Hides the atomic behind a trait object. Otherwise clippy's `mutable_key_type` would warn users
+/// who use addresses as map keys.
 trait Flag: Send + Sync + RefUnwindSafe {
     fn get(&self) -> &AtomicBool;
 }

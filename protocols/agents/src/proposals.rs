@@ -1,4 +1,4 @@
-//! What a leader has to propose, and the values that it makes of this.
+//! A leader's queue of log entries, and their batching into consensus values.
 
 use crate::clock::LogClock;
 use crate::codec::Write;
@@ -12,27 +12,28 @@ use chatroom_machine::{Duration, Instant};
 
 /// The size in bytes beyond which a value gets no more entries.
 const MAX_VALUE: usize = 48 << 10;
-/// The size in bytes of all that waits beyond which a leader takes no more letters. Their senders repeat
-/// them.
+/// The maximum size of the queue in bytes. Further messages are dropped, and their senders
+/// retransmit them.
 const MAX_QUEUE: usize = 4 << 20;
-/// How long the news that something took effect waits for other entries, with which it needs no write of
-/// its own.
+/// How long an acknowledgement waits to share a value with other entries, which saves a disk write.
 const ACK_DELAY: Duration = Duration::from_millis(100);
-/// How much of that news waits at most.
+/// Once this many acknowledgements are waiting, they are proposed without further delay.
 const MAX_ACKS: usize = 256;
-/// While a timer is pending, the time is logged after this fraction of what is left of it, but at most once in
-/// [`MIN_TIME_STEP`]. That much is lost if all replicas restart.
+/// While a timer is pending, the leader logs the time after `1 / TIME_STEPS` of the remaining
+/// delay, but at most once per [`MIN_TIME_STEP`]. If all replicas restart, the timer loses at most
+/// that much progress.
 const TIME_STEPS: u64 = 16;
 const MIN_TIME_STEP: Duration = Duration::from_millis(1_000);
 
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
-    /// Entries, encoded.
+    /// The encoded entries that wait to be proposed.
     queue: VecDeque<Vec<u8>>,
     size: usize,
-    /// The last letter of each stream that was queued since this server leads.
+    /// The last message queued under this leadership, by (receiving bucket, sender).
     admitted: BTreeMap<(u16, Endpoint), Position>,
-    /// What the agent sent and took effect, since when that is known.
+    /// Acknowledgements that wait to be logged, by (sending bucket, receiver). The oldest arrived
+    /// at `acks_since`.
     acks: BTreeMap<(u16, Endpoint), Position>,
     acks_since: Instant,
     /// The version of the settings that this leader has proposed.
@@ -40,19 +41,20 @@ pub(crate) struct Proposals {
     /// The format that all servers support, and the one that this leader has proposed.
     pub(crate) format: Format,
     proposed_format: Format,
-    /// The bounds that follow from this server's options.
+    /// The flow-control limits from this server's options, which it logs when it leads.
     pub(crate) bounds: Option<Bounds>,
     /// When to have the replicas compare their states.
     pub(crate) compare_at: Option<Instant>,
     pub(crate) clock: LogClock,
-    /// The time of the last value.
+    /// The timestamp of the last value, in microseconds of log time.
     last: u64,
-    /// The checksum that the log will have after this leader's values. `None` until it has applied all that
-    /// it inherited, and may propose.
+    /// The checksum that the log will have after all values that this leader has proposed. `None`
+    /// until it has applied all values of earlier leaders; it must not propose before then.
     log: Option<u64>,
-    /// That checksum after each of its values that is not applied yet. The log's window bounds them.
+    /// The expected log checksum after each proposed value that is not applied yet. The consensus
+    /// window bounds their number.
     in_flight: VecDeque<u64>,
-    /// Batches below this slot have a confirmation among this leader's values.
+    /// This leader has proposed the output checksums of all slots below this one.
     confirmed: u64,
     /// Whether to propose a value even if it only carries the time.
     pub(crate) wants_time: bool,
@@ -61,7 +63,7 @@ pub(crate) struct Proposals {
 }
 
 impl Proposals {
-    /// Called when this replica begins or ceases to lead.
+    /// Drops all queued entries. Called when this replica gains or loses leadership.
     pub(crate) fn reset(&mut self) {
         *self = Self {
             clock: self.clock,
@@ -73,15 +75,16 @@ impl Proposals {
         };
     }
 
-    /// Lets a leader propose, whose state has all values of earlier leaders.
+    /// Allows proposals. Called once `state` includes all values of earlier leaders.
     pub(crate) fn open(&mut self, state: &State) {
         if self.log.is_none() {
             (self.log, self.last) = (Some(state.audit.log), state.now);
         }
     }
 
-    /// Notes that a value has changed the log's checksum. Returns whether an earlier leader's value has
-    /// overtaken this one's, as when a late promise reports it. Those in flight will then be skipped.
+    /// Compares the log's checksum after an applied value with the one that this leader expected.
+    /// Returns `true` if an earlier leader's value came first, as when a late promise reports it.
+    /// This leader's values in flight will then be skipped.
     pub(crate) fn is_overtaken_by(&mut self, log: u64) -> bool {
         self.log.is_some() && self.in_flight.pop_front() != Some(log)
     }
@@ -90,14 +93,16 @@ impl Proposals {
         self.log.is_some_and(|log| log != state.audit.log)
     }
 
-    /// Notes that a value with this time was applied. A leader's own values would only put its clock behind.
+    /// Sets the clock to the timestamp of an applied value. An active leader only moves its clock
+    /// forward, since its own timestamps are already old when they are applied.
     pub(crate) fn follow_log(&mut self, now: Instant, log_time: u64) {
         if self.log.is_none() || log_time > self.clock.time(now) {
             self.clock.set(now, log_time);
         }
     }
 
-    /// Queues a letter, if it is the next one of its stream. `taken` is the last one that took effect.
+    /// Queues a message if it is the next of its stream and there is room. `applied` is the
+    /// position of the stream's last applied message.
     pub(crate) fn admit(
         &mut self,
         (bucket, from): (u16, Endpoint),
@@ -128,17 +133,19 @@ impl Proposals {
         self.queue.push_back(entry);
     }
 
-    /// Forgets which letters to a bucket were queued: they had no effect while it was away.
+    /// Forgets which messages to a bucket were queued, so that their retransmissions are accepted.
+    /// They had no effect while another group held the bucket.
     pub(crate) fn forget(&mut self, bucket: u16) {
         self.admitted.retain(|(of, _), _| *of != bucket);
     }
 
-    /// Does the same for all buckets.
+    /// Forgets which messages were queued for any bucket, so that their retransmissions are
+    /// accepted.
     pub(crate) fn forget_all(&mut self) {
         self.admitted.clear();
     }
 
-    /// Notes that what a bucket sent to a party took effect.
+    /// Queues the acknowledgement that `by` has applied the messages of `bucket` up to `at`.
     pub(crate) fn note_ack(&mut self, now: Instant, bucket: u16, by: Endpoint, at: Position) {
         if self.acks.is_empty() {
             self.acks_since = now;
@@ -147,7 +154,8 @@ impl Proposals {
         *known = (*known).max(at);
     }
 
-    /// Returns when the next value is due, if nothing else comes.
+    /// Returns when a value must be proposed even without new messages: for a delayed
+    /// acknowledgement, a timer or a state comparison.
     pub(crate) fn due(&self, state: &State) -> Option<Instant> {
         let acks = (!self.acks.is_empty()).then(|| self.acks_since + ACK_DELAY);
         let timer = state.next_timer().filter(|at| *at > self.last);
@@ -194,7 +202,8 @@ impl Proposals {
             && (!state.has_begun() || state.assignment.version < version || differs())
     }
 
-    /// Returns the next value to propose. `epoch` is that of a group that has none.
+    /// Builds the next value to propose, if any. `epoch` becomes the group's epoch if it has none
+    /// yet.
     pub(crate) fn next(
         &mut self,
         now: Instant,

@@ -1,9 +1,9 @@
-//! Checks a grid by the agents' own code: there must be one order of all messages that explains what every
-//! client and every agent received.
+//! A reference model for checking a grid: some single order of messages must explain everything
+//! that clients and agents received.
 //!
-//! The replicas' logs propose that order. So this runs each agent in memory on the messages that its
-//! replicas report, and knows thereby what it sent, to whom, and what clients are answered. The work is
-//! linear in the number of messages.
+//! The replicas' logs supply that order, so no search is needed and the work is linear in the
+//! number of messages. The model runs its own copy of each agent on the messages that replicas
+//! report, and so learns which messages and replies must follow.
 
 mod progress;
 mod reads;
@@ -28,19 +28,20 @@ use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration};
 
-/// How many messages from one sender to a receiver are kept although they arrived, and how many states for
-/// local reads.
+/// How many recent messages of each stream the model keeps even after delivery, and how many past
+/// states of a bucket it keeps to check local reads.
 const KEPT: u64 = 1_000;
 
-/// What the agents of a grid must do, according to their own code.
+/// A reference model that checks a grid's behaviour by running the agents' own code.
 ///
-/// It is told all events of all servers, which need [`Config::observe`](chatroom_core::Config::observe), in an
-/// order that respects cause and effect. Each comes with a number of the caller's, to which faults refer.
+/// Enable [`Config::observe`](chatroom_core::Config::observe) on all servers, and pass all their
+/// events to [`observe`](Self::observe) in causal order. The caller gives each event a step number,
+/// by which a [`Fault`] refers to it.
 #[derive(Debug)]
 pub struct Reference {
     /// The latest version of the table that any server has.
     directory: Arc<Directory>,
-    /// All versions, each after the number of the event that first showed it.
+    /// Every table version, with the step at which a server first reported it.
     versions: BTreeMap<u64, (u64, Arc<Directory>)>,
     is_ephemeral: bool,
     groups: BTreeMap<GroupId, Group>,
@@ -52,76 +53,77 @@ pub struct Reference {
     known: BTreeMap<u32, Arc<Directory>>,
 }
 
-/// Something that contradicts the code of an agent.
+/// A violation that the [`Reference`] model has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// One of the constants of [`Reference`].
+    /// The name of the violated property, such as [`Reference::AGREEMENT`].
     pub property: &'static str,
     /// A sentence that says what is wrong.
     pub text: String,
-    /// The numbers of the events that show it.
+    /// The step numbers of the events that show the violation.
     pub steps: Vec<u64>,
 }
 
-/// What a client is about to read.
+/// The reply that the reference model expects a client to read next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// One of these texts, each followed by a newline.
+    /// Any one of these payloads, followed by a newline.
     Text(Vec<Vec<u8>>),
     /// One line, which begins with `error`.
     Error,
-    /// One line of the server itself.
+    /// One line that the model does not predict, such as the server's own reply to `status`.
     Own,
 }
 
-/// Something that is still to happen.
+/// A delivery, reply, timer or reconfiguration that is still outstanding, for liveness checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unfinished {
-    /// The number of the event from which it follows.
+    /// The step number of the event since which this has been outstanding.
     pub since: u64,
-    /// The servers that it takes: those with replicas of the agents that are concerned, and that of the
-    /// client who waits.
+    /// The servers needed for progress: those with replicas of the agents involved, and the server
+    /// of the waiting client.
     pub servers: BTreeSet<u32>,
-    /// What it is.
+    /// A description for failure reports.
     pub text: String,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Group {
     agent: u64,
-    /// The servers that ever had a replica, and the fewest voters that it had.
+    /// The servers that ever had a replica. `voters` is the lowest number of voters that the group
+    /// had.
     servers: BTreeSet<u32>,
     voters: usize,
-    /// The epochs of its states. More than one only if a state was lost.
+    /// The group's epochs, oldest first. There are several only if it has lost its state.
     epochs: Vec<u64>,
     /// The servers whose replicas have forgotten the state at some time.
     forgot: BTreeSet<u32>,
-    /// How often one did.
+    /// How many times a replica has lost its state.
     losses: usize,
-    /// Whether one did since the first message of the last epoch.
+    /// Whether a replica has lost its state since the first message of the latest epoch.
     forgot_again: bool,
-    /// Whether it has handled a message. Until then it may need all of its initial voters.
+    /// Whether the group has handled a message. Until then it may need all of its initial voters.
     has_begun: bool,
-    /// The number of the event that showed the last table in which it changed.
+    /// The step at which the last table version that changed this group was first reported.
     changed: Option<u64>,
 }
 
-/// One bucket of an agent: a life for each epoch.
+/// The model of one bucket: a history for each epoch.
 type Bucket = Vec<History>;
 
-/// An agent from its first message on.
+/// The model of a bucket during one epoch, from its first message on.
 #[derive(Debug)]
 struct History {
     epoch: u64,
     agent: Box<dyn AnyAgent>,
-    /// Its last settings, after their version.
+    /// The latest settings, as (table version, settings).
     settings: (u64, Arc<Settings>),
     now: Duration,
-    /// A sum of every message, and the number of the event.
+    /// Each handled message, as (checksum, step).
     handled: Vec<(u64, u64)>,
-    /// With local reads: the states before its last messages, each after its index and with its settings.
+    /// Recent states for checking local reads, as (index of the next message, settings, state).
     past: VecDeque<(u64, Arc<Settings>, Arc<dyn AnyAgent>)>,
-    /// By time and order, after the number of the event.
+    /// The pending timers: (due time, creation order) maps to (step that set it, payload).
     timers: BTreeMap<(Duration, u64), (u64, Vec<u8>)>,
     timers_set: u64,
     sent: BTreeMap<BucketAddress, Sent>,
@@ -131,7 +133,7 @@ struct History {
     requests: BTreeMap<(u32, u64), u64>,
 }
 
-/// What was sent to a place. The first messages are forgotten once they arrived for good.
+/// The messages sent to one bucket. The oldest are dropped once they can't be delivered again.
 #[derive(Debug, Default)]
 struct Sent {
     forgotten: u64,
@@ -150,37 +152,38 @@ struct Message {
 /// The clients of one incarnation of a server.
 #[derive(Debug, Default)]
 struct Gateway {
-    /// Requests by number, the first one after `forgotten`.
+    /// Requests by number, starting at `forgotten + 1`.
     requests: VecDeque<Option<Request>>,
     forgotten: u64,
     /// The requests of each client that are not answered, in order.
     clients: BTreeMap<Conn, VecDeque<u64>>,
-    /// The newest state that each client was told about, of places with local reads.
+    /// The newest state that each client has seen of each bucket with local reads.
     told: BTreeMap<(Conn, BucketAddress), Seen>,
-    /// Whether the process has ended.
+    /// Whether the server's process has exited.
     is_over: bool,
 }
 
-/// A state by its epoch and its number of messages.
+/// Identifies a state of a bucket, as (epoch, number of messages handled).
 type Seen = (u64, u64);
 
-/// Who answered, and how many states its group had lost before.
+/// The bucket that replied, and how many epochs its group had had by then.
 type Author = (BucketAddress, usize);
 
 #[derive(Debug)]
 struct Request {
     step: u64,
-    /// The number of the last event that brought it further.
+    /// The step at which the request last made progress.
     advanced: u64,
     client: Conn,
-    /// The agent that had the name which the client chose, for its server.
+    /// The target agent and bucket, according to the table version of the client's server.
     agent: Option<(Arc<str>, BucketAddress)>,
     message: Vec<u8>,
     /// Whether the client was sent an error. The message may take effect nevertheless.
     is_over: bool,
-    /// Whether its agent neither replied nor kept the address, so that later replies don't wait for it.
+    /// Whether its agent neither replied nor kept the address, so that later replies don't wait for
+    /// it.
     is_one_way: bool,
-    /// With local reads: the state after it, and whether it is such a read.
+    /// For agents with local reads: the state after the request, and whether it was a local read.
     seen: Option<(Seen, bool)>,
     /// What the agents answered so far. `None` if one handled the message without an answer.
     answers: Vec<(Author, Option<Vec<u8>>)>,
@@ -247,23 +250,26 @@ fn echo(bytes: &[u8]) -> String {
 }
 
 impl Reference {
-    /// All replicas handle the same message at each index, at the same time of the log, and skip none.
+    /// All replicas handle the same message at each index, at the same time of the log, and skip
+    /// none.
     pub const AGREEMENT: &'static str = "agreement";
-    /// An agent keeps its state while a majority of its replicas does. A durable one that has lost it does
-    /// not begin again while the table survives.
+    /// An agent keeps its state as long as a majority of its replicas do. A durable agent that has
+    /// lost its state does not silently restart empty, unless the table of agents is lost too.
     pub const DURABILITY: &'static str = "durability";
-    /// What an agent sends takes effect once and in order at its receivers, and nothing else does.
+    /// Messages between agents are applied exactly once and in order, and only if they were sent.
     pub const DELIVERY: &'static str = "delivery";
     /// The messages of a server's clients take effect at most once, and in order.
     pub const ONCE: &'static str = "once";
-    /// No timer fires early, nor after a later message.
+    /// A timer never fires early, and fires before any message that is handled after its due time.
     pub const TIMERS: &'static str = "timers";
-    /// A local read shows no older state than what its client was told before.
+    /// A local read never returns an older state than its client has already seen.
     pub const READS: &'static str = "reads";
-    /// Every answer is that of the agents' code, and a client's answers are in the order of its messages.
+    /// Every reply is the one that the agents' code computes, and a client's replies come in
+    /// request order.
     pub const ANSWERS: &'static str = "answers";
 
-    /// Creates the reference of a grid. In an ephemeral one no agent is stored.
+    /// Creates the model of a grid with `servers` servers. `is_ephemeral` means that they have no
+    /// disks.
     ///
     /// # Errors
     /// The first mistake in the composition.
@@ -275,7 +281,7 @@ impl Reference {
         if let Some(mistake) = composition.mistakes(servers).into_iter().next() {
             return Err(mistake);
         }
-        // An unknown type is a mistake.
+        // This can't fail: validation has already rejected unknown types.
         let table = Arc::new(Table::of(composition, servers));
         let directory = Directory::new(table, &composition.types).unwrap_or_default();
         let mut reference = Self {
@@ -320,7 +326,8 @@ impl Reference {
         self.versions.insert(version, (step, directory));
     }
 
-    /// Notes that a server has a version of the table.
+    /// Records that a server has installed a table version, and checks that all servers agree on
+    /// it.
     fn installed(&mut self, step: u64, server: u32, table: &Arc<Table>) -> Result<(), Fault> {
         let version = table.version;
         if !self.versions.contains_key(&version) {
@@ -335,7 +342,8 @@ impl Reference {
         })
     }
 
-    /// Returns whether the groups and buckets of an agent may move, so that only its buckets have a history.
+    /// Returns whether an agent's replicas and buckets can move. If so, epochs are tracked only per
+    /// bucket, not per group.
     fn may_move(&self, agent: &Agent) -> bool {
         self.directory.register.is_some() && self.is_kept(agent)
     }
@@ -348,19 +356,21 @@ impl Reference {
         })
     }
 
-    /// Returns whether a table survives that can tell a group without disks from a new one.
+    /// Returns whether the metadata agent has kept its state, so that the grid can tell a group
+    /// that lost its disks from a new group.
     fn remembers_groups(&self) -> bool {
         let register = self.directory.register;
         register.is_some_and(|agent| !self.is_fragile(self.directory.agents[agent].id))
     }
 
-    /// Returns the group of a place, if its agent exists and does not move.
+    /// Returns the group of a bucket, if its agent exists and can't move.
     fn fixed_group(&self, address: BucketAddress) -> Option<GroupId> {
         let group = self.directory.home_of(address)?;
         (!self.may_move(self.directory.agent_of(group))).then(|| self.directory.group(group).id)
     }
 
-    /// Called when a server's process has ended, or with `lost_disk` if it has also lost what it stored.
+    /// Records that a server's process has exited. `lost_disk` means that its stored data is gone
+    /// too.
     pub fn ended(&mut self, server: u32, lost_disk: bool) {
         let gateways = self.gateways.range_mut((server, 0)..=(server, u64::MAX));
         gateways.for_each(|(_, gateway)| gateway.is_over = true);
@@ -379,7 +389,7 @@ impl Reference {
         }
     }
 
-    /// Called when a client of a server has left, or was closed.
+    /// Records that a client's connection to a server has closed.
     pub fn left(&mut self, server: u32, client: Conn) {
         let mut gateways = self.gateways.range_mut((server, 0)..=(server, u64::MAX));
         if let Some((_, gateway)) = gateways.next_back() {
@@ -561,7 +571,8 @@ impl Reference {
         agent: &str,
         observed: &Observed,
     ) -> Result<(), Fault> {
-        // The version that gave it its settings. It may only have been prepared there.
+        // Use the table version that the agent's settings came from. The agent may not be open to
+        // clients in that version yet.
         let version = self.versions.get(&observed.version);
         let directory = version
             .map(|(_, directory)| Arc::clone(directory))
@@ -641,7 +652,8 @@ impl Reference {
         Ok(())
     }
 
-    /// Notes that the state of a bucket begins, which that of its group may only do once unless it was lost.
+    /// Records the first message of a bucket in an epoch. Fails if the bucket restarts empty
+    /// although its state should have survived.
     fn begin(
         &mut self,
         step: u64,
@@ -658,7 +670,7 @@ impl Reference {
         let may_begin = match id.and_then(|id| self.groups.get_mut(&id)) {
             Some(group) if group.epochs.contains(&epoch) => true,
             Some(group) => {
-                // They may have ended before the first message of the state that was lost.
+                // The replicas may have exited before the lost epoch handled its first message.
                 let may_begin = group.epochs.is_empty()
                     || group.most_forgot() && group.epochs.len() <= group.losses;
                 group.epochs.push(epoch);
@@ -679,7 +691,7 @@ impl Reference {
         })
     }
 
-    /// Checks that a message may arrive at this place now.
+    /// Checks that the bucket may receive this message now: it was sent, and is in order.
     fn receive(
         &mut self,
         step: u64,
@@ -736,7 +748,7 @@ impl Reference {
                         asked.agent.as_ref().is_some_and(|(_, to)| *to == address)
                             && asked.message == observed.message
                     }
-                    // It was answered before the state was lost.
+                    // The request was answered before the bucket lost its state.
                     None => is_old && at > 0,
                 };
                 check(is_known, Self::ONCE, [step], || {
@@ -789,13 +801,14 @@ impl Reference {
         agent.map_or_else(|| "nobody".into(), |agent| agent.name.to_string())
     }
 
-    /// Returns how many states the group of a place has had, if it does not move.
+    /// Returns how many epochs a bucket's group has had, or 0 if the bucket can move.
     fn epochs(&self, address: BucketAddress) -> usize {
         self.fixed_group(address)
             .map_or(0, |id| self.groups[&id].epochs.len())
     }
 
-    /// Matches a message with the next one of its sender. Returns what was expected otherwise.
+    /// Checks that a message is the next one that its sender sent to this bucket. The error
+    /// describes the expected message.
     fn deliver(
         &mut self,
         (to, at): (BucketAddress, usize),
@@ -831,7 +844,7 @@ impl Reference {
         Ok(())
     }
 
-    /// Forgets what has arrived for good.
+    /// Drops the delivered messages of a stream, except for the most recent ones.
     fn forget(&mut self, to: BucketAddress, from: BucketAddress, epoch: u64) {
         let next = self.buckets.get(&to).map(|histories| &histories[0].next);
         let next = next.and_then(|next| next.get(&(from, epoch))).copied();
@@ -888,7 +901,7 @@ impl Reference {
             &observed.message,
         );
         let is_one_way = sender.1.is_uncopied();
-        // All answers to the client that sent the message are one.
+        // Several replies to the requesting client in one turn are joined into one.
         let mut answer: Option<Vec<u8>> = None;
         let mut answers = Vec::new();
         let mut send = |to: BucketAddress, port: &str, answers: &str, body: Vec<u8>| {
@@ -983,7 +996,7 @@ impl History {
     }
 }
 
-/// Returns a sum of everything that all replicas must agree on.
+/// Returns a checksum of the parts of a handled message that all replicas must agree on.
 fn checksum(observed: &Observed) -> u64 {
     let mut checksum = hash(&observed.message) ^ hash(observed.port.as_bytes());
     checksum = (checksum ^ observed.now.as_micros() ^ observed.version << 48)

@@ -1,4 +1,5 @@
-//! One replica of a group: its log, its state, and what its leader does for the others.
+//! One replica of a group. It drives consensus, applies committed values and, as leader, sends the
+//! agent's outgoing messages.
 
 mod apply;
 mod changes;
@@ -49,87 +50,97 @@ use snapshots::Snapshots;
 
 /// The usual size in bytes of a record, without its value.
 const RECORD_HEADER: usize = 24;
-/// What a replica [lacks](Replica::lacks) if its group can decide nothing.
+/// The [reason](Replica::unready_reason) that a replica reports if its group has no quorum.
 pub(crate) const NO_QUORUM: &str = "too few of its replicas are up";
-/// The same if it has [stopped](Stop).
+/// The reason that a replica reports if it has [stopped](Stop) applying its log.
 pub(crate) const STOPPED: &str = "it has stopped on this server, whose log says why";
-/// The same if it lacks nothing but the leader's behaviour. Its server is ready, or no deploy would get further.
+/// The reason that a replica reports if it is healthy, but its handler differs from the leader's.
+/// Its server still counts as ready, or a rolling deploy could never continue.
 pub(crate) const DIVERGED: &str = "it computes other results than its leader";
 
-/// How messages become effective.
+/// How a group orders its messages.
 #[derive(Debug)]
 enum Log {
-    /// At once: there is one replica, and it stores nothing.
+    /// Messages are applied at once, without consensus: the group has one replica and no disk.
     Direct,
     Decided(Box<Consensus<Bytes, QuorumRule>>),
 }
 
+/// One server's replica of a group.
 #[derive(Debug)]
 pub(crate) struct Replica {
     log: Log,
-    /// See [`Here::generation`].
+    /// How many times this non-durable group has restarted empty. See [`ReplicaEnv::generation`].
     pub(crate) generation: u64,
     pub(crate) state: State,
-    /// The peers whose replicas it has a session with, each with the version of the table since which it
-    /// has that one.
+    /// The servers whose replicas have a session with this one. Each maps to the table version that
+    /// created its replica or last changed the chain; the session restarts if that changes.
     pub(crate) paired: BTreeMap<u32, u64>,
     reconfiguration: Reconfiguration,
-    /// The size of its last snapshot in bytes, and of all values that it has applied since.
+    /// An estimate of the state's size in bytes: the last snapshot plus all values applied since.
     pub(crate) size: u64,
     /// The first slot that was not applied.
     pub(crate) next: u64,
     proposals: Proposals,
-    /// What this leader has sent from each bucket to each party.
+    /// The leader's send window for each stream, by (sending bucket, receiver).
     sent: BTreeMap<(u16, Endpoint), SendWindow>,
+    /// The streams that may have something new to send, as (sending bucket, receiver).
     touched: BTreeSet<(u16, Endpoint)>,
-    /// Whether its log is stored.
+    /// Whether the log is written to disk.
     pub(crate) is_stored: bool,
-    /// Whether too much waits for the disk.
+    /// Whether the server's backlog of unsynced writes exceeds its limit.
     disk_is_full: bool,
-    /// Slots below this one are stored as decided.
+    /// The commit index last written to the journal: all slots below it are recorded as committed.
     recorded: u64,
     snapshots: Snapshots,
-    /// The version of its chain's members, if it is in one.
+    /// With chain replication, the table version in which the chain's members last changed.
     chain: Option<u64>,
-    /// Set while it has stopped.
+    /// Set while the replica has stopped applying its log and waits for a repair.
     repair: Option<Repair>,
     stops: Stops,
     /// The first slot that was not on the disk when the server started.
     recovered_end: u64,
-    /// The first slot after its last complete checkpoint, and after the last value that ran a user's code.
+    /// The first slot that the last complete checkpoint does not cover. `user_code_end` is the slot
+    /// after the last value that ran user-defined code.
     checkpointed: u64,
     user_code_end: u64,
     /// Slots below this one should not be replayed again, so a checkpoint must cover them soon.
     checkpoint_due: u64,
-    /// The earliest time for the next comparison of states. `None` while the state is too large for one.
+    /// The earliest time for the next comparison of states. `None` while the state is too large for
+    /// one.
     may_compare_at: Option<Instant>,
     pub(crate) pressure: Backpressure,
 }
 
-/// What replicas want from their server.
+/// The work that replicas hand to their server, like `Ready` in raft-rs. The server must store
+/// `records`, send `messages`, route `envelopes`, pass `answers` to its clients and emit `events`.
+/// The other fields notify it of changes in a group.
 #[derive(Debug, Default)]
 pub(crate) struct Outputs {
-    /// Messages to other replicas of a group, by server, each as a range of `bytes`.
+    /// Messages to other replicas, as (group, destination server, range in `bytes`).
     pub(crate) messages: Vec<(GroupId, u32, Range<usize>)>,
     pub(crate) bytes: Vec<u8>,
     pub(crate) envelopes: Vec<Envelope>,
-    /// What to store, in order.
+    /// Writes to the journal in order, each with the index of its group.
     pub(crate) records: Vec<(usize, ToStore)>,
-    /// Answers to clients of this server.
+    /// Replies to this server's clients, as (server incarnation, request number, reply).
     pub(crate) answers: Vec<(u64, u64, Reply)>,
     pub(crate) events: Vec<AgentsEvent>,
     /// Groups whose replica has skipped messages, because it has installed a snapshot.
     pub(crate) skipped: Vec<usize>,
-    /// Requests of peers to handle again once their links have room, by group and server.
+    /// Snapshot requests to handle again once the link has room, as (group, requesting server,
+    /// request).
     pub(crate) retries: Vec<(GroupId, u32, Vec<u8>)>,
-    /// Groups that store nothing and have lost their state with most of their replicas.
+    /// Non-durable groups that have lost most of their replicas, and must restart empty.
     pub(crate) lost: Vec<usize>,
-    /// The buckets that groups with a leader here have taken, each after so many moves.
+    /// The buckets that have moved to groups which this server leads, as (bucket, move number) by
+    /// group index. The server announces them to its peers.
     pub(crate) acquired: BTreeMap<usize, Vec<(u16, u64)>>,
 }
 
 impl Outputs {
-    /// Returns whether none concerns a group.
+    /// Returns whether no output depends on the current table's groups, so that a new table may be
+    /// installed. Envelopes, replies, events and retries are ignored.
     pub(crate) fn is_empty(&self) -> bool {
         let lists = [
             self.messages.len(),
@@ -140,6 +151,7 @@ impl Outputs {
         lists == [0; 4] && self.acquired.is_empty()
     }
 
+    /// Returns whether there are no outputs of any kind.
     pub(crate) fn has_none(&self) -> bool {
         self.is_empty()
             && self.retries.is_empty()
@@ -147,27 +159,28 @@ impl Outputs {
     }
 }
 
-/// The server of a replica, and the moment.
+/// What a replica needs from its server for one call: its configuration, limits and the time.
 #[derive(Clone, Copy)]
 pub(crate) struct ReplicaEnv<'a> {
     pub(crate) scope: Scope<'a>,
     /// The index of the group.
     pub(crate) group: usize,
     pub(crate) server: u32,
-    /// How many servers the grid has, and a group can have seats.
+    /// The number of servers in the grid. All replica ids are below it.
     pub(crate) servers: u32,
     pub(crate) incarnation: u64,
     pub(crate) now: Instant,
     /// The format that all servers of the grid support.
     pub(crate) format: Format,
-    /// Whether no replica of the group runs a release without formats, which ignores a history's first id.
+    /// Whether all replicas of the group support format 1. Older releases ignore the first id that
+    /// an epoch encodes, and would hand out different ids.
     pub(crate) replicas_are_current: bool,
     pub(crate) observes: bool,
-    /// How often the group is known to have begun again: replicas of different generations know nothing
-    /// of each other. Always 0 if its state is stored.
+    /// How many times the group is known to have restarted empty. Replicas ignore messages from
+    /// older generations. Always 0 for a durable group.
     pub(crate) generation: u64,
-    /// The size in bytes of the decided slots that are kept in memory for replicas that are slightly
-    /// behind. There may be twice as many.
+    /// How many bytes of committed values stay in memory for replicas that are slightly behind. The
+    /// log is trimmed to this size when it reaches twice as much.
     pub(crate) kept: usize,
     /// The bounds of the group's backlog, by this server's options.
     pub(crate) bounds: Bounds,
@@ -175,7 +188,8 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) chunk_size: usize,
     /// How many bytes of one stream may be unacknowledged. Further messages wait in the outbox.
     pub(crate) window: usize,
-    /// The group's chain. Without stored states there is none, since its last member could not come back.
+    /// The group's chain, with chain replication. `None` on servers without disks, because the
+    /// chain's last member could not recover after a restart.
     pub(crate) chain: Option<&'a Chain>,
 }
 
@@ -185,7 +199,7 @@ impl ReplicaEnv<'_> {
         outputs.events.push(AgentsEvent::Warning { agent, text });
     }
 
-    /// Returns the seat of this server.
+    /// Returns this server's replica id in the group.
     fn own_id(&self) -> u32 {
         self.scope.group.replica_id(self.server).unwrap_or_default()
     }
@@ -238,7 +252,7 @@ impl Replica {
         }
     }
 
-    /// Returns whether this replica decides what the agent receives.
+    /// Returns whether this replica is the group's leader and has not stopped.
     pub(crate) fn leads(&self) -> bool {
         self.repair.is_none()
             && match &self.log {
@@ -247,7 +261,7 @@ impl Replica {
             }
     }
 
-    /// Returns the seat of the leader, if it is another one.
+    /// Returns the leader's replica id, if another replica is known to lead.
     pub(crate) fn leader(&self) -> Option<u32> {
         match &self.log {
             Log::Direct => None,
@@ -261,8 +275,8 @@ impl Replica {
             && matches!(&self.log, Log::Decided(consensus) if !consensus.knows_leader() && consensus.has_quorum())
     }
 
-    /// Begins with what was recovered: the parts of the last checkpoint, then other records. Returns
-    /// whether all of it was valid.
+    /// Restores the last checkpoint and the consensus records that follow it. Returns whether they
+    /// were all valid.
     pub(crate) fn recover(
         &mut self,
         env: ReplicaEnv<'_>,
@@ -281,7 +295,7 @@ impl Replica {
         }))
     }
 
-    /// Starts with the identity of what it stores its log on.
+    /// Starts the replica. `disk` identifies its storage, so that peers notice if that is replaced.
     pub(crate) fn start(&mut self, env: ReplicaEnv<'_>, disk: u64, outputs: &mut Outputs) {
         if let Some(consensus) = self.consensus() {
             consensus.set_disk_id(disk);
@@ -291,7 +305,8 @@ impl Replica {
         self.run(env, outputs);
     }
 
-    /// Called when the table has changed, before sessions with peers begin or end.
+    /// Adopts the chain's members from a new table. Must be called before sessions with peers are
+    /// updated.
     pub(crate) fn follow_chain(&mut self, env: ReplicaEnv<'_>) {
         let version = env.chain.map(|chain| chain.version);
         if core::mem::replace(&mut self.chain, version) != version
@@ -302,7 +317,8 @@ impl Replica {
         }
     }
 
-    /// Stops leading for good, if the others can go on without this replica. Returns whether it has led.
+    /// Gives up leading permanently, if the other replicas form a quorum without this one. Returns
+    /// whether a leadership handover results.
     pub(crate) fn retire(&mut self) -> bool {
         let Some(consensus) = self.consensus() else {
             return false;
@@ -314,7 +330,8 @@ impl Replica {
         is_spare && consensus.leads().is_some()
     }
 
-    /// Called when the server is about to exit. A leader logs the time, and hands its agent no more work.
+    /// Called when the server is about to exit. A leader logs the time, and hands its agent no more
+    /// work.
     pub(crate) const fn wind_down(&mut self) {
         (self.proposals.is_draining, self.proposals.wants_time) = (true, true);
     }
@@ -323,7 +340,8 @@ impl Replica {
         self.proposals.are_in_flight(&self.state)
     }
 
-    /// Makes a checkpoint due if a restart would run a user's code on stored values. Returns whether that is new.
+    /// Requests a checkpoint if a restart would otherwise replay values through user-defined code.
+    /// Returns whether this goes beyond earlier requests.
     pub(crate) fn request_checkpoint(&mut self) -> bool {
         let before = self.checkpoint_due;
         self.checkpoint_due = before.max(self.user_code_end);
@@ -333,7 +351,7 @@ impl Replica {
     pub(crate) fn handle_peer(&mut self, peer: u32, is_up: bool) {
         if is_up {
             self.retry_repair(peer);
-            // The peer's clock has stood still while it was away.
+            // The peer's log clock paused while it was away, so log a fresh timestamp.
             self.proposals.wants_time |= !self.state.buckets.is_empty();
         }
         self.snapshots.forget(peer);
@@ -408,7 +426,8 @@ impl Replica {
         }
     }
 
-    /// Handles a letter or part of a bucket, if this replica leads.
+    /// Handles an encoded entry that was routed to this leader. Queues it as a proposal,
+    /// acknowledges a duplicate, or drops it for its sender to retransmit.
     pub(crate) fn receive(&mut self, env: ReplicaEnv<'_>, entry: Vec<u8>, outputs: &mut Outputs) {
         let message = match Entry::read(&mut &*entry) {
             Some(Entry::Probe(probe)) => return self.handle_probe(env, probe, outputs),
@@ -435,7 +454,8 @@ impl Replica {
         let is_held_off = if from.is_agent() {
             self.pressure >= Backpressure::Agents
         } else {
-            // A log with bounds refuses the request, which also tells a server without a replica.
+            // Once limits are in the log, the request is logged and refused when it is applied.
+            // That way the refusal also reaches a server without a replica.
             self.pressure >= Backpressure::Clients && self.state.bounds.is_none()
         } || self.state.mailboxes.is_full(from);
         if at > applied {
@@ -445,12 +465,12 @@ impl Replica {
                     .admit((bucket, from), (at, after), applied, entry);
             }
         } else if at.epoch < applied.epoch || from.is_agent() {
-            // A server learns from the answer that its client's message took effect.
+            // A server needs no acknowledgement in its current epoch: the reply serves as one.
             self.send_ack(env, (bucket, from, at.epoch), outputs);
         }
     }
 
-    /// Notes that what a bucket sent took effect.
+    /// Handles the acknowledgement that `by` has applied the messages of `bucket` up to `at`.
     pub(crate) fn handle_ack(&mut self, now: Instant, bucket: u16, by: Endpoint, at: Position) {
         if let Some(send_window) = self.sent.get_mut(&(bucket, by)) {
             send_window.acknowledge(now, at);
@@ -461,7 +481,8 @@ impl Replica {
         }
     }
 
-    /// Sends everything again that waits for some parties.
+    /// Retransmits all unacknowledged messages and bucket chunks to the endpoints that `concerns`
+    /// selects.
     pub(crate) fn send_again(&mut self, concerns: impl Fn(Endpoint) -> bool) {
         let concerned = self
             .state
@@ -477,7 +498,7 @@ impl Replica {
         }
     }
 
-    /// Returns the parties for which anything waits.
+    /// Returns the endpoints that have yet to acknowledge a message or a moving bucket.
     pub(crate) fn receivers(&self) -> impl Iterator<Item = Endpoint> {
         let leaving = self
             .state
@@ -491,11 +512,12 @@ impl Replica {
             .chain(leaving)
     }
 
-    /// Returns whether anything that the group sent waits for others.
+    /// Returns whether any outgoing message or moving bucket is unacknowledged.
     pub(crate) fn is_sending(&self) -> bool {
         self.state.waiting > 0 || !self.state.moves.leaving.is_empty()
     }
 
+    /// Tells a sender how far `bucket` has applied its messages.
     fn send_ack(
         &self,
         env: ReplicaEnv<'_>,
@@ -536,12 +558,13 @@ impl Replica {
         }
     }
 
-    /// Returns when to [run](Self::run) it, if nothing else happens.
+    /// Returns when [`run`](Self::run) must next be called, even without input.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.leads().then(|| self.proposals.due(&self.state))?
     }
 
-    /// Called every 100 ms while it is needed.
+    /// Drives elections, retransmissions, repairs and voter changes. Called every 100 ms while
+    /// [`needs_ticks`](Self::needs_ticks) is true.
     pub(crate) fn tick(&mut self, env: ReplicaEnv<'_>, disk: Disk, outputs: &mut Outputs) {
         self.send_probe(env, outputs);
         if let Log::Decided(consensus) = &mut self.log {
@@ -568,9 +591,10 @@ impl Replica {
         self.run(env, outputs);
     }
 
-    /// Stores how far the log is decided.
+    /// Writes the commit index to the journal, if it has advanced.
     pub(crate) fn record(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        // A repair goes back in the log, and its checkpoint gets the later values only at its end.
+        // A repair installs a snapshot of an earlier slot. The values after that slot are stored
+        // again only at the end of its checkpoint, so the commit index must wait.
         let goes_back = self.repair.is_some() && self.snapshots.is_arriving();
         if self.is_stored && self.recorded < self.next && !goes_back {
             self.recorded = self.next;
@@ -579,7 +603,9 @@ impl Replica {
         }
     }
 
-    /// Gives a replica its vote back that has lost what it knew: a majority of the others has everything.
+    /// Handles voters that have come back with an empty disk. A leader proposes to restore their
+    /// votes, which is safe because the remaining majority has every committed value. A non-durable
+    /// group that has no such majority is reported as lost.
     fn repair_members(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let is_stored = self.is_stored;
         let Some(consensus) = self.consensus() else {
@@ -596,17 +622,18 @@ impl Replica {
                 consensus.propose_change(Change { after, members });
             }
         } else if !is_stored
-            // A change of the members is in force later than it is decided.
+            // A membership change takes effect some slots after it is committed.
             && replaced(consensus, memberships.at(consensus.frontier())).len()
                 > (env.scope.group.voters.len() - 1) / 2
-            // Otherwise a replica that seems new may have all decisions since long ago.
+            // A lagging replica may not know that a seemingly new peer became a voter long ago.
             && !consensus.is_behind()
         {
             outputs.lost.push(env.group);
         }
     }
 
-    /// Does everything that follows from what was handled.
+    /// Makes all progress that is possible: applies committed values, proposes new ones, and sends
+    /// the outboxes. Called after each batch of inputs.
     pub(crate) fn run(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let (now, scope) = (env.now, env.scope);
         let epoch = if self.state.has_begun() {
@@ -615,7 +642,8 @@ impl Replica {
             new_epoch(&env)
         };
         (self.proposals.format, self.proposals.bounds) = (env.format, Some(env.bounds));
-        // A new leader must know that it is one, and have applied all decisions, before it makes a value.
+        // A new leader must know that it is one, and have applied all decisions, before it makes a
+        // value.
         self.drain(env, outputs);
         loop {
             self.throttle(env, outputs);
@@ -646,8 +674,8 @@ impl Replica {
         if let Some(consensus) = self.consensus() {
             consensus.shrink();
         }
-        // Stopped peers keep little of the log and give no snapshot, so after a crash they could not teach
-        // this replica the decisions of a whole tick.
+        // Stopped peers keep little of the log and serve no snapshots. After a crash this replica
+        // could not relearn a whole tick's commits from them, so it records the commit index now.
         if self.has_stopped_peer(scope.group) {
             self.record(env, outputs);
         }
@@ -657,7 +685,8 @@ impl Replica {
         self.send_outboxes(env, outputs);
     }
 
-    /// Updates the backpressure, and pauses the log's clock while the agent can't or must not do anything.
+    /// Updates the backpressure level. Pauses log time while the group has no quorum, is too full
+    /// to fire timers, or is shutting down.
     fn throttle(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let pressure = self.state.backlog.pressure(env.bounds.high_water);
         if core::mem::replace(&mut self.pressure, pressure) < pressure {
@@ -672,7 +701,7 @@ impl Replica {
         self.proposals.clock.set_running(env.now, is_running);
     }
 
-    /// Does what the log asks for, and returns whether there was anything.
+    /// Handles all pending outputs of consensus, and returns whether there were any.
     fn drain(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) -> bool {
         let mut was_busy = false;
         while let Some(output) = self.consensus().and_then(Consensus::poll) {
@@ -691,7 +720,7 @@ impl Replica {
                 }
             }
             Output::Send(to, Message::Learn(first)) => self.learn(env, to, first, outputs),
-            // The end of an answer comes after the snapshot.
+            // `Tip` ends a catch-up response, so it is sent after the snapshot instead.
             Output::Send(to, Message::Tip(_)) if self.snapshots.are_awaited_by(to) => {}
             Output::Send(to, message) => send(env, to, &ToReplica::Consensus(message), outputs),
             Output::Broadcast(proposal @ Message::P2a(..)) if self.chain.is_some() => {
@@ -736,7 +765,7 @@ impl Replica {
         }
     }
 
-    /// Sends what the agent sent and is decided.
+    /// As leader, sends moving buckets and outbox entries, as far as the send windows allow.
     fn send_outboxes(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if !self.leads() {
             self.sent.clear();
@@ -795,7 +824,8 @@ impl Replica {
     }
 }
 
-/// Returns the members that are up with another disk, each with that disk.
+/// Returns the voters that are up with a different disk than `members` records, as (replica id, new
+/// disk id).
 fn replaced(consensus: &Consensus<Bytes, QuorumRule>, members: &Members) -> Vec<(u32, u64)> {
     let disks = consensus
         .group()
@@ -808,7 +838,7 @@ fn replaced(consensus: &Consensus<Bytes, QuorumRule>, members: &Members) -> Vec<
     disks.filter(is_new).collect()
 }
 
-/// Returns whether a voter is up that has lost its vote with its disk.
+/// Returns whether a connected voter has lost its vote because its disk was replaced.
 fn misses_voter(consensus: &Consensus<Bytes, QuorumRule>) -> bool {
     !replaced(consensus, consensus.group().memberships().latest()).is_empty()
 }

@@ -1,15 +1,16 @@
-//! How a client's request ends.
+//! The result of a client's request.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 
-/// What a client is sent: nothing if an agent has no answer.
+/// The result of a client's request. `Text(None)` means that the agent has handled the request and
+/// may reply later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     Text(Option<Vec<u8>>),
     Error(ErrorCode, String),
-    /// Nothing, now or later: the agent has not kept the address.
+    /// There will be no reply: the agent neither replied nor kept the sender's address.
     OneWay,
 }
 

@@ -1,4 +1,5 @@
-//! A server's host for all of its agents.
+//! [`Agents`], the protocol that hosts a server's replicas and serves its clients. This file has
+//! its state and its entry points, and each submodule implements one of its jobs.
 
 mod chains;
 #[doc(hidden)]
@@ -53,36 +54,41 @@ use isolation::Parked;
 use shutdown::Shutdown;
 use versions::{Versions, owner};
 
-/// The only volume.
+/// The server's only storage volume, which holds the journal.
 const LOG: VolumeId = VolumeId(0);
-/// The interval of the timer while anything is unfinished.
+/// The interval between ticks, which run only while work is pending.
 const TICK: Duration = Duration::from_millis(100);
-/// The command after which a reply of several lines is preceded by [`LINE_COUNT`] and their number.
+/// The command with which a client asks that each multi-line reply be preceded by `@lines COUNT`.
 const COUNT_LINES: &str = "@grid lines";
 const LINE_COUNT: &str = "@lines ";
-/// The length in bytes from which messages to a peer are sent.
+/// The size in bytes at which a frame is sent without waiting for more items.
 const FRAME: usize = 32 << 10;
-/// How many steps are taken before the server looks at its links again.
+/// The maximum number of envelopes and replica runs in one flush, so that network input is not
+/// starved.
 const MAX_STEPS: usize = 10_000;
-/// How many bytes may wait for the disk, in addition to twice the size of all snapshots, before replicas
-/// neither lead nor accept anything, until it is half as much.
+/// The limit on unsynced bytes, on top of twice the size of all checkpoints. Above it, replicas
+/// neither lead nor accept values until the backlog has fallen to half the limit.
 const UNSAVED_MAX: usize = 32 << 20;
-/// The pause between two pieces of a snapshot, in which others get the processor.
+/// The pause between two chunks of a snapshot, which lets other work run.
 const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
-/// The time for a sync from which a snapshot is stored all at once: a sync for each piece would take too long.
+/// If a sync takes at least this long, snapshots are stored in one go, because a sync per chunk
+/// would take too long.
 const SLOW_DISK: Duration = Duration::from_millis(100);
-/// What stores the identity of the disk and the table, as if they were replicas.
+/// The journal owners of the server's own records: its disk id and its table of agents.
 const DISK: Owner = 0;
 const TABLE_RECORD: Owner = 1;
-/// By how many bytes, besides a quarter, the size of a state may differ from what peers were told.
+/// A leader announces its state's size again when that has changed by a quarter plus this many
+/// bytes.
 const SIZE_SLACK: u64 = 8 << 10;
 
 type Cx<'a> = Context<'a, AgentsEvent>;
 
-/// All agents of a [`Composition`] that have replicas on this server, and the clients of any agent.
+/// The protocol that hosts this server's replicas of the agents in a [`Composition`], and routes
+/// its clients' requests to any agent of the grid.
 ///
-/// A client's line is a message to the agent that it has named in a line `agent NAME`, or else to the
-/// first one. Replies come in the order of the requests. Lines that begin with `@grid` are an operator's [`Order`]s.
+/// Each line from a client is a request to the agent that it last selected with `agent NAME`, or
+/// else to the first agent. Replies come in request order. Lines that begin with `@grid` are
+/// [administrative commands](Order).
 #[derive(Debug)]
 pub struct Agents {
     id: u32,
@@ -94,21 +100,22 @@ pub struct Agents {
     times: Times,
     /// [`Limits::lag`], from which the bounds of flow control derive.
     lag: usize,
-    /// See [`Limits::high_water`].
+    /// [`Limits::high_water`] in bytes, which scales the bounds on outboxes, timers and snapshot
+    /// chunks.
     high_water: usize,
+    /// The agents in this server's configuration file. A committed table overrides them.
     file: Composition,
     directory: Arc<Directory>,
     versions: Versions,
-    /// By group; `None` for those without a replica here.
+    /// The local replicas by group index; `None` for groups without one.
     replicas: Vec<Option<Replica>>,
-    /// The group of each replica here.
+    /// The group index of each local replica, by its id in the journal.
     owners: BTreeMap<Owner, usize>,
-    /// By id.
+    /// The session with each peer, by server id.
     peers: Vec<Peer>,
-    /// The server that leads the replicas of a group, as far as this one was told.
+    /// The last known leader's server id, by group index.
     routes: Vec<Option<u32>>,
-    /// The group that has each bucket which has moved since the table was last settled, after the number of
-    /// that move.
+    /// Where each bucket has moved during the current reconfiguration, as (move number, group).
     holders: BTreeMap<BucketAddress, (u64, GroupId)>,
     /// The size of each group's state, as its leader last announced it.
     sizes: BTreeMap<GroupId, u64>,
@@ -117,25 +124,28 @@ pub struct Agents {
     answer_warnings: BTreeMap<(u64, &'static str), Instant>,
     journal: Journal,
     recovery: Recovery,
-    /// The identity of the disk, and the position of its record until that is durable.
+    /// The id of this server's disk. `disk_storing` is its record's journal position until that is
+    /// durable.
     disk: u64,
     disk_storing: Option<u64>,
     disk_is_full: bool,
     refusal: Refusal,
     outputs: Outputs,
+    /// The envelopes that wait to be routed, as (hops so far, envelope).
     envelopes: VecDeque<(u8, Envelope)>,
-    /// Groups with a new leader and places that have moved, to which everything must be sent again.
+    /// Groups with a new leader and buckets that have moved. Messages to them must be
+    /// retransmitted.
     reachable: BTreeSet<Endpoint>,
-    /// Groups for which something happened.
+    /// The groups whose replicas have had input and must run.
     dirty: BTreeSet<usize>,
-    /// Groups that are unfinished, and when to look at them.
+    /// The groups whose replicas need the next tick, which is due at `ticks_at`.
     ticking: BTreeSet<usize>,
     ticks_at: Option<Instant>,
-    /// When to look at single groups.
+    /// When replicas must run without input, as (time, group index).
     alarms: BTreeSet<(Instant, usize)>,
     alarm_of: BTreeMap<usize, Instant>,
-    /// Replicas with an unfinished snapshot, each with the position below which the log must be durable before
-    /// it goes on, and when the next ones may.
+    /// The replicas with an unfinished snapshot, each with the journal position that must be
+    /// durable before its next chunk. `works_at` is when the next chunks are due.
     working: BTreeMap<Owner, u64>,
     works_at: Option<Instant>,
     /// Set once the server is asked to stop.
@@ -143,33 +153,36 @@ pub struct Agents {
     parked: BTreeMap<Owner, Parked>,
 }
 
+/// This server's session with one peer.
 #[derive(Debug, Default)]
 struct Peer {
     is_up: bool,
-    /// It is sent nothing else before this has arrived.
+    /// The peer's latest hello. Until one arrives, this server sends it only its own hello.
     hello: Option<Hello>,
-    /// The last version of the table that it was sent, and what has arrived of one from it.
+    /// The latest table version exchanged with the peer. `table` collects the chunks of one that it
+    /// sends.
     table_sent: u64,
     table: Vec<u8>,
-    /// The groups whose replicas there are done with this server's version.
+    /// The groups whose replicas on the peer have completed the current table version's step.
     done: BTreeSet<GroupId>,
-    /// The groups without a replica here that it says it leads.
+    /// The groups that the peer claims to lead, among those without a local replica.
     leading: BTreeSet<GroupId>,
-    /// The groups whose replicas there elect a leader. The server's own entry has them too.
+    /// The groups whose replicas on the peer are electing a leader. This server's own entry lists
+    /// its local ones.
     electing: BTreeSet<GroupId>,
-    /// What is sent to it next.
+    /// The encoded items of the next frame to the peer.
     frame: Vec<u8>,
     backlog: Backlog,
 }
 
-/// A client's line.
+/// A parsed line from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command<'a> {
-    /// All further messages are for the agent with this name.
+    /// `agent NAME`: sends the connection's further requests to this agent.
     Choose(&'a str),
-    /// A message, or the line `@grid lines`.
+    /// A request to the selected agent, or the line `@grid lines`.
     Message(&'a str),
-    /// A command of an operator.
+    /// An administrative command, which begins with `@grid`.
     Order(Order<'a>),
 }
 
@@ -200,7 +213,8 @@ impl Agents {
             kept: self.high_water / 4,
             bounds: Bounds {
                 high_water: self.high_water,
-                // Enough to keep a stream's window full while acknowledgements pass through the log.
+                // Enough to keep a stream's window full while acknowledgements pass through the
+                // log.
                 replies: 4 * self.window(),
                 request_timeout: self.longest_request_timeout(),
             },
@@ -230,7 +244,8 @@ impl Agents {
         }
     }
 
-    /// Runs a replica. One that is stored needs the identity of the disk to be durable.
+    /// Starts a group's local replica. A durable replica may start only once the disk id is
+    /// durable.
     fn start_replica(&mut self, cx: &mut Cx<'_>, group: usize) {
         let directory = Arc::clone(&self.directory);
         let env = self.env(cx, &directory, group);
@@ -246,7 +261,8 @@ impl Agents {
         }
     }
 
-    /// Sends a message to a place: a client's, or the server's own. Returns the number of the request.
+    /// Queues a request from a client or from the server itself for a bucket. Returns its request
+    /// number.
     fn submit(
         &mut self,
         cx: &mut Cx<'_>,
@@ -264,7 +280,7 @@ impl Agents {
         request
     }
 
-    /// Stops reading from a client whose latest request has used up its room.
+    /// Stops reading from a client whose latest request has exceeded a flow-control limit.
     fn throttle(&mut self, cx: &mut Cx<'_>) {
         if let Some(client) = self.gateway.newly_throttled.take() {
             cx.throttle(client, true);
@@ -281,7 +297,7 @@ impl Agents {
         }
     }
 
-    /// Handles what is for this server's clients.
+    /// Handles an envelope addressed to this server: a reply for a client, or an acknowledgement.
     fn receive(&mut self, cx: &mut Cx<'_>, content: Content) {
         let mut envelopes = Vec::new();
         match content {
@@ -372,7 +388,8 @@ impl Agents {
         send(cx, &mut lines);
     }
 
-    /// Does what replicas want.
+    /// Carries out the replicas' pending outputs: stores records, sends messages and replies, and
+    /// emits events.
     fn dispatch(&mut self, cx: &mut Cx<'_>) {
         if !self.outputs.has_none() {
             self.dispatch_outputs(cx);
@@ -390,7 +407,7 @@ impl Agents {
         for (id, server, range) in outputs.messages.drain(..) {
             self.push(cx, server, &Item::Replica(id, &outputs.bytes[range]));
         }
-        // Nearly every step fills these again.
+        // Reuse these buffers, since nearly every step fills them again.
         outputs.bytes.clear();
         outputs.bytes.shrink_to(2 * FRAME);
         (self.outputs.records, self.outputs.messages) = (outputs.records, outputs.messages);
@@ -419,7 +436,8 @@ impl Agents {
                     self.reply(cx, replies);
                 }
             }
-            // What was skipped may have had other orders, or buckets that are gone.
+            // The skipped slots may have had another assignment, or buckets that have since moved
+            // away.
             if self.directory.group(group).initial_voters == 0 {
                 self.gateway.mark_replies_maybe_missed();
             }
@@ -441,8 +459,8 @@ impl Agents {
         }
     }
 
-    /// Begins a group again that stores nothing and has lost its state, with this
-    /// [generation](Here::generation).
+    /// Restarts a non-durable group that has lost its state, with an empty replica of the given
+    /// [generation](ReplicaEnv::generation).
     fn reset_group(&mut self, cx: &mut Cx<'_>, group: usize, generation: u64) {
         let directory = Arc::clone(&self.directory);
         let env = ReplicaEnv {
@@ -461,7 +479,7 @@ impl Agents {
         }
     }
 
-    /// Runs a replica, and notes when it needs attention again.
+    /// Runs a replica, schedules its next run, and announces any change of leadership.
     fn run(&mut self, cx: &mut Cx<'_>, group: usize) {
         let directory = Arc::clone(&self.directory);
         let env = self.env(cx, &directory, group);
@@ -561,7 +579,8 @@ impl Agents {
     fn handle_frame(&mut self, cx: &mut Cx<'_>, peer: u32, from: &mut &[u8]) -> Option<()> {
         while !from.is_empty() && self.refusal.reason().is_none() {
             let (session, table) = (&mut self.peers[peer as usize], &self.directory.table);
-            // Other replicas know better.
+            // For a group with a local replica, consensus knows the leader better than
+            // announcements do.
             let elsewhere = |id| {
                 self.directory
                     .find_group(id)
@@ -612,7 +631,8 @@ impl Agents {
                         self.install(cx, &table)?;
                     }
                 }
-                // A peer that is behind may speak of an earlier change.
+                // A peer with an older table may be reporting the moves of an earlier
+                // reconfiguration.
                 Item::Holds(id, buckets) => {
                     if session.hello.as_ref()?.version > table.settled {
                         self.note_holder(id, &buckets);
@@ -629,7 +649,8 @@ impl Agents {
         Some(())
     }
 
-    /// Does everything that follows from what was handled, as far as there is time.
+    /// Routes envelopes and runs replicas until no work is left or [`MAX_STEPS`] is reached. Then
+    /// starts the checkpoints that are due, and sends the frames.
     fn process_pending(&mut self, cx: &mut Cx<'_>) {
         self.negotiate_format(cx);
         for _ in 0..MAX_STEPS {
@@ -669,7 +690,7 @@ impl Agents {
         self.continue_shutdown(cx);
     }
 
-    /// Returns whether anything is left for [`settle`](Self::settle).
+    /// Returns whether [`process_pending`](Self::process_pending) has work left.
     fn is_busy(&self) -> bool {
         !(self.envelopes.is_empty()
             && self.dirty.is_empty()
@@ -677,7 +698,7 @@ impl Agents {
             && self.gateway.unsent.is_empty())
     }
 
-    /// Lets replicas go on with their snapshots, each once the disk has its last piece.
+    /// Lets each replica write its next snapshot chunk, if its previous chunk is durable.
     fn work(&mut self, cx: &mut Cx<'_>) {
         let (directory, durable) = (Arc::clone(&self.directory), self.journal.durable);
         let ready = self.working.iter().filter(|(_, end)| **end <= durable);
@@ -698,7 +719,7 @@ impl Agents {
         }
     }
 
-    /// Stores everything again that a replica needs, or the server itself.
+    /// Writes a checkpoint for `owner`, so that the journal can discard its older records.
     fn store_again(&mut self, cx: &mut Cx<'_>, owner: Owner) {
         if [DISK, TABLE_RECORD].contains(&owner) {
             self.store_own(cx, owner);
@@ -719,7 +740,7 @@ impl Agents {
         self.note_work(cx, group);
     }
 
-    /// Lets a replica go on with its snapshots soon, if it has any.
+    /// Schedules a replica's next snapshot chunk, if it has an unfinished snapshot.
     fn note_work(&mut self, cx: &Cx<'_>, group: usize) {
         if self.replicas[group].as_ref().is_some_and(Replica::has_work)
             && let Some(owner) = owner(&self.directory, group, self.id)
@@ -763,7 +784,7 @@ impl Agents {
         self.tick_requests(cx);
     }
 
-    /// Returns the agents on this server that could not do without another replica, with the reason.
+    /// Returns the agent name and the reason for each local replica that is not ready.
     fn lacking(&self) -> impl Iterator<Item = (&str, &'static str)> {
         let replicas = self.replicas.iter().enumerate();
         let running = replicas.filter_map(|(group, replica)| {
@@ -800,7 +821,7 @@ impl Protocol for Agents {
             Some(_) => Table::default(),
             None => Table::of(&config.protocol, config.servers),
         };
-        // An unknown type is a mistake.
+        // This can't fail: validation has already rejected unknown types.
         let directory = Directory::new(table.into(), &config.protocol.types).unwrap_or_default();
         let groups = directory.groups.len();
         Self {
@@ -849,7 +870,7 @@ impl Protocol for Agents {
     }
 
     fn parse<'a>(_: &Limits, line: &'a str) -> Result<Command<'a>, String> {
-        // The node answers it, but only if the protocol does not take it.
+        // The node handles `codes` itself, but only if the protocol rejects the line.
         if line == "codes" {
             return Err("codes is no message for an agent".into());
         }
@@ -971,7 +992,8 @@ impl Protocol for Agents {
             Command::Message(message) => message,
             Command::Order(order) => return self.handle_order(cx, client, order),
             Command::Choose(name) => {
-                // If there is none, its messages must not reach another agent.
+                // Select even an unknown name, so that the client's requests don't go to the
+                // previous agent.
                 self.gateway.choose(client, name);
                 if self.directory.find(name).is_some() {
                     return;
@@ -1135,8 +1157,9 @@ impl Protocol for Agents {
 }
 
 impl Composition {
-    /// Returns the services of a server, if any server has a [group agent](crate::AgentType::group): all other
-    /// agents as one, then those groups that this server is in.
+    /// Returns the services that `server` must run: one for all ordinary agents, then one for each
+    /// [group agent](crate::AgentType::group) placed on it. Returns `None` if the composition has
+    /// no group agents, so that [`Agents`] can run alone.
     #[must_use]
     pub fn services(&self, server: u32) -> Option<ServiceList> {
         self.agents.iter().find(|agent| self.is_group(agent))?;

@@ -1,5 +1,5 @@
-//! What the table says of a group. All replicas must agree on it for every message, so it is in their
-//! log.
+//! A group's configuration, derived from the table of agents. It is written to the group's log, so
+//! that all replicas handle each message with the same configuration.
 
 use crate::codec::{Read, Write};
 use crate::keys::GroupId;
@@ -7,10 +7,10 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// What an agent notices.
+/// The configuration that affects an agent's behaviour: its type, attributes and routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// The name of its type.
+    /// The name of the agent's type.
     pub(crate) kind: Arc<str>,
     pub(crate) attributes: BTreeMap<Arc<str>, Arc<str>>,
     pub(crate) routes: BTreeMap<Arc<str>, Vec<Target>>,
@@ -21,7 +21,7 @@ pub(crate) struct Settings {
 pub(crate) struct Target {
     pub(crate) agent: u64,
     pub(crate) port: Arc<str>,
-    /// What determines the shard of a message.
+    /// The name of the receiver's type, whose `key` function selects the bucket for a message.
     pub(crate) kind: Arc<str>,
     pub(crate) is_sharded: bool,
 }
@@ -73,18 +73,20 @@ impl Settings {
     }
 }
 
-/// Where a group's replicas and buckets should be.
+/// The voters and buckets that the table assigns to a group. Its leader works towards them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Assignment {
-    /// The version of the table that gave them, and the settings.
+    /// The table version from which this assignment and the accompanying settings come.
     pub(crate) version: u64,
-    /// The seats that should vote, in ascending order.
+    /// The ids of the replicas that should vote, in ascending order.
     pub(crate) voters: Vec<u32>,
-    /// Whether others have replicas, which will be deleted.
+    /// Whether the group has replicas outside `voters`, which will be deleted.
     pub(crate) drops_replicas: bool,
-    /// The servers that apply the whole log themselves, so that their clients' answers need not be sent.
+    /// The servers that keep their replica throughout the reconfiguration. They compute their
+    /// clients' replies themselves, so the leader does not send them.
     pub(crate) steady: Vec<u32>,
-    /// The shard that should have each bucket, and the group of each shard. Empty unless buckets move.
+    /// The shard that should have each bucket, and the group of each shard. Empty unless buckets
+    /// move.
     pub(crate) owners: Vec<u16>,
     pub(crate) shards: Vec<GroupId>,
 }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use core::fmt::{self, Write};
 use core::str::FromStr;
 
-/// Returns a text as a word without `=` and `,`: `%XX` stands for a byte.
+/// Percent-encodes a string, so that it contains no space, `=` or `,`.
 pub(crate) fn escape(text: &str) -> String {
     let mut word = String::new();
     for byte in text.bytes() {
@@ -41,7 +41,7 @@ fn items<T, C: FromIterator<T>>(list: &str, read: impl Fn(&str) -> Option<T>) ->
     list.split_terminator(',').map(read).collect()
 }
 
-/// One line, which [`from_str`](FromStr) reads.
+/// Prints the configuration as one line, which [`from_str`](FromStr) parses.
 impl fmt::Display for AgentSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, kind) = (escape(&self.name), escape(&self.kind));

@@ -1,5 +1,5 @@
-//! The state of a group: that of its agent, and everything that makes its messages take effect once.
-//! It depends on the log alone, so all replicas have the same.
+//! The replicated state of a group: the agent's buckets, with their timers, outboxes and
+//! deduplication records. It depends only on the log, so it is the same on all replicas.
 
 mod audit;
 mod backlog;
@@ -43,14 +43,14 @@ use chatroom_machine::Duration;
 use core::any::Any;
 use mailbox::Mailboxes;
 
-/// Of how many epochs of one agent a bucket knows what took effect. What the agent sent in an earlier one
-/// could take effect again, if it were still on its way.
+/// A bucket deduplicates messages across this many epochs of each sending agent, which starts a new
+/// epoch whenever it loses its state. A delayed message from an older epoch can be applied twice.
 const MAX_EPOCHS: usize = 8;
 
 pub(crate) const SNAPSHOT_PANICKED: &str = "its `snapshot` panicked. It goes on, but the server's log can't be shortened \
      until you deploy a correction or restart with --suspend-agent";
 
-/// What a state depends on besides its log.
+/// A group's entries in the table of agents, and the agent types needed to apply its log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scope<'a> {
     pub(crate) directory: &'a Directory,
@@ -76,7 +76,7 @@ impl<'a> Scope<'a> {
         self.agent.kind.call(&self.agent.name, function, code)
     }
 
-    /// Like [`call`](Self::call), for code without whose result the replica can't go on.
+    /// Like [`call`](Self::call), but turns a panic into an error that stops the replica.
     pub(crate) fn require<T>(
         self,
         function: &'static str,
@@ -85,8 +85,9 @@ impl<'a> Scope<'a> {
         self.call(function, code).ok_or(Stop::Panicked { function })
     }
 
-    /// Returns the bucket that gets a message by a route. That may run the receiver's `key`, within a call of
-    /// the sender: if it hangs, it is the sender's log that repeats the hang after a restart.
+    /// Returns the bucket of `target` that receives a message. This may run the receiver's `key`
+    /// function. A hang there is attributed to the sender, because replaying the sender's log would
+    /// repeat it.
     pub(crate) fn receiver(
         self,
         format: Format,
@@ -102,96 +103,102 @@ impl<'a> Scope<'a> {
     }
 }
 
+/// The replicated state of one group.
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    /// The rules by which the next entry is applied.
+    /// The format version that governs how the next entry is applied.
     pub(crate) format: Format,
-    /// The time of its log in microseconds.
+    /// Log time in microseconds: the highest timestamp of any applied value.
     pub(crate) now: u64,
-    /// Distinguishes this state from one that was lost.
+    /// Identifies this history of the group, and differs after a state loss. 0 until it is
+    /// bootstrapped.
     pub(crate) epoch: u64,
     pub(crate) settings: Arc<Settings>,
     pub(crate) assignment: Assignment,
-    /// The slot in which it got them.
+    /// The slot in which `assignment` was logged.
     pub(crate) assigned_at: u64,
     pub(crate) buckets: BTreeMap<u16, Bucket>,
     pub(crate) moves: Moves,
     pub(crate) rehash: Rehash,
     /// No lock expires before this time of the log. Not stored.
     next_expiry: Option<u64>,
-    /// Messages to itself, by time and order.
+    /// The pending timers: (due time, creation order) maps to (bucket, payload).
     pub(crate) timers: BTreeMap<(u64, u64), (u16, Vec<u8>)>,
     /// The number of timers that were ever set.
     timers_set: u64,
-    /// How many messages wait for others.
+    /// The number of unacknowledged entries in all outboxes.
     pub(crate) waiting: usize,
     pub(crate) backlog: Backlog,
-    /// `None` until a leader has logged them, which needs [`Format::V1`].
+    /// The flow-control limits. `None` until a leader has logged them, which needs [`Format::V1`].
     pub(crate) bounds: Option<Bounds>,
     pub(crate) mailboxes: Mailboxes,
     pub(crate) audit: Audit,
 }
 
-/// One state of the agent, with what moves if it moves.
+/// One instance of the agent's state with its message streams. It moves between shards as a unit.
 #[derive(Debug)]
 pub(crate) struct Bucket {
-    /// Shared only with a snapshot that is being written.
+    /// The agent's state. It is copied on write while a snapshot in progress shares it.
     pub(crate) agent: Arc<dyn AnyAgent>,
     pub(crate) handled: u64,
-    /// That of the group in which it began.
+    /// The epoch of the group in which the bucket was created.
     pub(crate) epoch: u64,
-    /// What must be added to the time of the log, with wrapping, to get its own: logs have different ones.
+    /// The bucket's time minus the group's log time, in microseconds and wrapping. It keeps the
+    /// bucket's clock continuous when it moves between groups.
     offset: u64,
-    /// The last message from each sender that took effect: from an agent one for each epoch, the latest last.
+    /// The last applied message of each sender, for deduplication. A sending agent has one position
+    /// per epoch, with the most recently active epoch last.
     pub(crate) inbox: BTreeMap<Endpoint, Vec<Position>>,
     pub(crate) outbox: BTreeMap<Endpoint, Stream>,
 }
 
-/// What a bucket has sent to a party, and may have to send again.
+/// A bucket's unacknowledged messages to one receiver.
 #[derive(Debug, Default)]
 pub(crate) struct Stream {
-    /// The last message.
+    /// The position of the newest message.
     last: Position,
     pub(crate) waiting: VecDeque<OutboxEntry>,
 }
 
-/// What follows from entries that were applied, for the replica.
+/// The side effects of applying one value, which the replica then acts on, and the options for
+/// applying it.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     /// The server of the replica.
     pub(crate) server: u32,
-    /// Answers to the messages of its clients, after its incarnation and the request. Each server with a
-    /// replica applies the log itself, so these need not be sent.
+    /// Replies to this server's clients, as (server incarnation, request number, reply). Each
+    /// server with a replica computes these itself, so they don't go through the outbox.
     pub(crate) answers: Vec<(u64, u64, Reply)>,
-    /// The agents whose messages took effect, each with their epoch.
+    /// The streams from agents that need an acknowledgement, as (bucket, sender, sender's epoch).
     pub(crate) acks: BTreeSet<(u16, Endpoint, u64)>,
-    /// To whom there is something new to send.
+    /// The streams with new outbox entries, as (bucket, receiver).
     pub(crate) touched: BTreeSet<(u16, Endpoint)>,
-    /// The buckets that were taken from other groups.
+    /// The buckets that have moved here from other groups.
     pub(crate) acquired: Vec<u16>,
     /// Whether the migration of keys has ended, during which requests had no effect.
     pub(crate) resumed: bool,
     /// A log line for each value that the migration has put under another key.
     pub(crate) conflicts: Vec<String>,
-    /// What to tell such groups: how much has arrived of a bucket, in the move with a number.
+    /// Acknowledgements of bucket chunks, as (source group, (bucket, move number), bytes received).
     pub(crate) arrived: Vec<(GroupId, (u16, u64), u64)>,
     /// Whether the agent could not restore a bucket.
     pub(crate) unreadable: bool,
-    /// Whether it has panicked.
+    /// Whether the agent's handler panicked.
     pub(crate) panicked: bool,
-    /// Empty between turns, which share its memory.
+    /// A reusable buffer for a turn's outputs. It is empty between turns.
     pub(crate) outputs: Vec<Output>,
     /// Every message that took effect, and what it caused, for checkers.
     pub(crate) observed: Option<Vec<Observed>>,
-    /// The replies that the value has caused.
+    /// How many bytes of replies the value has caused for each server.
     pub(crate) replied: ReplySizes,
     /// Whether the leader wants the states after this value to be compared.
     pub(crate) compares_state: bool,
     /// Whether the value may be applied again, by another replica or after a restart.
     pub(crate) is_replayable: bool,
-    /// See [`Supervisor::accepts_replay`](crate::Supervisor::accepts_replay).
+    /// Whether the operator [accepts](crate::Supervisor::accepts_replay) results that differ from
+    /// the logged checksums.
     pub(crate) accepts_replay: bool,
-    /// The outputs that are held back, if they must be confirmed.
+    /// A user-defined agent's outputs, held back until the leader's checksum of them is committed.
     pub(crate) batch: Option<Batch>,
     /// Whether a replay of the value would depend on the user's code.
     pub(crate) ran_user_code: bool,
@@ -205,10 +212,10 @@ impl Effects {
     }
 }
 
-/// A message that took effect.
+/// A record of a message that an agent handled, for traces and checkers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Observed {
-    /// Distinguishes the state from an earlier one, which was lost.
+    /// Identifies the bucket's history. It changes when the agent loses its state.
     pub epoch: u64,
     /// The version of the table whose settings the agent had.
     pub version: u64,
@@ -216,18 +223,19 @@ pub struct Observed {
     pub bucket: u16,
     /// How many messages that bucket handled before.
     pub index: u64,
-    /// The time of the log.
+    /// The time that the agent saw as [`Turn::now`](crate::Turn::now).
     pub now: Duration,
-    /// At which port it arrived.
+    /// The port at which the message arrived.
     pub port: Box<str>,
-    /// Who sent it.
+    /// The sender of the message.
     pub sender: Address,
-    /// The epoch in which an agent sent it.
+    /// The sender's epoch, if the sender is an agent.
     pub sent_in: u64,
     /// The message.
     pub message: Vec<u8>,
-    /// A number for the message, then one for each that the agent sent meanwhile to agents or to itself.
-    /// Sender and receiver have the same one for a message, and so do equal messages between them.
+    /// Correlation ids for tracing: one for this message, then one for each message to an agent and
+    /// each timer that it caused. Sender and receiver compute the same id for a message. Ids are
+    /// hashes, so equal messages between the same two buckets share one.
     pub marks: Vec<u64>,
 }
 
@@ -251,7 +259,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// The state must be new or [unshared](Self::unshare).
+    /// Returns the agent's state for writing. Panics unless it is new or [unshared](Self::unshare).
     fn agent_mut(&mut self) -> &mut dyn AnyAgent {
         Arc::get_mut(&mut self.agent).expect("nobody else has it")
     }
@@ -260,7 +268,8 @@ impl Bucket {
         (&*self.agent as &dyn Any).downcast_ref()
     }
 
-    /// Only for built-in types, whose `clone` needs no supervision.
+    /// Returns the state as an `A` for writing, and copies it first if it is shared. Only for
+    /// built-in types, because a panic in `clone` is not caught.
     fn agent_as_mut<A: AnyAgent>(&mut self) -> Option<&mut A> {
         if Arc::strong_count(&self.agent) > 1 {
             self.agent = self.agent_as::<A>()?.duplicate();
@@ -268,13 +277,14 @@ impl Bucket {
         (self.agent_mut() as &mut dyn Any).downcast_mut()
     }
 
-    /// Restores about `size` bytes of its agent's snapshot from an offset, and returns the next one.
+    /// Restores about `size` bytes of the agent's snapshot from offset `at`. Returns the next
+    /// offset, or `None` if the agent fails or makes no progress.
     fn restore(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
         let next = self.agent_mut().restore_part(snapshot, at, size)?;
         (next == snapshot.len() || (at + 1..snapshot.len()).contains(&next)).then_some(next)
     }
 
-    /// Returns how many messages wait for others.
+    /// Returns the number of unacknowledged entries in the outbox.
     fn waiting(&self) -> usize {
         self.outbox
             .values()
@@ -284,12 +294,13 @@ impl Bucket {
 }
 
 impl State {
-    /// Returns whether the group has an epoch, without which it can't send anything.
+    /// Returns whether the group is bootstrapped: its log has given it an epoch, which it needs to
+    /// send messages.
     pub(crate) const fn has_begun(&self) -> bool {
         self.epoch > 0
     }
 
-    /// Returns the type of the agent at this place of the log.
+    /// Returns the agent's type at the current log position.
     pub(crate) fn kind<'a>(&self, scope: Scope<'a>) -> &'a AgentType {
         scope.kind(&self.settings.kind)
     }
@@ -299,7 +310,8 @@ impl State {
         self.buckets.values().map(|bucket| bucket.handled).sum()
     }
 
-    /// Returns the last message of a sender that took effect; of an agent, in this epoch.
+    /// Returns the position of the last message from `from` that `bucket` has applied. For a
+    /// sending agent, only messages in `epoch` count.
     pub(crate) fn last_applied(&self, bucket: u16, from: Endpoint, epoch: u64) -> Position {
         let known = self
             .buckets
@@ -320,7 +332,9 @@ impl State {
         timer.into_iter().chain(expiry).min()
     }
 
-    /// Returns what waits for a party after a number, each with its own and that of the one before it.
+    /// Returns a bucket's outbox entries for `to` after the position `after`, as (position,
+    /// predecessor's sequence number, entry). The oldest unacknowledged entry has the predecessor
+    /// 0.
     pub(crate) fn outgoing(
         &self,
         bucket: u16,
@@ -349,7 +363,8 @@ impl State {
         })
     }
 
-    /// Returns whether something waits for the news that a party got this far.
+    /// Returns whether an acknowledgement from `to` up to `at` would remove entries from the
+    /// outbox.
     pub(crate) fn waits_for(&self, bucket: u16, to: Endpoint, at: Position) -> bool {
         let stream = self
             .buckets
@@ -363,7 +378,7 @@ impl State {
             })
     }
 
-    /// Returns everyone for whom something waits.
+    /// Returns each (bucket, receiver) pair with unacknowledged outbox entries.
     pub(crate) fn receivers(&self) -> impl Iterator<Item = (u16, Endpoint)> {
         self.buckets.iter().flat_map(|(bucket, state)| {
             let streams = state
@@ -374,8 +389,8 @@ impl State {
         })
     }
 
-    /// Applies the value of a slot: the time, then entries. Returns `false` if the value is skipped.
-    /// After an error the state must not be used.
+    /// Applies a committed value, which consists of a timestamp and entries. Returns `false` if the
+    /// value is skipped. After an error the state must not be used.
     pub(crate) fn apply(
         &mut self,
         scope: Scope<'_>,
@@ -462,10 +477,10 @@ impl State {
         Ok(true)
     }
 
-    /// Goes on with these settings, and converts all states if they have another type.
+    /// Switches to `settings`, and converts every bucket's state if the agent's type changes.
     pub(crate) fn set(&mut self, scope: Scope<'_>, settings: Settings) -> Result<(), Stop> {
         let upgrades = settings.kind != self.settings.kind;
-        // Equal ones are then compared at once.
+        // Share the table's `Arc`, so that later comparisons only compare pointers.
         let known = &scope.agent.settings;
         self.settings = if settings == **known {
             Arc::clone(known)
@@ -509,7 +524,7 @@ impl State {
         if from.is_agent() {
             effects.acks.insert((id, from, known.epoch));
         }
-        // A run that is sent again may begin earlier.
+        // A retransmitted batch may start with messages that are already applied.
         while message.at <= before {
             if message.advance().is_none() {
                 return Ok(());
@@ -530,7 +545,7 @@ impl State {
         self.waiting += 1;
     }
 
-    /// Forgets what took effect.
+    /// Removes the outbox entries that `to` has acknowledged, up to position `at`.
     fn acknowledge(&mut self, bucket: u16, to: Endpoint, at: Position) {
         let bucket_of = self.buckets.get_mut(&bucket);
         let Some(stream) = bucket_of.and_then(|bucket| bucket.outbox.get_mut(&to)) else {
@@ -547,7 +562,7 @@ impl State {
         }
     }
 
-    /// Begins a snapshot of this moment, after these bytes.
+    /// Starts a point-in-time snapshot of the state, prefixed with `head`.
     pub(crate) fn writer(&self, head: Vec<u8>) -> Writer {
         let mut writer = Writer::after(head);
         let out = &mut writer.frame;
@@ -594,7 +609,8 @@ impl State {
         })
     }
 
-    /// Begins to read the state that is all of the end of a snapshot.
+    /// Starts to restore a state from `end`, which must extend to the end of the snapshot. The
+    /// returned reader restores the agent's own data in chunks.
     pub(crate) fn reader(scope: Scope<'_>, mut end: &[u8]) -> Option<Reader> {
         let (from, mut agents) = (&mut end, VecDeque::new());
         let mut state = Self::read_header(from)?;
@@ -624,7 +640,8 @@ impl State {
     }
 }
 
-/// Notes among the positions of a sender, one for each epoch, that a message took effect.
+/// Replaces a sender's position `before` with `now`, and evicts the least recently active epoch if
+/// there are too many.
 fn advance(epochs: &mut Vec<Position>, before: Position, now: Position) {
     epochs.retain(|position| position.epoch != before.epoch);
     if epochs.len() == MAX_EPOCHS {
@@ -658,7 +675,8 @@ impl Bucket {
         }
     }
 
-    /// Reads what follows the state of its agent, which is a new one.
+    /// Reads the fields that follow the agent's snapshot. The agent is left in its default state,
+    /// for the caller to restore.
     fn read(kind: &AgentType, from: &mut &[u8]) -> Option<Self> {
         let mut bucket = Self {
             agent: (kind.new)().into(),
@@ -687,7 +705,7 @@ impl Bucket {
     }
 }
 
-/// Returns the place of a bucket.
+/// Returns the address of a bucket of this group's agent.
 pub(crate) const fn bucket_address(scope: Scope<'_>, bucket: u16) -> BucketAddress {
     BucketAddress {
         agent: scope.agent.id,

@@ -1,4 +1,4 @@
-//! What the program around a server does about agents whose code misbehaves.
+//! The hook through which a program handles agents that panic, hang or fail to replay their log.
 
 use core::panic::RefUnwindSafe;
 
@@ -7,8 +7,8 @@ use core::panic::RefUnwindSafe;
 /// Catching a panic or noticing a hang takes `std`, so the program provides this through
 /// [`AgentType::supervised`](crate::AgentType::supervised).
 pub trait Supervisor: Sync + RefUnwindSafe {
-    /// Runs `code`, which calls `function` of the agent named `agent`. Returns `false` if it panicked.
-    /// Calls can nest: a receiver's `key` runs within its sender's `send`.
+    /// Runs `code`, which calls `function` of the agent named `agent`. Returns `false` if it
+    /// panicked. Calls can nest: a receiver's `key` runs within its sender's `send`.
     fn call(&self, agent: &str, function: &'static str, code: &mut dyn FnMut()) -> bool;
 
     /// Returns whether this server must keep the agent's data without running its handler.
@@ -17,8 +17,8 @@ pub trait Supervisor: Sync + RefUnwindSafe {
         false
     }
 
-    /// Returns whether the agent goes on even if replaying its stored log gives other results than it gave
-    /// the first time.
+    /// Returns whether the agent may continue even if replaying its stored log gives different
+    /// results than it gave the first time.
     fn accepts_replay(&self, agent: &str) -> bool {
         let _ = agent;
         false

@@ -1,13 +1,15 @@
-//! The table of a grid: its agents, their groups of replicas, and where these and their buckets are or
-//! should be.
+//! The table of agents: a grid's versioned metadata, which lists its agents and their replica
+//! groups, and places replicas on servers and buckets on shards.
 //!
-//! A change is three versions of the table, each decided once enough replicas have stored that they are
-//! done with the one before. A version says what should be, never what to do next, so whoever leads a
-//! group after a crash goes on, and another change can replace one that is unfinished.
+//! A reconfiguration takes three versions of the table. Each is committed once enough replicas have
+//! durably completed the previous one. A version describes a desired state rather than an action,
+//! so a new leader can resume after a crash, and a new reconfiguration can replace an unfinished
+//! one.
 //!
-//! 1. [`Stage::Preparing`]: new groups begin. They have nothing yet, and nobody sends to them.
-//! 2. [`Stage::Moving`]: each group decides its new [`Orders`] in its own log, and carries them out.
-//! 3. [`Stage::Settled`]: replicas, groups and agents that are no longer wanted are deleted.
+//! 1. [`Stage::Preparing`]: new groups bootstrap. They have no data and get no messages yet.
+//! 2. [`Stage::Moving`]: each group commits its new [`Assignment`] in its own log, then changes its
+//!    voters and moves its buckets.
+//! 3. [`Stage::Settled`]: replicas, groups and agents that are no longer needed are deleted.
 
 mod chain;
 mod change;
@@ -31,27 +33,30 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// The name and the type of the agent that decides the versions of the table. No other can have it.
+/// The name and type name of the metadata agent, which replicates the table. The dot makes it
+/// invalid as the name of any other agent.
 pub(crate) const TABLE: &str = ".table";
-/// How many replicas that agent has, if there are so many zones.
+/// The number of replicas of the metadata agent, if the grid has that many zones.
 const VOTERS: usize = 3;
 
-/// One version of the table of a grid's agents.
+/// One version of a grid's metadata: its agents, their configuration, and the placement of their
+/// replicas and buckets. Each stage of a reconfiguration creates a new version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Table {
-    /// 0 for what a server's own file says.
+    /// The version number. Version 0 comes from a server's own file, and is not committed.
     pub(crate) version: u64,
     pub(crate) stage: Stage,
-    /// The last version that was settled.
+    /// The version that completed the last reconfiguration.
     pub(crate) settled: u64,
-    /// The agents that are being prepared for.
+    /// The desired agents during [`Stage::Preparing`]; empty otherwise.
     goal: Vec<AgentSpec>,
     pub(crate) zones: Vec<String>,
     pub(crate) agents: Vec<TableEntry>,
-    /// The agents that were removed, for whom nothing need be kept, and the groups that were reset.
+    /// The ids of the removed agents. Messages to them are acknowledged and dropped.
     pub(crate) removed: BTreeSet<u64>,
 }
 
+/// The stage of a reconfiguration: new groups bootstrap, then voters and buckets move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Stage {
     #[default]
@@ -63,61 +68,63 @@ pub(crate) enum Stage {
 /// An agent in the table.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct TableEntry {
-    /// Differs from that of an earlier agent with its name.
+    /// The agent's id, which differs from that of any removed agent with the same name.
     pub(crate) id: u64,
     pub(crate) spec: AgentSpec,
-    /// The types that it had before, the latest last.
+    /// The agent's earlier types, oldest first.
     pub(crate) former: Vec<String>,
-    /// Whether the unfinished change gives it another type.
+    /// Whether the running reconfiguration changes the agent's type.
     pub(crate) is_upgrading: bool,
-    /// Whether the unfinished change removes it.
+    /// Whether the running reconfiguration removes the agent.
     is_leaving: bool,
-    /// The shard that had each bucket in the last settled version.
+    /// The shard that held each bucket after the last completed reconfiguration.
     pub(crate) homes: Vec<u16>,
     /// The shard that should have each bucket. Empty unless buckets move.
     pub(crate) owners: Vec<u16>,
-    /// By shard.
+    /// The agent's replica groups, by shard.
     pub(crate) groups: Vec<Group>,
 }
 
-/// A group of replicas: one agent, or one shard of it.
+/// The replicas of one shard, or of an unsharded agent, which share a log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Group {
     pub(crate) id: GroupId,
-    /// The version of the table in which its settings or orders last changed.
+    /// The table version in which the group's settings or assignment last changed.
     pub(crate) version: u64,
-    /// The buckets that it began with.
+    /// The buckets that the group held when it was created.
     pub(crate) buckets: Range<u16>,
-    /// Every server that ever had a replica. In the group each is known by its index here, and the first
-    /// one leads if it can.
+    /// Every server that has ever had a replica. The index is the replica id, and replica 0 is the
+    /// preferred leader.
     pub(crate) replicas: Vec<ReplicaHost>,
-    /// How many of the first seats begin its log. 0 once its voters or buckets may have changed: a replica
-    /// without a state must then get one from the others.
+    /// How many of the first `replicas` bootstrap the log. It becomes 0 once voters or buckets may
+    /// have changed: an empty replica must then get its state from a peer.
     pub(crate) initial_voters: u32,
     /// The servers that should vote.
     pub(crate) voters: Vec<u32>,
-    /// Those of them that did in every version since the last settled one.
+    /// The servers that have been voters in every version since the last completed reconfiguration.
     pub(crate) steady: Vec<u32>,
-    /// Whether it is only prepared, and has nothing.
+    /// Whether the group is only prepared for a reconfiguration, and has no data yet.
     pub(crate) is_spare: bool,
-    /// Whether [`Stage::Preparing`] waits until it has begun.
+    /// Whether [`Stage::Preparing`] waits for this group to bootstrap.
     must_begin: bool,
-    /// Whether [`Stage::Moving`] waits until it has carried out its orders.
+    /// Whether [`Stage::Moving`] waits for this group to carry out its assignment.
     pub(crate) is_changing: bool,
-    /// Who votes, if its agent is replicated by a chain. Otherwise the group's log says that.
+    /// The current members, with chain replication. Other groups keep their membership in their own
+    /// log.
     pub(crate) chain: Option<Chain>,
 }
 
+/// A server that has, or once had, a replica of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ReplicaHost {
     pub(crate) server: u32,
-    /// The version since which the server has a replica, if it has. One that gets a replica again is
-    /// another voter, since it has forgotten its promises.
+    /// The table version that gave the server its replica, or `None` if the replica was deleted. A
+    /// recreated replica counts as a different voter, because it has forgotten its promises.
     pub(crate) since: Option<u64>,
 }
 
-/// Returns the servers with replicas of a group: in as many zones as possible, and otherwise those with
-/// the highest hashes. So another agent in the file moves none, and another server few.
+/// Chooses the servers for a shard's replicas by rendezvous hashing, at most one per zone. So
+/// adding an agent moves no replicas, and adding a server moves few.
 fn place_replicas(zones: &[String], spec: &AgentSpec, shard: usize) -> Vec<u32> {
     let score = |server: u32| {
         let mut bytes = spec.name.clone().into_bytes();
@@ -139,8 +146,8 @@ fn one_per_zone(zones: &[String], servers: impl Iterator<Item = u32>) -> impl It
     servers.filter(move |id| zones[*id as usize].is_empty() || seen.insert(&zones[*id as usize]))
 }
 
-/// Returns the agent of the table itself. It is on the first servers that other agents may use, so that
-/// it leaves a server which all of them leave.
+/// Returns the configuration of the metadata agent. It prefers the lowest server ids that other
+/// agents may use, so when every agent is moved off a server, the metadata replica moves too.
 fn own_spec(agents: &[AgentSpec], zones: &[String]) -> AgentSpec {
     let mut servers: Vec<_> = (0..zones.len() as u32).collect();
     servers.sort_by_cached_key(|id| !agents.iter().any(|agent| agent.may_use(*id)));
@@ -163,7 +170,7 @@ impl Group {
         buckets: Range<u16>,
         version: u64,
     ) -> Self {
-        // Servers whose files differ in any of this must not take their groups for one.
+        // Servers whose files differ in any of these values must compute different group ids.
         let mut identity = Vec::new();
         let (first, end) = (buckets.start.into(), buckets.end.into());
         let numbers = [agent, shard as u64, first, end, version].into_iter();
@@ -188,7 +195,7 @@ impl Group {
         }
     }
 
-    /// Returns the index by which the group knows a server.
+    /// Returns a server's replica id in this group, if it has ever had a replica.
     pub(crate) fn replica_id(&self, server: u32) -> Option<u32> {
         let replica_id = self.replicas.iter().position(|host| host.server == server);
         replica_id.map(|replica_id| replica_id as u32)
@@ -239,12 +246,12 @@ impl TableEntry {
         }
     }
 
-    /// Returns whether it is only prepared, so that nobody can send to it.
+    /// Returns whether the agent is still being added, so that it can't receive messages yet.
     pub(crate) fn is_spare(&self) -> bool {
         self.groups.iter().all(|group| group.is_spare)
     }
 
-    /// Returns what one of its groups should be like.
+    /// Returns the voters and buckets that one of this agent's groups should have.
     pub(crate) fn assignment(&self, group: &Group) -> Assignment {
         let voters = group.voters.iter().filter_map(|id| group.replica_id(*id));
         let mut voters: Vec<_> = voters.collect();
@@ -254,7 +261,7 @@ impl TableEntry {
             version: group.version,
             drops_replicas: group.hosts().count() > voters.len(),
             voters,
-            // Outside of a chain a replica may fall behind and skip answers.
+            // A replica that is not currently in the chain may fall behind and skip replies.
             steady: match &group.chain {
                 Some(chain) => group
                     .steady
@@ -275,7 +282,7 @@ impl TableEntry {
 }
 
 impl Table {
-    /// Returns what a file without mistakes says.
+    /// Builds version 0 of the table from a valid composition.
     pub(crate) fn of(composition: &Composition, servers: u32) -> Self {
         let mut zones = composition.zones.clone();
         zones.resize(servers as usize, String::new());
@@ -290,7 +297,8 @@ impl Table {
         }
     }
 
-    /// Returns the first version that is decided: that of this file, for servers in these zones.
+    /// Returns version 1, the first to be committed: this table's agents, placed according to
+    /// `zones`.
     pub(crate) fn first(&self, zones: Vec<String>) -> Self {
         let agents = self.agents.iter().map(|agent| {
             if agent.spec.name == TABLE {
@@ -308,19 +316,20 @@ impl Table {
         }
     }
 
-    /// Returns its number. Those of later versions are higher.
+    /// Returns the table's version number, which increases with each change.
     #[must_use]
     pub const fn version(&self) -> u64 {
         self.version
     }
 
-    /// Returns whether no change is unfinished.
+    /// Returns whether no reconfiguration is in progress.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.stage == Stage::Settled
     }
 
-    /// Returns the agents that the grid has once no change is unfinished.
+    /// Returns the agents that the grid will have after any running reconfiguration, without the
+    /// metadata agent.
     pub(crate) fn wanted(&self) -> impl Iterator<Item = &AgentSpec> {
         let stays = |agent: &&TableEntry| !agent.is_leaving && self.stage != Stage::Preparing;
         let table_entry = self.agents.iter().filter(stays).map(|agent| &agent.spec);
@@ -329,9 +338,11 @@ impl Table {
             .filter(|spec| spec.name != TABLE)
     }
 
-    /// Returns the groups for which the next version waits.
+    /// Returns the groups that must complete the current stage before the reconfiguration can
+    /// advance.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = &Group> {
-        // An agent that can't decide anything any more can still be removed.
+        // Don't wait for agents that are being removed, so that one without a quorum can be removed
+        // too.
         let stays = |agent: &&TableEntry| !agent.is_leaving || self.stage == Stage::Preparing;
         let groups = self
             .agents
@@ -345,7 +356,7 @@ impl Table {
         })
     }
 
-    /// Returns what each agent notices of the table.
+    /// Returns each agent's type, attributes and resolved routes, in the order of `agents`.
     pub(crate) fn settings(&self) -> Vec<Settings> {
         let by_name: BTreeMap<_, _> = self
             .agents

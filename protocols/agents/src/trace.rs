@@ -1,8 +1,8 @@
-//! The events of a running server for operators, who follow requests from agent to agent with them.
+//! Streams a server's events to operators, so that they can follow a request from agent to agent.
 //!
-//! A client that has sent `@grid trace` gets a line `trace MICROSECONDS EVENT` for each event, with the
-//! time of the server's clock and the event in hexadecimal digits. One that reads too slowly is
-//! disconnected, like any [subscriber](Context::subscribe).
+//! A client that has sent `@grid trace` gets a line `trace MICROSECONDS EVENT` for each event, with
+//! the time of the server's clock and the event in hexadecimal digits. A client that reads too
+//! slowly is disconnected, like any [subscriber](Context::subscribe).
 
 use crate::agent::{Address, BucketAddress, Origin, Output};
 use crate::codec::{Read, Write};
@@ -20,18 +20,18 @@ use chatroom_machine::{Conn, Duration, Instant};
 
 const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
-/// A line of a server's trace.
+/// A parsed line of the event stream that `@grid trace` starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Traced {
     /// The time of the server's clock.
     pub at: Instant,
-    /// What happened then. `None` in the answer to [`Order::Clock`](crate::Order::Clock).
+    /// The event. `None` in the answer to [`Order::Clock`](crate::Order::Clock).
     pub event: Option<AgentsEvent>,
 }
 
 impl Traced {
-    /// Parses a line without its newline, or returns `None` if it is something else.
+    /// Parses a line without its newline. Returns `None` if it is not a valid trace line.
     #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
         let (at, digits) = line.strip_prefix("trace ")?.split_once(' ')?;
@@ -47,7 +47,7 @@ impl Traced {
     }
 }
 
-/// Returns the line for the bytes of an event.
+/// Formats an encoded event as a trace line.
 pub(crate) fn line(at: Instant, event: &[u8]) -> Vec<u8> {
     let mut line = format!("trace {} ", at.as_micros()).into_bytes();
     let digits = |byte: &u8| [byte >> 4, byte & 15].map(|nibble| DIGITS[usize::from(nibble)]);
@@ -56,12 +56,12 @@ pub(crate) fn line(at: Instant, event: &[u8]) -> Vec<u8> {
     line
 }
 
-/// Returns whether anybody needs events for single messages.
+/// Returns whether an observer or a tracing client needs an event for every message.
 pub(crate) const fn observes(cx: &Context<'_, AgentsEvent>) -> bool {
     cx.observes() || cx.has_subscribers()
 }
 
-/// Emits an event, and sends it to those who trace.
+/// Emits an event, and sends it to the tracing clients.
 pub(crate) fn emit(cx: &mut Context<'_, AgentsEvent>, event: AgentsEvent) {
     if cx.has_subscribers()
         && let Some(bytes) = event.to_bytes()
@@ -71,14 +71,14 @@ pub(crate) fn emit(cx: &mut Context<'_, AgentsEvent>, event: AgentsEvent) {
     cx.emit(event);
 }
 
-/// Returns the mark of a message between two places.
+/// Returns the correlation id of a message between two buckets.
 fn mark(from: BucketAddress, to: BucketAddress, message: &[u8]) -> u64 {
     let mix = |state: u64, part: u64| (state ^ part).wrapping_mul(0x100_0000_01b3);
     let addresses = [from.agent, from.bucket.into(), to.agent, to.bucket.into()];
     addresses.into_iter().fold(hash(message), mix)
 }
 
-/// Returns the [marks](Observed::marks) of a bucket's turn.
+/// Returns the [correlation ids](Observed::marks) of a handled message and of its outputs.
 pub(crate) fn marks(
     (scope, settings, bucket): (Scope<'_>, &Settings, u16),
     (sender, message): (&Address, &[u8]),
@@ -109,7 +109,8 @@ pub(crate) fn marks(
 }
 
 impl Address {
-    /// Returns the [mark](Observed::marks) of the client's request that has this sender.
+    /// Returns the [correlation id](Observed::marks) of the client request with this sender
+    /// address.
     #[must_use]
     pub fn mark(&self) -> u64 {
         hash(&self.to_bytes())
@@ -123,8 +124,8 @@ fn write_client(out: &mut Vec<u8>, client: Conn, sender: &Address) {
 }
 
 impl AgentsEvent {
-    /// Returns the event as bytes, if it is part of a trace: all are that a
-    /// [`Reference`](crate::Reference) needs.
+    /// Encodes the event for a trace. Returns `None` for kinds of event that traces omit: they
+    /// carry only what a [`Reference`](crate::Reference) needs to follow the logged messages.
     #[must_use]
     pub fn to_bytes(&self) -> Option<Vec<u8>> {
         let mut out = Vec::new();

@@ -1,19 +1,20 @@
-//! Values by number, for numbers that ascend as values are added, and that mostly leave in the same order.
+//! A map for sequence numbers that are inserted in ascending order, and mostly removed in that
+//! order.
 
 use alloc::collections::VecDeque;
 
-/// Up to so many gaps are kept in addition to as many as there are values.
+/// The map is compacted when its tombstones outnumber its values by more than this.
 const GAPS: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Window<T> {
-    /// The first one is no gap.
+    /// The entries in ascending order. `None` is a tombstone, which is never at the front.
     items: VecDeque<(u64, Option<T>)>,
     gaps: usize,
 }
 
-/// Returns the index of the item with a number, among items in ascending order. Without gaps before it that
-/// takes no search.
+/// Returns the index of the item whose key, given by `of`, is `number`. The items must be sorted.
+/// Takes constant time if the keys up to it are consecutive, and a binary search otherwise.
 pub(crate) fn find<T>(items: &VecDeque<T>, number: u64, of: impl Fn(&T) -> u64) -> Option<usize> {
     let guess = usize::try_from(number.checked_sub(of(items.front()?))?).unwrap_or(usize::MAX);
     match items.get(guess) {

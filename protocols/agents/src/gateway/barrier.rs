@@ -1,20 +1,24 @@
-//! Requests that must be alone in flight on their connection, because they may take a detour to their bucket.
+//! Keeps a connection's requests in order while a store migrates its keys.
+//!
+//! A request may then be forwarded from its key's old bucket to the new one, and others could
+//! overtake it. So such a request must be the only one in flight on its connection.
 
 use super::Gateway;
 use alloc::string::String;
 use chatroom_machine::Conn;
 
-/// Why a client is not read from until all its requests have been handled.
+/// Pauses a client's input until all its requests in flight have been handled.
 #[derive(Debug)]
 pub(super) enum Barrier {
-    /// This message comes next.
+    /// This request is held back, and is submitted once the earlier ones have been handled.
     Before(String),
+    /// The request is in flight, and later ones wait for it.
     After,
 }
 
 impl Gateway {
-    /// Keeps a client's later requests from overtaking a message. Returns whether the message may be submitted
-    /// now. Otherwise [`lift_barrier`](Self::lift_barrier) returns it.
+    /// Keeps a client's later requests from overtaking a message. Returns whether the message may
+    /// be submitted now. Otherwise [`lift_barrier`](Self::lift_barrier) returns it.
     pub(crate) fn set_barrier(&mut self, conn: Conn, message: &str) -> bool {
         self.throttle(conn);
         let client = self.client(conn);
@@ -27,7 +31,8 @@ impl Gateway {
         !must_wait
     }
 
-    /// Called when a client is no longer throttled. Returns the message that has waited.
+    /// Removes the barrier of a client that is no longer throttled. Returns the request that was
+    /// held back, if any.
     pub(crate) fn lift_barrier(&mut self, conn: Conn) -> Option<String> {
         match self.clients.get_mut(&conn)?.barrier.take()? {
             Barrier::Before(message) => Some(message),

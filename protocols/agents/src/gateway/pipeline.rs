@@ -1,8 +1,10 @@
-//! The open requests of one connection. Replies carry no request id, so they leave in request order.
+//! The open requests of one connection. Replies carry no request id, so they leave in request
+//! order.
 //!
-//! A request is *deferred* if its agent has kept its address without answering. Nobody can tell whether an answer
-//! will follow, so the request keeps its position for as long as that harms nobody: a long poll may last for
-//! hours. It times out only if it holds back a later reply, or the connection's input.
+//! A request is *deferred* if its agent has kept its address without answering. Nobody can tell
+//! whether an answer will follow, so the request keeps its position for as long as that harms
+//! nobody: a long poll may last for hours. It times out only if it holds back a later reply, or the
+//! connection's input.
 
 use super::Reply;
 use crate::window::find;
@@ -16,21 +18,21 @@ const MIN_REQUESTS: usize = 4_096;
 
 #[derive(Debug)]
 pub(crate) struct Pipeline {
-    /// In ascending order of requests.
+    /// The open requests, in ascending order of request number.
     slots: VecDeque<Slot>,
-    /// The sum of the slots' sizes, and the sum at which the pipeline is full.
+    /// The total size of the slots in bytes. The pipeline is full when this exceeds `budget`.
     bytes: usize,
     budget: usize,
     /// How many slots are [`State::Ready`].
     ready: usize,
-    /// A decaying maximum of the replies' sizes. Each request reserves that much, because a few bytes of
-    /// requests can ask for gigabytes of replies.
+    /// A decaying maximum of the replies' sizes. Each request reserves that much, because a few
+    /// bytes of requests can ask for gigabytes of replies.
     expected_size: usize,
-    /// The tick at which the oldest request last got its deferred answer. While that happens, the agent is
-    /// working through a backlog.
+    /// The tick at which the oldest request last got its deferred answer. While that happens, the
+    /// agent is working through a backlog.
     progressed_at: u64,
-    /// How many deferred requests before the first slot were evicted to make room. Their errors are sent only
-    /// when a later reply needs its turn: a client that is never answered may never read.
+    /// How many deferred requests before the first slot were evicted to make room. Their errors are
+    /// sent only when a later reply needs its turn: a client that is never answered may never read.
     evicted: u64,
 }
 
@@ -38,7 +40,7 @@ pub(crate) struct Pipeline {
 struct Slot {
     request: u64,
     size: usize,
-    /// The tick at which it became deferred or ready.
+    /// The tick at which the request became deferred or ready.
     since: u64,
     state: State,
 }
@@ -81,7 +83,8 @@ impl Pipeline {
         self.slots.is_empty()
     }
 
-    /// Returns whether the connection's input must wait, until the pipeline [has room](Self::has_room).
+    /// Returns whether the connection's input must wait, until the pipeline [has
+    /// room](Self::has_room).
     pub(super) fn is_full(&self) -> bool {
         self.bytes > self.budget || self.slots.len() >= self.max_requests()
     }
@@ -146,7 +149,7 @@ impl Pipeline {
         self.set(at, tick, reply.size(), State::Ready(reply));
     }
 
-    /// Removes the next reply whose turn has come, and returns it with its request.
+    /// Removes the oldest request if its reply is ready to send, and returns its number and reply.
     pub(super) fn pop(&mut self) -> Option<(u64, Reply)> {
         if self.evicted > 0 || !self.slots.front()?.is_ready() {
             return None;
@@ -179,8 +182,9 @@ impl Pipeline {
         overdue.map(|slot| slot.request).collect()
     }
 
-    /// Removes the oldest request if deferred ones leave no room, and none was answered since before the tick
-    /// `deadline`. After the first eviction no answer is expected, and no deadline applies.
+    /// Evicts the oldest request and returns its number, if deferred requests fill the pipeline and
+    /// none was answered since the tick `deadline`. After one eviction the agent is assumed not to
+    /// answer, so further evictions ignore the deadline.
     pub(super) fn evict(&mut self, deadline: u64) -> Option<u64> {
         if self.slots.len() <= self.max_requests() / 2 || self.is_blocked() {
             return None;
@@ -205,7 +209,7 @@ impl Pipeline {
         count
     }
 
-    /// Removes a reply whose turn has not come.
+    /// Injected bug: removes a reply that is ready, even if earlier requests are still open.
     pub(crate) fn inject_reordering_bug(&mut self) -> Option<(u64, Reply)> {
         let at = self.slots.iter().position(Slot::is_ready)?;
         let slot = self.slots.remove(at)?;

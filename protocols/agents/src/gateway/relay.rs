@@ -1,15 +1,15 @@
-//! Agents whose replies come from their leaders, because a replica on this server has diverged and can't
-//! compute them.
+//! Tracks the agents whose replies this server must get from their leader. Normally a server takes
+//! replies from its own replica, but a replica that has diverged can't compute them.
 
 use super::Gateway;
 use alloc::collections::BTreeMap;
 use chatroom_machine::{Duration, Instant};
 
-/// How long replies are still relayed after a repair. The replica may diverge again, which would cost the
-/// replies that were left to it.
+/// How long replies are still relayed after a repair. The replica may diverge again, and the
+/// replies expected from it would then be lost.
 const PROBATION: Duration = Duration::from_millis(60_000);
 
-/// By agent.
+/// The agents whose replies are currently relayed from the leader, by agent id.
 #[derive(Debug, Default)]
 pub(crate) struct Relays(BTreeMap<u64, Relay>);
 
@@ -37,7 +37,8 @@ impl Relays {
 }
 
 impl Gateway {
-    /// Called for as long as a replica of the agent has diverged.
+    /// Starts or extends relaying for an agent. Called repeatedly while its local replica is
+    /// diverged.
     pub(crate) fn relay(&mut self, now: Instant, agent: u64) {
         let (after_request, until) = (self.last, now + PROBATION);
         self.relays

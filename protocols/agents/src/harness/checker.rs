@@ -10,22 +10,26 @@ use alloc::vec::Vec;
 use chatroom_machine::Duration;
 use core::hash::{Hash, Hasher};
 
-/// From this many messages per example on, it is no accident if all of them are refused.
+/// An agent that refuses every message fails the check only if it got at least this many messages
+/// per example. With fewer, the refusals could be chance.
 const MIN_TRIES: u64 = 10;
 /// The size of a snapshot's parts in bytes: so small that most states have several.
 const PART: usize = 16;
 
-/// Checks an agent with so many messages made from its [examples](Agent::MESSAGES):
+/// Sends an agent `messages` random messages, generated from its [examples](Agent::MESSAGES), and
+/// checks these properties:
 ///
-/// - The same messages and timers always have the same effects, and its snapshots contain everything.
-/// - Its [`key`](Agent::key) tells what a message concerns, and only messages that
-///   [change](Agent::changes) something do. Neither function panics on a truncated message.
-/// - It sends only by its [routes](Agent::ROUTES), reads only its [attributes](Agent::ATTRIBUTES), and gives
-///   a request at most one reply.
+/// - The same messages and timers always have the same effects, and its snapshots contain
+///   everything.
+/// - A reply depends only on the state of the message's [`key`](Agent::key), and a message has no
+///   effect if [`changes`](Agent::changes) returns `false` for it. Neither function panics on a
+///   truncated message.
+/// - It sends only by its [routes](Agent::ROUTES), reads only its [attributes](Agent::ATTRIBUTES),
+///   and gives a request at most one reply.
 /// - It does not refuse every message with an `error`, which would leave nothing to check.
 ///
-/// Then the messages that it has sent are answered with an error, as when their receiver panics. Other
-/// answers need [`Alone::tell`], or a simulation of the whole grid.
+/// Finally, every message that the agent has sent is answered with an error, as when its receiver
+/// panics. Other answers need [`Alone::tell`], or a simulation of the whole grid.
 ///
 /// # Panics
 /// If any of that does not hold, the agent panics, or it has no examples.
@@ -82,8 +86,8 @@ struct Checker<A> {
     original: Alone<A>,
     /// Gets the same input, but is restored from its snapshot now and then.
     restored: Alone<A>,
-    /// For each key, a copy that gets only that key's messages, and its own timers. `None` once a message
-    /// for all keys has had an effect.
+    /// For each key, a copy that gets only that key's messages, and its own timers. `None` once a
+    /// message for all keys has had an effect.
     shards: Option<BTreeMap<Vec<u8>, Alone<A>>>,
     /// Whether any message has had an effect, or anything but an error as its reply.
     has_accepted: bool,

@@ -5,7 +5,7 @@ use crate::{Key, Locks};
 use std::format;
 use std::string::ToString;
 
-/// An agent with one of several faults.
+/// An agent with the injected bug that `FAULT` selects, or none for 0.
 #[derive(Clone, Debug, Default, Hash)]
 struct Faulty<const FAULT: u8>(BTreeMap<String, u64>, u64);
 
@@ -114,8 +114,8 @@ fn key_that_panics_on_a_short_message_is_found() {
     check::<Faulty<7>>(100);
 }
 
-/// Defines an agent whose key is a message's last byte, and whose state has a byte for each key. Its
-/// snapshot lacks the byte of key 0.
+/// Defines an agent whose key is a message's last byte, and whose state has a byte for each key.
+/// Its snapshot lacks the byte of key 0.
 macro_rules! agent {
     ($name:ident, $example:literal, |$state:pat_param, $turn:ident, $message:pat_param| $handle:expr) => {
         #[derive(Clone, Debug, Default, Hash)]

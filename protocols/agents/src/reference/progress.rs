@@ -1,4 +1,4 @@
-//! What is still to happen in a grid, and which groups of replicas it needs.
+//! Lists a grid's outstanding work and the replica groups that it needs, for liveness checks.
 
 use super::{Gateway, Group, History, Reference, Unfinished, echo};
 use crate::agent::BucketAddress;
@@ -9,40 +9,40 @@ use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// A group of replicas that must be available for something to happen.
+/// A replica group that must be available for a request or other pending work to complete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Dependency {
-    /// The identity of its agent. An agent that is removed and added again has another one.
+    /// The id of the group's agent. An agent that is removed and added again gets a new id.
     pub agent: u64,
     /// The servers with a replica.
     pub servers: Vec<u32>,
-    /// How many of those servers may be down.
+    /// How many of the group's servers may be down without stopping it.
     pub tolerates: usize,
-    /// Whether it waits for the first table, or an unfinished change concerns it.
+    /// Whether the group waits for the first table of agents, or is being reconfigured.
     pub is_changing: bool,
-    /// The number of the event that showed the last table in which it changed.
+    /// The step at which the last table version that changed this group was first reported.
     pub changed: Option<u64>,
-    /// Whether it has lost so many disks that it may never decide again.
+    /// Whether the group has lost so many disks that it may never commit again.
     pub is_lost: bool,
-    /// Whether it may have begun again with an empty state: most replicas have forgotten theirs, and either
-    /// it is not durable or no table remembers it.
+    /// Whether the group may have restarted empty: most replicas have lost their state, and either
+    /// the agent is not durable or no table of agents survives to detect the loss.
     pub may_forget: bool,
 }
 
-/// Something that is still to happen, with what it needs.
+/// An outstanding delivery, reply, timer or reconfiguration, with the replica groups that it needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pending {
-    /// The number of the event from which it follows.
+    /// The step number of the event since which this has been outstanding.
     pub since: u64,
-    /// How long after that event it is due, on the log's clock. Zero except for timers.
+    /// How long after the event `since` this is due, in log time. Zero except for timers.
     pub delay: Duration,
-    /// The groups that it needs.
+    /// The replica groups that must be available for progress.
     pub groups: Vec<Dependency>,
     /// The server of the client who waits, if one does.
     pub server: Option<u32>,
-    /// What it is.
+    /// A description for failure reports.
     pub text: String,
 }
 
@@ -67,7 +67,9 @@ impl Reference {
             .collect()
     }
 
-    /// Like [`unfinished`](Self::unfinished), but by group, and including what lost disks may prevent.
+    /// Returns all outstanding work with the groups that it needs. Unlike
+    /// [`unfinished`](Self::unfinished), this includes work that lost disks may have made
+    /// impossible.
     #[must_use]
     pub fn pending(&self) -> Vec<Pending> {
         let mut found = Vec::new();
@@ -94,8 +96,9 @@ impl Reference {
         found
     }
 
-    /// Returns the groups that a client of `server` may need for a reply to `message`: first the one that
-    /// handles it, then those to which routes lead. Empty if the agent does not exist or can't take it.
+    /// Returns the groups that a client of `server` may need for a reply to `message`: first the
+    /// one that handles it, then those to which routes lead. Empty if the agent does not exist or
+    /// can't take it.
     #[must_use]
     pub fn dependencies(&self, server: u32, agent: &str, message: &[u8]) -> Vec<Dependency> {
         let (known, directory) = (self.directory_of(server), &self.directory);
@@ -150,7 +153,8 @@ impl Reference {
         }
     }
 
-    /// Adds the requests of a server's clients. A reply also waits for the earlier ones to its client.
+    /// Adds the requests of a server's clients. A reply also waits for the earlier ones to its
+    /// client.
     fn add_requests(&self, server: u32, gateway: &Gateway, found: &mut Vec<Pending>) {
         let mut awaited = BTreeMap::<_, (u64, Vec<_>)>::new();
         // Clients behind a reply that no agent has given, or that was lost with its agent's state.
@@ -186,7 +190,8 @@ impl Reference {
         }
     }
 
-    /// Describes something that waits for these buckets. `None` if the agent of one was removed.
+    /// Describes outstanding work that needs these buckets. Returns `None` if one's agent was
+    /// removed.
     fn waiting(
         &self,
         since: u64,
@@ -214,7 +219,8 @@ impl Reference {
         Some(groups)
     }
 
-    /// Describes groups, and adds the table's own if they or the client's server need it.
+    /// Describes `groups` as dependencies. Adds the metadata agent's group if they or the client's
+    /// server can't make progress without it.
     fn describe(&self, mut groups: Vec<usize>, server: Option<u32>) -> Vec<Dependency> {
         let directory = &self.directory;
         let is_behind = |server: u32| {

@@ -1,4 +1,5 @@
-//! Checks local reads: each shows a state that the agent has had, and a client's states never go back.
+//! Checks local reads: each shows a state that the agent has had, and a client's states never go
+//! back.
 
 use super::{Fault, Gateway, History, KEPT, Reference, Request, check, echo};
 use crate::agent::{BucketAddress, Origin};
@@ -10,7 +11,7 @@ use alloc::vec::Vec;
 use chatroom_machine::Conn;
 
 impl History {
-    /// Called before the message with this index is handled.
+    /// Saves a copy of the state before message `index` is handled, to check stale reads against.
     pub(super) fn keep_state(&mut self, index: u64) {
         if self.past.len() as u64 == KEPT {
             self.past.pop_front();
@@ -46,7 +47,8 @@ impl History {
 }
 
 impl Gateway {
-    /// Called when a client is sent the answer to a request.
+    /// Records which state a reply shows to its client, and checks that a local read is not older
+    /// than the previous reply.
     pub(super) fn tell(&mut self, step: u64, request: &Request) -> Result<(), Fault> {
         let (Some((seen, is_read)), Some((name, address))) = (request.seen, &request.agent) else {
             return Ok(());
@@ -64,8 +66,8 @@ impl Gateway {
 }
 
 impl Reference {
-    /// Notes what a client must be answered. That is open for a read which is far behind, or from before its
-    /// agent had local reads.
+    /// Computes the expected reply to a local read. The reply goes unchecked if the model lacks the
+    /// state: it is too old, or from before the agent had local reads.
     pub(super) fn read(
         &mut self,
         step: u64,

@@ -59,7 +59,8 @@ impl Replica {
         if effects.ran_user_code || is_unaudited {
             self.user_code_end = slot + 1;
         }
-        // A replay would need the old type, or have no checksums to go by.
+        // Checkpoint after an upgrade: a replay would need the old type, or have no checksums to
+        // verify.
         let is_upgraded = kind != self.state.settings.kind
             || is_unaudited && self.state.format > Format::V0 && !agent.kind.is_built_in;
         if self.is_stored && (accepts_replay || had_begun && is_upgraded) {

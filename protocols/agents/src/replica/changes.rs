@@ -1,5 +1,5 @@
-//! What a replica does to carry out its group's [orders](crate::settings::Orders): the leader changes the
-//! voters and sends buckets.
+//! Reconfiguration of one group: its leader changes the voters and sends buckets to other groups,
+//! until the group matches its [assignment](crate::settings::Assignment).
 
 use super::{Log, Outputs, RESEND_TIMEOUT, Replica, ReplicaEnv, ToReplica, send};
 use crate::codec::CHUNK_SIZE;
@@ -13,34 +13,36 @@ use alloc::vec::Vec;
 use chatroom_consensus::{ALPHA, Attempt, Change, Members, Message};
 use chatroom_machine::Instant;
 
-/// How many pieces may be on their way to a group before one that was sent already waits for its turn. Every
-/// new leader and table has all of them repeated, and a narrow link would carry little but these copies.
+/// Retransmissions to a group pause while this many chunks are in flight to it. Every new leader or
+/// table triggers a retransmission of all chunks, which would otherwise fill a slow link.
 const MAX_REPEATED: usize = 64;
 
-/// What a leader knows of its orders besides the state.
+/// A leader's progress in reconfiguring its group. It is not replicated, so a new leader starts
+/// over.
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {
-    /// The frontier that new voters must reach, after the version of the orders.
+    /// The commit index that new voters must reach, as (assignment version, slot).
     mark: Option<(u64, u64)>,
-    /// By bucket and the number of its move.
+    /// The outgoing bucket transfers, by (bucket, move number).
     sending: BTreeMap<(u16, u64), Sending>,
     sent: Attempt,
-    /// Whether this leader has proposed to take the [orphans](Replica::orphans).
+    /// Whether this leader has proposed to take over the [buckets of a lost
+    /// shard](Replica::orphans).
     has_claimed: bool,
 }
 
 #[derive(Debug, Default)]
 struct Sending {
-    /// How many bytes have arrived.
+    /// How many bytes the destination has acknowledged.
     arrived: u64,
-    /// Whether the next piece is on its way.
+    /// Whether the next chunk is in flight.
     is_sent: bool,
-    /// Whether it was sent before.
+    /// Whether the next chunk has been sent before.
     is_repeated: bool,
 }
 
 impl Reconfiguration {
-    /// Has the next piece of every bucket sent again.
+    /// Marks the next chunk of every moving bucket for retransmission.
     pub(super) fn send_again(&mut self) {
         for sending in self.sending.values_mut() {
             sending.is_repeated |= core::mem::take(&mut sending.is_sent);
@@ -49,14 +51,15 @@ impl Reconfiguration {
 }
 
 impl Replica {
-    /// Returns whether the voters are those of the orders.
+    /// Returns whether the voters in force are those that the group's assignment asks for.
     pub(super) fn has_its_voters(&self) -> bool {
         let (Log::Decided(consensus), assignment) = (&self.log, &self.state.assignment) else {
             return true;
         };
         let memberships = consensus.group().memberships();
-        // A change that an earlier leader proposed by earlier orders may still be decided, and bring back
-        // a replica that is deleted by then. Any change after these orders makes it void.
+        // A membership change that an earlier leader proposed for an older assignment may still
+        // commit, and bring back a replica that is deleted by then. Committing any change after the
+        // current assignment invalidates it.
         let is_final =
             !assignment.drops_replicas || memberships.since() > self.state.assigned_at + ALPHA;
         let are_wanted = memberships
@@ -66,7 +69,7 @@ impl Replica {
         !self.state.has_begun() || are_wanted && is_final && memberships.since() <= self.next
     }
 
-    /// Returns whether it has what the table waits for.
+    /// Returns whether this replica has completed the current stage of the table's reconfiguration.
     pub(crate) fn is_done(&self, env: ReplicaEnv<'_>) -> bool {
         let (scope, state) = (env.scope, &self.state);
         let is_carried_out = || {
@@ -83,10 +86,11 @@ impl Replica {
             && (scope.directory.table.stage == Stage::Preparing || is_carried_out())
     }
 
-    /// Returns the buckets of a lost shard that this group [replaces](crate::Table::reset), and has yet to take.
+    /// Returns the buckets of a lost shard that this group [replaces](crate::Table::reset), and has
+    /// yet to take.
     fn orphans(&self, env: ReplicaEnv<'_>) -> impl Iterator<Item = u16> {
         let scope = env.scope;
-        // Any other group without buckets is spare, or has got them by a move.
+        // Any other group that started without buckets is only prepared, or gets them by moves.
         let is_reset = scope.group.buckets.is_empty() && scope.group.initial_voters > 0;
         let homes = (0..)
             .zip(&scope.table_entry.homes)
@@ -96,7 +100,8 @@ impl Replica {
             .filter(|bucket| self.state.moves.count(*bucket) == 0)
     }
 
-    /// Proposes to take each orphan as an empty bucket.
+    /// Proposes to take over each bucket of the lost shard that this group replaces, with an empty
+    /// state.
     fn claim_orphans(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if !self.state.has_begun()
             || core::mem::replace(&mut self.reconfiguration.has_claimed, true)
@@ -109,7 +114,8 @@ impl Replica {
             Entry::BucketChunk(BucketChunk {
                 from: group.id,
                 bucket,
-                // Higher than the number of any earlier move, since each took a version of the table.
+                // Higher than the number of any earlier move, since each took a version of the
+                // table.
                 count: group.since(env.server).unwrap_or_default(),
                 version: 0,
                 checksum: hash(&[]),
@@ -123,25 +129,28 @@ impl Replica {
         }
     }
 
-    /// Returns whether it can take the next step into its chain.
+    /// Returns whether this replica is up to date enough for its next step in joining or leaving a
+    /// chain.
     pub(crate) fn has_caught_up(&self, env: ReplicaEnv<'_>) -> bool {
-        // The head proposes orders of this version after everything that earlier members may have decided.
+        // The head logs this version's assignment after all values that earlier members may have
+        // committed.
         self.state.has_begun()
             && self.state.assignment.version >= env.scope.group.version
-            // Under load a changed handler diverges again at once. Its replica still stores every value.
+            // Under load a changed handler diverges again at once. Its replica still stores every
+            // value.
             && (self.has_absorbed_assignment() || self.awaits_deploy(env.scope.group))
     }
 
-    /// Returns whether nothing depends any more on what preceded its orders: those clients are answered, and
-    /// no replay needs an earlier type.
+    /// Returns whether the log before the current assignment is finished with: its replies are
+    /// released, and a restart would not replay it with an earlier agent type.
     fn has_absorbed_assignment(&self) -> bool {
         self.stopped().is_none()
             && self.state.has_confirmed_assignment()
             && self.checkpointed >= self.checkpoint_due
     }
 
-    /// Proposes the voters of the orders, once the new ones have caught up: so the group is no slower with
-    /// them.
+    /// Proposes the assigned voters once the new ones have caught up, so that they don't slow
+    /// commits.
     pub(super) fn change_voters(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if !self.leads() || self.has_its_voters() {
             return;
@@ -151,7 +160,8 @@ impl Replica {
         };
         let (group, own) = (consensus.group(), env.own_id());
         let (after, latest) = (group.memberships().since(), group.memberships().latest());
-        // First they get the state, then what was decided meanwhile.
+        // New voters catch up in two rounds: first to the assignment, then to what was committed
+        // meanwhile.
         let mark = self
             .reconfiguration
             .mark
@@ -165,7 +175,8 @@ impl Replica {
             let disk = group.disk_of(replica_id);
             let has_caught_up = replica_id == own || disk != 0 && peer.status.frontier >= frontier;
             if !has_caught_up {
-                // The answer says how far it is, which it may only have told an earlier leader.
+                // The response carries the peer's commit index, which it may have told only an
+                // earlier leader.
                 send(
                     env,
                     replica_id,
@@ -188,7 +199,7 @@ impl Replica {
         }
     }
 
-    /// Sends the next piece of each bucket that leaves, unless it is on its way.
+    /// Sends the next chunk of each outgoing bucket, unless one is already in flight.
     pub(super) fn send_buckets(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         self.claim_orphans(env, outputs);
         if self
@@ -249,7 +260,8 @@ impl Replica {
         }
     }
 
-    /// Notes how much of a bucket has arrived, in the move with this number.
+    /// Handles the acknowledgement of `arrived` bytes of `bucket` in move number `count`. Proposes
+    /// to end the move once the whole bucket has arrived.
     pub(crate) fn handle_chunk_ack(
         &mut self,
         now: Instant,
@@ -274,9 +286,10 @@ impl Replica {
         }
     }
 
-    /// Goes on with a bucket that this leader's group has taken.
+    /// As leader, starts sending the outbox of a bucket that has just moved here, and has the
+    /// server announce the move.
     pub(super) fn adopt(&mut self, env: ReplicaEnv<'_>, bucket: u16, outputs: &mut Outputs) {
-        // It may have been here before.
+        // The bucket may have been in this group before, so drop stale stream state.
         self.proposals.forget(bucket);
         self.sent.retain(|(of, _), _| *of != bucket);
         let streams = self.state.buckets.get(&bucket).into_iter();

@@ -1,23 +1,28 @@
-//! Compares the states of a user's agent that are too large to compare after every value.
+//! Schedules comparisons between the replicas of a user-defined agent whose state is too large to
+//! checksum after every value.
 //!
-//! A changed handler may give the same replies and leave another state. Only a checksum of the state shows that,
-//! to a peer or to a replay after a crash. So the leader asks for one soon after the handler has run, but no
-//! more often than the size of the state allows.
+//! A changed handler may give the same replies and leave a different state. Only a checksum of the
+//! state shows that, to a peer or to a replay after a crash. So the leader asks for one soon after
+//! the handler has run, but no more often than the size of the state allows.
 
 use super::{Log, Outputs, Replica, ReplicaEnv};
 use crate::state::{Audit, Effects};
 use chatroom_consensus::Bytes;
 use chatroom_machine::{Duration, Instant};
 
-/// The size in bytes of the largest state of a group that is compared. The server pauses while it reads that.
+/// The largest group state, in bytes, that is compared. The server blocks while it computes the
+/// checksum.
 const MAX_STATE: usize = 8 << 20;
-/// How long after a request the comparison follows at the earliest, so that it delays no single reply.
+/// The minimum delay between a request and the comparison, so that a lone request's reply does not
+/// wait for it.
 const DELAY: Duration = Duration::from_millis(200);
-/// The pause between two comparisons for each byte of an agent: about a hundred times what it takes to read one.
+/// The pause between two comparisons, per byte of the agent's state. It is about a hundred times
+/// what checksumming a byte takes.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(1);
 
 impl Replica {
-    /// Called after the value of `slot` has run a user's code. Followers keep the schedule too, since they may lead next.
+    /// Schedules or performs a state comparison after the value of `slot` has run a user's code.
+    /// Followers keep the schedule too, since they may lead next.
     pub(super) fn compare_states(
         &mut self,
         env: ReplicaEnv<'_>,
@@ -46,14 +51,15 @@ impl Replica {
         }
     }
 
-    /// Called when a checkpoint has shown the size of the state, which may have shrunk.
+    /// Enables comparisons again if a checkpoint shows that the state has shrunk enough.
     pub(super) fn resume_comparisons(&mut self, now: Instant, size: usize) {
         if size <= MAX_STATE {
             self.may_compare_at.get_or_insert(now);
         }
     }
 
-    /// A replay or catch-up needs only the last comparison, and would take long with all of them.
+    /// Returns whether the log has a state checksum for a later slot. A replay or catch-up needs
+    /// only the last comparison, and would take long with all of them.
     fn has_later_comparison(&self, slot: u64) -> bool {
         let Log::Decided(consensus) = &self.log else {
             return false;

@@ -1,4 +1,4 @@
-//! What the replicas of a group send to each other.
+//! Messages between the replicas of one group.
 
 use crate::codec::{Read, Write};
 use crate::consensus_codec::{read_message, write_message};
@@ -8,25 +8,28 @@ use chatroom_consensus::{Bytes, Message};
 /// A message to the other replicas of a group.
 pub(crate) enum ToReplica {
     Consensus(Message<Bytes>),
-    /// Part of the snapshot below a slot, after its length and the offset of the part.
+    /// A chunk of the snapshot that covers all slots below `slot`. `length` is the whole snapshot's
+    /// size in bytes.
     SnapshotChunk {
         slot: u64,
         length: u64,
         offset: u64,
         bytes: Vec<u8>,
     },
-    /// Requests more of the snapshot of a slot, from an offset.
+    /// Requests the snapshot of `slot` from `offset` on. A peer with a different snapshot sends
+    /// that one from its start.
     FetchSnapshot {
         slot: u64,
         offset: u64,
     },
-    /// The sender has stopped, and requests a snapshot of this slot or a later one.
+    /// The sender has stopped applying its log, and requests a snapshot at `from_slot` or later.
     Repair {
         from_slot: u64,
     },
-    /// The sender has stopped, so it can repair nobody.
+    /// The sender has stopped applying its log, so it can't serve snapshots.
     Stopped,
-    /// The sender was repaired or is about to exit, so a stopped replica should ask it now.
+    /// The sender was repaired or is about to exit, so a stopped replica should request its
+    /// snapshot now.
     Resumed,
 }
 

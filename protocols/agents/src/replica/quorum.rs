@@ -1,4 +1,4 @@
-//! Which votes a group needs.
+//! A group's quorum size, and which of its replicas may lead.
 
 use super::ReplicaEnv;
 use chatroom_consensus::{InitialQuorum, Members, Quorums};
@@ -9,7 +9,7 @@ pub(super) struct QuorumRule {
     pub(super) is_chain: bool,
     /// Whether this replica is in a chain, but not its head.
     pub(super) follows: bool,
-    /// Whether the server is about to end.
+    /// Whether the server is shutting down.
     pub(super) is_retiring: bool,
     /// Whether the replica has stopped applying the log.
     pub(super) is_stopped: bool,

@@ -1,4 +1,4 @@
-//! Who may begin a group's log, and when a replica is ready to stand in for another one.
+//! Which replicas may bootstrap a group's log, and when a replica counts as ready.
 
 use super::{Log, NO_QUORUM, Replica, ReplicaEnv};
 use crate::keys::mix;
@@ -9,13 +9,14 @@ use chatroom_machine::Instant;
 /// An identity that no disk has.
 const NO_DISK: u64 = u64::MAX;
 
-/// Returns voters that can decide nothing.
+/// Returns a voter set that can never form a quorum.
 fn nobody() -> Members {
     [(0, NO_DISK)].into_iter().collect()
 }
 
 impl ReplicaEnv<'_> {
-    /// Returns the voters unless the log has others: the members of a chain, or else those that begin it.
+    /// Returns the voters to assume until the log names others: a chain's current members, or else
+    /// the replicas that bootstrap the group.
     pub(super) fn initial_voters(&self) -> Members {
         let group = self.scope.group;
         let members: Members = match self.chain {
@@ -40,8 +41,8 @@ impl ReplicaEnv<'_> {
 }
 
 impl Replica {
-    /// Keeps this replica from leading until it has learned the voters from another one. It still promises and
-    /// accepts, so a voter that has its first disk can begin the group.
+    /// Keeps this replica from leading until it has learned the voters from a peer. It still
+    /// promises and accepts, so a voter that has its original disk can bootstrap the group.
     pub(crate) fn forbid_bootstrap(&mut self, now: Instant) {
         if self.chain.is_none()
             && let Some(consensus) = self.consensus()
@@ -51,7 +52,8 @@ impl Replica {
         }
     }
 
-    /// Returns whether so many of the voters that it knows have lost their disks that the rest is no quorum.
+    /// Returns whether so many voters known to this replica have lost their disks that the rest are
+    /// not a quorum.
     pub(crate) fn is_stranded(&self) -> bool {
         let Log::Decided(consensus) = &self.log else {
             return false;
@@ -68,7 +70,8 @@ impl Replica {
         members.ids().filter(may_vote).count() < group.quorum(members)
     }
 
-    /// Returns why this replica could not replace another one.
+    /// Returns why this replica is not ready, or `None` if the group can rely on it while another
+    /// replica restarts.
     pub(crate) fn unready_reason(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
         let has_diverged = self.awaits_deploy(scope.group);
         if self.stopped().is_some() && !has_diverged {

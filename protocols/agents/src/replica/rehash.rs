@@ -1,8 +1,12 @@
-//! How a leader learns that the migration of a store's keys (`state/rehash.rs`) is over.
+//! Detects the end of a sharded store's key migration (`state/rehash.rs`).
 //!
-//! It sends a [`Probe`] to the store's first bucket. Each leader that gets it strikes off its own buckets if they
-//! are clean, and passes it to the next bucket on the list. An empty probe returns, and is proposed. Clean buckets
-//! stay clean, so probes may be lost, repeated or answered by a deposed leader, and buckets may move meanwhile.
+//! A bucket is *clean* once it has handed over all keys that belong elsewhere. A leader sends a
+//! [`Probe`] that lists all buckets to the store's first bucket. Each leader that receives the
+//! probe removes its own buckets if they are clean, and forwards it to the next bucket on the list.
+//! The empty probe returns to its sender, which logs it to end the migration.
+//!
+//! Clean buckets stay clean. So probes may safely be lost, duplicated or handled by a deposed
+//! leader, and buckets may move meanwhile.
 
 use super::{Outputs, Replica, ReplicaEnv};
 use crate::envelope::{Content, Envelope};
@@ -13,7 +17,8 @@ use crate::state::{Rehash, bucket_address};
 use alloc::vec::Vec;
 
 impl Replica {
-    /// Called at each tick.
+    /// Starts a probe if this replica leads a migrating group that has handed over all its
+    /// misplaced keys. Called on every tick.
     pub(super) fn send_probe(&self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if self.state.rehash.is_migrating() && self.leads() && self.state.is_clean(env.scope) {
             let probe = Probe {
@@ -39,7 +44,8 @@ impl Replica {
             }
             return;
         };
-        // The others wait for the result of the first bucket's group, so that only one probe visits all groups.
+        // The others wait for the result of the first bucket's group, so that only one probe visits
+        // all groups.
         let is_redundant = next == 0 && is_migrating && !is_own;
         if is_redundant || !state.holds(scope, next) || !state.is_clean(scope) {
             return;
@@ -50,7 +56,8 @@ impl Replica {
         pass_on(env, probe, outputs);
     }
 
-    /// Returns whether to leave a letter with its sender, who repeats it, because of the migration.
+    /// Returns whether to drop a message because a key migration is running or about to start. Its
+    /// sender will retransmit it.
     pub(super) fn defers(&self, env: ReplicaEnv<'_>, message: &AgentMessage<'_>) -> bool {
         let is_imminent = env.format >= Format::V1
             && self.state.rehash == Rehash::Verbatim
@@ -59,8 +66,9 @@ impl Replica {
         is_imminent || self.state.defers(env.scope, message)
     }
 
-    /// Returns whether a bucket must not acknowledge an agent's requests yet, because it may only have forwarded
-    /// them. The agent's next ones would [overtake](crate::state::State::would_overtake) them.
+    /// Returns whether a bucket must not acknowledge an agent's requests yet, because it may only
+    /// have forwarded them. The agent's next ones would
+    /// [overtake](crate::state::State::would_overtake) them.
     pub(super) fn is_forwarding(&self, env: ReplicaEnv<'_>, bucket: u16, sender: Endpoint) -> bool {
         env.scope.agent.is_sharded_store()
             && sender.is_agent()

@@ -1,10 +1,11 @@
-//! A replica that has [stopped](Stop), and its repair from a peer's snapshot.
+//! Repairs a replica that has [stopped](Stop) applying its log, by installing a peer's snapshot.
 //!
-//! It still votes and stores the log, so its group keeps a majority. But it applies nothing, answers nobody,
-//! never leads, and gives its state neither to peers nor to the disk.
+//! A stopped replica still votes and stores the log, so its group keeps a majority. But it applies
+//! nothing, answers no client, never leads, and writes no snapshots for peers or for the disk.
 //!
-//! During a deploy, a changed handler diverges again after each repair for as long as the other program
-//! leads. So repairs back off, and the server relays the leader's replies meanwhile.
+//! During a rolling deploy, a replica with a changed handler diverges again after each repair, for
+//! as long as the leader runs the other version. So repairs back off, and the server relays the
+//! leader's replies meanwhile.
 
 use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, send};
 use crate::event::AgentsEvent;
@@ -21,31 +22,34 @@ use chatroom_machine::{Duration, Instant};
 
 /// The first pause between two repairs under the same leader. It doubles, up to 26 s.
 const BACKOFF: Duration = Duration::from_millis(100);
-/// How long a server that refuses to run waits until its peers have been sent the news.
+/// How long a server that can't replay its log waits before it exits, so that its peers learn that
+/// its replica has stopped.
 const ANNOUNCEMENT_TIME: Duration = Duration::from_millis(100);
 
-/// What a replica knows of stops, also while it runs.
+/// A replica's record of stopped peers and of its own past repairs.
 #[derive(Debug, Default)]
 pub(super) struct Stops {
-    /// The replicas that have said that they are stopped.
+    /// The ids of the replicas that have reported that they are stopped.
     peers: BTreeSet<u32>,
-    /// Whether this program has shown that it can go on from a peer's snapshot.
+    /// Whether this replica was repaired since startup, which proves that it can restore a peer's
+    /// snapshot.
     was_repaired: bool,
-    /// The leader at the latest repair, and the repairs under it.
+    /// The leader's replica id at the latest repair, and the backoff of repairs under that leader.
     backoff: Option<(u32, Attempt)>,
 }
 
+/// Why a replica has stopped, and the progress of its request for a snapshot.
 #[derive(Debug)]
 pub(super) struct Repair {
     reason: Stop,
-    /// Whether it stopped at a slot that was on its disk when the server started, and no peer has
-    /// offered help since.
+    /// Whether the replica stopped while replaying its stored log, and no peer has sent a snapshot
+    /// since.
     is_replay: bool,
     /// The earliest snapshot that would help. The log is kept in memory from that slot on.
     from_slot: u64,
     request: Option<Attempt>,
     last_asked: u32,
-    /// When all peers were told that it has stopped.
+    /// When all peers were told that this replica has stopped.
     announced_at: Option<Instant>,
 }
 
@@ -66,7 +70,8 @@ impl Replica {
         self.repair.as_ref().map(|repair| &repair.reason)
     }
 
-    /// Returns whether it has stopped because its handler disagrees with that of a peer which goes on.
+    /// Returns whether this replica has stopped on a checksum mismatch while some peer is still
+    /// running.
     pub(crate) fn has_diverged(&self, group: &Group) -> bool {
         matches!(
             self.stopped(),
@@ -114,7 +119,8 @@ impl Replica {
         });
     }
 
-    /// Called when a peer's snapshot has replaced the state.
+    /// Ends the repair, if any, and tells the peers. Called when a peer's snapshot has replaced the
+    /// state.
     pub(super) fn resume(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         self.recovered_end = 0;
         if self.repair.take().is_none() {
@@ -145,7 +151,8 @@ impl Replica {
             .map_or(self.next + 1, |repair| repair.from_slot)
     }
 
-    /// Asks the leader for a snapshot, or else one running peer after the other. Called on every tick.
+    /// Asks the leader for a snapshot, or else one running peer after the other. Called on every
+    /// tick.
     pub(super) fn request_repair(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let Some(mut repair) = self.repair.take_if(|_| env.format >= Format::V1) else {
             return;
@@ -158,7 +165,8 @@ impl Replica {
         }
         let is_arriving = self.snapshots.is_arriving();
         repair.is_replay &= !is_arriving;
-        // The table may wait for this replica to have the group's latest orders.
+        // A reconfiguration may be waiting for this replica to get the latest assignment, so don't
+        // back off without it.
         let has_assignment = self.state.assignment.version >= env.scope.group.version;
         let backs_off = has_assignment
             && self.stops.backoff.is_some_and(|(leader, repairs)| {
@@ -201,7 +209,8 @@ impl Replica {
         self.give_up_on(env, peer);
     }
 
-    /// Returns whom to ask for the slots from `first` on instead of a stopped peer, which has no snapshot to give.
+    /// If `peer` is stopped and so can't serve a snapshot, returns a running replica to ask instead
+    /// for the slots from `first` on.
     pub(super) fn substitute_for(&self, peer: u32, first: u64) -> Option<u32> {
         let (Log::Decided(consensus), stopped) = (&self.log, &self.stops.peers) else {
             return None;
@@ -215,12 +224,14 @@ impl Replica {
             .filter(|_| stopped.contains(&peer))
     }
 
-    /// Returns whether it has diverged, but could go on from a peer's snapshot if the leader ran the same program.
+    /// Returns whether this replica has diverged again after a repair, as it does during a rolling
+    /// deploy until the leader runs the same program.
     pub(super) fn awaits_deploy(&self, group: &Group) -> bool {
         self.stops.was_repaired && self.has_diverged(group)
     }
 
-    /// Ends the backoff of stopped peers. Called by a leader that is about to exit and decides nothing more.
+    /// Ends the backoff of stopped peers. Called by a leader that is about to exit and decides
+    /// nothing more.
     pub(super) fn offer_repairs(&self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         for peer in self
             .peers_up(env.scope.group)
@@ -230,7 +241,8 @@ impl Replica {
         }
     }
 
-    /// Called when a peer was repaired, or a session with it begins: it may run another program now.
+    /// Marks a peer as running, and lets a pending repair retry at once. Called when the peer was
+    /// repaired or has reconnected, since it may run a different program now.
     pub(super) fn retry_repair(&mut self, peer: u32) {
         self.stops.peers.remove(&peer);
         self.stops.backoff.take_if(|(leader, _)| *leader == peer);
@@ -240,7 +252,8 @@ impl Replica {
         }
     }
 
-    /// Returns why the server must not run, if its program can't replay the stored log and no peer can help.
+    /// Returns why the server must not run, if its program can't replay the stored log and no peer
+    /// can help.
     pub(crate) fn refusal(&self, env: ReplicaEnv<'_>) -> Option<String> {
         let repair = self.repair.as_ref().filter(|repair| repair.is_replay)?;
         let peers = env.scope.group.hosts().count().saturating_sub(1);

@@ -1,7 +1,8 @@
 //! The send window of one stream: what a leader has sent from a bucket's outbox to one receiver.
 //!
-//! Each stream has its own window and timer, so a receiver that is slow or down costs one window per
-//! retransmission, however long the outbox is, and neither delays nor hides the losses of other streams.
+//! Each stream has its own window and timer, so a receiver that is slow or down costs one window
+//! per retransmission, however long the outbox is, and neither delays nor hides the losses of other
+//! streams.
 
 use crate::message::{OutboxEntry, Position, RESEND_TIMEOUT};
 use alloc::collections::VecDeque;
@@ -10,16 +11,17 @@ use chatroom_consensus::Attempt;
 use chatroom_core::PEER_TEXT;
 use chatroom_machine::Instant;
 
-/// What is counted for a message in addition to its payload.
+/// The bytes that a message counts towards the window, in addition to its payload.
 const OVERHEAD: usize = 64;
-/// The size in bytes of the largest reply that fits into a frame. Several replies of one turn add up.
+/// The size in bytes of the largest reply that fits into a frame. Several replies of one turn add
+/// up.
 const MAX_REPLY: usize = PEER_TEXT - (1 << 20);
 
 #[derive(Debug, Default)]
 pub(super) struct SendWindow {
     /// The last message that was sent.
     pub(super) last: Position,
-    /// The sizes of the unacknowledged messages, which end with that one, and their sum.
+    /// The size of each unacknowledged message up to `last`, oldest first. `bytes` is their total.
     sizes: VecDeque<usize>,
     bytes: usize,
     /// The highest acknowledgement.
@@ -29,7 +31,8 @@ pub(super) struct SendWindow {
 }
 
 impl SendWindow {
-    /// Notes that a message is sent, unless more than `window` bytes are unacknowledged.
+    /// Records a message as sent and returns `true`, unless more than `window` bytes are
+    /// unacknowledged.
     pub(super) fn admit(
         &mut self,
         now: Instant,
@@ -54,7 +57,7 @@ impl SendWindow {
         true
     }
 
-    /// Notes that all messages up to `at` took effect.
+    /// Frees the window of all messages up to `at`, which the receiver has applied.
     pub(super) fn acknowledge(&mut self, now: Instant, at: Position) {
         if at.epoch != self.last.epoch {
             return;
@@ -68,7 +71,8 @@ impl SendWindow {
         }
     }
 
-    /// Goes back to the start of the outbox if acknowledgements are overdue. Returns whether they are.
+    /// Goes back to the start of the outbox if acknowledgements are overdue. Returns whether they
+    /// are.
     pub(super) fn time_out(&mut self, now: Instant) -> bool {
         let is_late = self.attempt.is_late(now, RESEND_TIMEOUT);
         if is_late {
@@ -96,7 +100,7 @@ fn payload(outgoing: &OutboxEntry) -> usize {
     }
 }
 
-/// Returns an answer as it is sent: an error if no link would take it.
+/// Returns a copy of a reply to send, or an error reply if it is too large for a frame.
 pub(super) fn sendable(outgoing: &OutboxEntry) -> OutboxEntry {
     let size = payload(outgoing);
     if let OutboxEntry::Answer {

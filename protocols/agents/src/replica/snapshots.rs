@@ -1,5 +1,5 @@
-//! Snapshots of a replica: for peers that are behind, and for the disk. A large one is written, sent and
-//! stored a piece at a time, while the server goes on.
+//! A replica's snapshots, both for lagging peers and for checkpoints on disk. A large snapshot is
+//! serialized, sent and stored in chunks, so that the server stays responsive.
 
 use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, ToStore, encode, send};
 use crate::codec::{CHUNK_SIZE, Read, Write};
@@ -16,19 +16,21 @@ const UNREADABLE: &str = "its `restore` can't read a peer's snapshot, so this re
 
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
-    /// The one that peers receive, after its slot.
+    /// The snapshot that is served to peers, as (first slot not covered, snapshot).
     sends: Option<(u64, Writer)>,
-    /// The seats that wait until that is written.
+    /// The ids of the replicas that wait for `sends` to be fully serialized.
     awaited_by: BTreeSet<u32>,
     receives: Option<Receiving>,
     stores: Option<Storing>,
     /// The slot of the last checkpoint that was attempted.
     pub(super) last_begun: u64,
-    /// The peer whose answer the log waits for, although another one answers or nobody was asked.
+    /// The peer from which consensus expects a catch-up response, when the request went to another
+    /// peer or was suppressed.
     unanswered: Option<u32>,
 }
 
-/// Each peer has a snapshot of another slot, so a replica stays with the first.
+/// A snapshot that is being downloaded. Peers' snapshots cover different slots, so all chunks must
+/// come from one peer.
 #[derive(Debug)]
 struct Receiving {
     from: u32,
@@ -37,20 +39,21 @@ struct Receiving {
     bytes: Vec<u8>,
 }
 
+/// A checkpoint that is being written to the journal.
 #[derive(Debug)]
 struct Storing {
     slot: u64,
     snapshot: Writer,
-    /// How many of its bytes the journal has.
+    /// How many bytes of the snapshot have been passed to the journal.
     stored: usize,
-    /// What a peer's snapshot says. The replica goes on with that only once the journal has all of it, since
-    /// later records rely on it.
+    /// The state being restored, if the snapshot came from a peer. It is installed only after the
+    /// journal has the whole snapshot, because later records depend on it.
     received: Option<Restoring>,
 }
 
 #[derive(Debug)]
 struct Restoring {
-    /// The slot below which it covers everything.
+    /// The first slot that the snapshot does not cover.
     next: u64,
     memberships: Memberships,
     state: Reader,
@@ -67,7 +70,7 @@ impl Restoring {
     }
 }
 
-/// Reads the start of a snapshot: the slot below which it covers everything, and the voters there.
+/// Reads a snapshot's header: the first slot that it does not cover, and the voters at that slot.
 fn read_position(env: ReplicaEnv<'_>, from: &mut &[u8]) -> Option<(u64, Memberships)> {
     Some((
         from.number()?,
@@ -76,13 +79,13 @@ fn read_position(env: ReplicaEnv<'_>, from: &mut &[u8]) -> Option<(u64, Membersh
 }
 
 impl Snapshots {
-    /// Called when the session with a peer begins or ends.
+    /// Cancels the transfers from and to a peer. Called when a session with it starts or ends.
     pub(super) fn forget(&mut self, peer: u32) {
         self.receives.take_if(|receiving| receiving.from == peer);
         self.awaited_by.remove(&peer);
     }
 
-    /// Returns whether the answer to a peer has not begun yet.
+    /// Returns whether `peer` is waiting for a snapshot to be serialized.
     pub(super) fn are_awaited_by(&self, peer: u32) -> bool {
         self.awaited_by.contains(&peer)
     }
@@ -97,7 +100,7 @@ impl Snapshots {
         self.sends.take_if(|(own, _)| *own < slot);
     }
 
-    /// Leaves the peers that wait for a snapshot to ask another replica.
+    /// Drops the snapshot for peers. Those that wait for it must ask another replica.
     pub(super) fn stop_sending(&mut self) {
         self.sends = None;
         self.awaited_by.clear();
@@ -121,7 +124,7 @@ impl Replica {
         self.checkpoint_due > self.checkpointed && self.snapshots.stores.is_some()
     }
 
-    /// Goes on with snapshots by a piece.
+    /// Advances the open checkpoint and the snapshot for peers by one chunk each.
     pub(crate) fn work(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         self.store_chunk(env, outputs);
         if self.snapshots.awaited_by.is_empty() {
@@ -131,13 +134,14 @@ impl Replica {
         let is_whole = self.write_for_peers(env, outputs);
         if is_new && is_whole.is_some() && self.is_stored && self.has_stopped_peer(env.scope.group)
         {
-            // The peer will drop the log below the snapshot, and may stop again. So no crash may take this
-            // replica back below it: the next call waits until this record is durable.
+            // The peer will drop the log below the snapshot, and may stop again. So no crash may
+            // take this replica back below it: the next call waits until this record is durable.
             let note = ToStore::Note(encode(&Record::Decided(self.next)));
             outputs.records.push((env.group, note));
         } else if is_whole == Some(true) {
             for to in core::mem::take(&mut self.snapshots.awaited_by) {
-                // Many groups may finish their snapshots at once.
+                // Queue the request behind the link's flow control, since many groups may finish
+                // snapshots at once.
                 let mut fetch = Vec::new();
                 fetch.number(env.generation);
                 ToReplica::FetchSnapshot { slot: 0, offset: 0 }.write(&mut fetch);
@@ -152,9 +156,10 @@ impl Replica {
         }
     }
 
-    /// Drops decided slots from memory.
+    /// Trims the committed values in memory to `kept` bytes, once there are at least twice as many.
     pub(super) fn shorten(&mut self, kept: usize) {
-        // A peer that receives a snapshot needs what is decided meanwhile, or else another one.
+        // Keep more during a transfer: the peer needs the values committed meanwhile, or it would
+        // need a second snapshot.
         let sends = self.snapshots.sends.as_ref();
         let sends = sends.map_or(0, |(_, writer)| {
             writer.whole().map_or(self.size as usize, <[u8]>::len)
@@ -176,7 +181,7 @@ impl Replica {
         consensus.forget_below(below.unwrap_or(self.next).min(self.next));
     }
 
-    /// Begins to write the whole state, with the slot below which it covers everything.
+    /// Starts a snapshot of the current state, headed by the next slot to apply and the voters.
     fn snapshot(&mut self) -> Writer {
         let mut head = Vec::new();
         head.number(self.next);
@@ -187,7 +192,7 @@ impl Replica {
         self.state.writer(head)
     }
 
-    /// Goes on with a stored checkpoint. Returns whether that is valid.
+    /// Restores the state from a checkpoint on disk. Returns whether the checkpoint is valid.
     pub(super) fn restore(
         &mut self,
         env: ReplicaEnv<'_>,
@@ -202,7 +207,8 @@ impl Replica {
         };
         let name = Arc::clone(&header.settings.kind);
         if header.has_begun() && env.scope.directory.kind(&name).is_none() {
-            // An upgrade is done once a majority has stored it, and any of those can repair this replica.
+            // An upgrade is done once a majority has stored it, and any of those can repair this
+            // replica.
             self.skip_to(env, next, memberships);
             self.recovered_end = next;
             self.stop(env, 0, Stop::MissingType { name }, outputs);
@@ -240,19 +246,21 @@ impl Replica {
         }
     }
 
-    /// Begins to store everything that is needed so that all earlier records may be discarded.
+    /// Starts a checkpoint: a snapshot and the consensus records after it, which let the journal
+    /// discard this replica's earlier records.
     pub(crate) fn checkpoint(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if self.snapshots.is_installing() {
             return;
         }
-        // Until a replay is confirmed, the stored log may be all that the previous program could go back to.
+        // Until a replay has matched the logged checksums, keep the log: a rollback to the previous
+        // program may need it.
         let is_unverified =
             self.next < self.recovered_end && !self.state.audit.unconfirmed.is_empty();
         if is_unverified || self.stopped().is_some() {
             return outputs.records.push((env.group, ToStore::Postpone));
         }
         self.snapshots.last_begun = self.next;
-        // Until its last piece is durable, only this says how far the log is decided.
+        // Until the checkpoint's last chunk is durable, only this record has the commit index.
         self.record(env, outputs);
         let snapshot = self.snapshot();
         outputs.records.push((env.group, ToStore::Begin));
@@ -260,7 +268,7 @@ impl Replica {
         self.store(env, snapshot, None, outputs);
     }
 
-    /// Stores the records that a snapshot of this moment does not replace.
+    /// Stores again the consensus records that a snapshot of the current state does not cover.
     fn store_records(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         self.recorded = self.next;
         if let Log::Decided(consensus) = &self.log {
@@ -351,7 +359,8 @@ impl Replica {
         outputs.records.push((env.group, end));
     }
 
-    /// Goes on with a peer's snapshot, if that is valid and still of use. Returns whether it is.
+    /// Replaces the state with a peer's snapshot, if that is valid and not outdated. Returns
+    /// whether it did.
     fn install(
         &mut self,
         env: ReplicaEnv<'_>,
@@ -359,7 +368,7 @@ impl Replica {
         bytes: &[u8],
         outputs: &mut Outputs,
     ) -> bool {
-        // Decisions that were handed out belong to the state that is replaced.
+        // Values that consensus has already delivered must be applied to the old state.
         self.drain(env, outputs);
         let is_useful = received.next >= self.first_useful_snapshot();
         let is_restored = is_useful
@@ -383,7 +392,7 @@ impl Replica {
         is_restored
     }
 
-    /// Lets the log stop waiting for a peer that was not asked.
+    /// Ends the catch-up response that consensus expects from a peer which will not send one.
     fn end_answer(&mut self, env: ReplicaEnv<'_>) {
         if let Some(peer) = self.snapshots.unanswered.take()
             && let Some(consensus) = self.consensus()
@@ -393,7 +402,8 @@ impl Replica {
         }
     }
 
-    /// Called before the end of a peer's answer is handled.
+    /// Updates the snapshot download when a peer's `Tip` ends a catch-up response. Called before
+    /// consensus sees the `Tip`.
     pub(super) fn handle_tip(&mut self, env: ReplicaEnv<'_>, from: u32, outputs: &mut Outputs) {
         if self
             .snapshots
@@ -402,7 +412,7 @@ impl Replica {
             .is_some_and(|receiving| receiving.from == from)
         {
             self.end_answer(env);
-            // The log lacks nothing, so it would not ask for the rest.
+            // Consensus is not behind, so it would not request the remaining chunks.
             if self.stopped().is_some() && self.consensus().is_some_and(|log| !log.is_behind()) {
                 self.fetch_more(env, outputs);
             }
@@ -462,8 +472,9 @@ impl Replica {
         }
     }
 
-    /// Writes a piece of the snapshot for peers, and returns whether it is whole. All get the same one, or
-    /// each would make the others begin again. Returns `None` if this replica can write none.
+    /// Serializes one more chunk of the snapshot for peers. Returns whether it is complete, or
+    /// `None` if this replica can't write one. All peers share one snapshot; otherwise each request
+    /// would restart the others' downloads.
     fn write_for_peers(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) -> Option<bool> {
         if self.stopped().is_some() {
             self.snapshots.stop_sending();
@@ -486,7 +497,8 @@ impl Replica {
         is_whole
     }
 
-    /// Answers a peer that lacks slots which only a snapshot has, or wants one of a slot from an offset.
+    /// Sends a peer the next chunks of the snapshot, or lets it wait until that is serialized.
+    /// `wanted` is the (slot, offset) at which the peer wants to continue.
     pub(super) fn send_snapshot(
         &mut self,
         env: ReplicaEnv<'_>,

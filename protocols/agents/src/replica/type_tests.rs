@@ -1,5 +1,5 @@
-//! The built-in types in groups of one replica, on a network that loses and reorders. Unlike the simulator, these
-//! tests choose when each group changes its format.
+//! The built-in types in groups of one replica, on a network that loses and reorders. Unlike the
+//! simulator, these tests choose when each group changes its format.
 
 use super::{Outputs, Replica, ReplicaEnv};
 use crate::agent::{Address, Origin};
@@ -132,7 +132,7 @@ impl Grid {
         grid
     }
 
-    /// New groups must come last, and begin in `format`.
+    /// Installs a table. New groups must come last in it, and start in `format`.
     fn install(&mut self, table: Table, format: Format) {
         self.directory = Directory::new(table.into(), &composition(&[]).types).unwrap();
         self.formats.resize(self.directory.groups.len(), format);

@@ -1,5 +1,5 @@
-//! A server's part in mending [chains](crate::table::Chain): it reports replicas that have caught up, and the
-//! leader of the table goes by that.
+//! Tells the repair of [chains](crate::table::Chain) which servers are up and which replicas have
+//! caught up. The metadata agent's leader chooses each chain's members from this.
 
 use super::Agents;
 use crate::table::{Group, Servers};

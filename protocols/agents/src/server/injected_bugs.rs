@@ -1,5 +1,5 @@
-//! Servers that break one rule of this crate, planted around those that ship, to test that simulations find
-//! it.
+//! Injected bugs, which test that the simulator's checkers find real ones. [`Flawed`] wraps the
+//! production server, and corrupts its input or state to break one rule.
 
 mod changes;
 
@@ -21,17 +21,17 @@ use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId};
 
 macro_rules! injected_bugs {
     ($(#[doc = $about:literal] $name:ident: $text:literal,)*) => {
-        /// A rule that is broken.
+        /// A bug that can be injected into a server.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Flaw {
             $(#[doc = $about] $name,)*
         }
 
         impl Flaw {
-            /// All flaws.
+            /// All injected bugs.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// Returns its name.
+            /// Returns the bug's name on the command line.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -39,7 +39,7 @@ macro_rules! injected_bugs {
                 }
             }
 
-            /// Returns what is wrong, as a sentence.
+            /// Returns a sentence that describes the bug.
             #[must_use]
             pub fn about(self) -> &'static str {
                 match self {
@@ -51,27 +51,27 @@ macro_rules! injected_bugs {
 }
 
 injected_bugs! {
-    /// A letter takes effect although an earlier one has not.
+    /// A message is applied although an earlier one of its sender was not.
     GapAdmitted: "gap-admitted",
-    /// A restarted replica does not know which letters took effect.
+    /// A restarted replica forgets which messages it has applied.
     InboxForgotten: "inbox-forgotten",
-    /// A restarted replica does not know what the agent has sent.
+    /// A restarted replica forgets its outbox.
     OutboxForgotten: "outbox-forgotten",
     /// A restarted replica has no timers.
     TimersForgotten: "timers-forgotten",
     /// A new leader sends nothing that an earlier one may have sent.
     NobodySends: "nobody-sends",
-    /// Every replica sends what the agent sends, with numbers of its own.
+    /// Followers send the agent's messages too, each as a separate stream.
     AllSend: "all-send",
-    /// The agent's time is that of its server.
+    /// The agent sees its server's clock instead of log time.
     LocalClock: "local-clock",
-    /// The agent's attributes are those of its server's file.
+    /// The agent's attributes differ between servers instead of coming from the log.
     LocalSettings: "local-settings",
-    /// What is not durable yet counts as stored.
+    /// Records count as durable before they are synced.
     StoredEarly: "stored-early",
     /// Only checkpoints are recovered.
     RecordsForgotten: "records-forgotten",
-    /// One letter more counts as arrived than did.
+    /// An acknowledgement covers one more message than was applied.
     TookTooMuch: "took-too-much",
     /// Answers to an earlier incarnation of a server reach clients of the next one.
     OldAnswers: "old-answers",
@@ -81,39 +81,39 @@ injected_bugs! {
     AnyOrder: "any-order",
     /// A message that is sent again gets a new number.
     Renumbered: "renumbered",
-    /// All incarnations of a server are the same.
+    /// A server has the same incarnation number after every restart.
     SameIncarnation: "same-incarnation",
     /// Timers fire 20 ms early.
     TimersEarly: "timers-early",
     /// Timers fire 20 ms late.
     TimersLate: "timers-late",
-    /// A letter goes to the first bucket of its agent.
+    /// Every message goes to the first bucket of its agent.
     WrongBucket: "wrong-bucket",
-    /// Replicas that lost their state listen to those that have an older one.
+    /// Replicas of a group that restarted empty accept messages from before the restart.
     GenerationsMixed: "generations-mixed",
-    /// Answers count as arrived and are lost.
+    /// Replies are acknowledged but never reach the client.
     AnswersLost: "answers-lost",
-    /// Clients wait for answers that their server has skipped.
+    /// Requests are not failed when a snapshot skips their replies.
     SkippedSilently: "skipped-silently",
-    /// A letter counts as arrived before it is decided.
+    /// A message is acknowledged before it is committed.
     ConfirmedEarly: "confirmed-early",
     /// A bucket moves without its state.
     MovedWithoutState: "moved-without-state",
-    /// A bucket moves without the numbers of the letters that took effect.
+    /// A bucket moves without its record of applied messages.
     MovedWithoutInbox: "moved-without-inbox",
-    /// A bucket moves without what it has sent.
+    /// A bucket moves without its outbox.
     MovedWithoutOutbox: "moved-without-outbox",
     /// A bucket moves without its timers.
     MovedWithoutTimers: "moved-without-timers",
     /// A bucket that has moved counts its messages from 0.
     MovedWithoutIndex: "moved-without-index",
-    /// A bucket that has moved has the time of its new log.
+    /// A bucket that moves loses its clock.
     MovedWithoutTime: "moved-without-time",
-    /// A bucket that is sent again is taken again.
+    /// A retransmitted bucket is installed a second time.
     TakenTwice: "taken-twice",
-    /// A bucket counts as arrived before it is decided.
+    /// A moving bucket is acknowledged before it is committed.
     ArrivedEarly: "arrived-early",
-    /// A restarted replica lacks the buckets that were on their way.
+    /// A restarted replica forgets the buckets that it was sending.
     LeavingForgotten: "leaving-forgotten",
     /// A restarted replica does not know which buckets have moved.
     MovesForgotten: "moves-forgotten",
@@ -125,9 +125,9 @@ injected_bugs! {
     AnswersNotSent: "answers-not-sent",
     /// Each replica changes its settings and type when its server learns the table, not in the log.
     UpgradedLocally: "upgraded-locally",
-    /// An upgrade begins with a new state.
+    /// A type upgrade discards the agent's state.
     UpgradedEmpty: "upgraded-empty",
-    /// Only servers with a replica of the table learn it.
+    /// The table reaches only servers with a replica of the metadata agent.
     TableKeptSecret: "table-kept-secret",
     /// A replica that joins a chain counts as complete before it has caught up.
     JoinedEarly: "joined-early",
@@ -140,18 +140,18 @@ injected_bugs! {
 pub struct Options {
     /// The agents.
     pub composition: Composition,
-    /// The broken rule.
+    /// The bug to inject, if any.
     pub flaw: Option<Flaw>,
 }
 
-/// [`Agents`] with a flaw.
+/// [`Agents`] with an injected bug.
 #[derive(Debug)]
 pub struct Flawed {
     agents: Agents,
     bug: Option<Flaw>,
     /// The groups that this server led before.
     led: Vec<bool>,
-    /// The groups that it has begun by itself.
+    /// The groups that this server has wrongly bootstrapped alone.
     bootstrapped: Vec<u64>,
 }
 
@@ -178,7 +178,7 @@ impl Flawed {
             .read_locally(cx, client, (agent, address), message)
     }
 
-    /// Changes what a peer sent.
+    /// Returns a peer's frame as the injected bug corrupts it, or `None` if it is invalid.
     fn inject_frame_bug(&mut self, mut from: &[u8]) -> Option<Vec<u8>> {
         let (mut out, from) = (Vec::new(), &mut from);
         while !from.is_empty() {
@@ -279,7 +279,7 @@ impl Flawed {
         Some(envelope)
     }
 
-    /// Called once the replicas are recovered.
+    /// Drops the part of the recovered state that the injected bug forgets.
     fn inject_recovery_bug(&mut self) {
         let bug = self.bug;
         for replica in self.replicas() {
@@ -297,7 +297,7 @@ impl Flawed {
         }
     }
 
-    /// Called when this server may have become the leader of a group.
+    /// With [`Flaw::NobodySends`], clears the outboxes of replicas that have just become leader.
     fn inject_leader_bug(&mut self) {
         let bug = self.bug;
         self.led.resize(self.agents.replicas.len(), false);
@@ -312,7 +312,7 @@ impl Flawed {
         }
     }
 
-    /// Sends what the agents of replicas that follow have sent.
+    /// Makes followers send their outboxes too, which only the leader should do.
     fn inject_follower_send_bug(&mut self) {
         let mut envelopes = Vec::new();
         let server = u64::from(self.agents.id);

@@ -1,4 +1,4 @@
-//! How a server goes on without an agent that can't run, and keeps that agent's data.
+//! Isolates an agent that can't run: the server keeps its data, and continues to serve the others.
 
 use super::{Agents, Cx, LOG};
 use crate::agent::BucketAddress;
@@ -12,12 +12,13 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 
-/// A replica that was not started.
+/// A replica that was not started, because its agent is suspended or panicked during recovery.
 #[derive(Debug)]
 pub(super) struct Parked {
     agent: Arc<str>,
     reason: Stop,
-    /// Its records, which are copied forward so that the journal can still be shortened.
+    /// The replica's recovered records. They are copied forward, so that the journal can still be
+    /// truncated.
     records: Option<Recovered>,
 }
 
@@ -78,7 +79,8 @@ impl Agents {
         deleted.into_keys().collect()
     }
 
-    /// Returns the agents with a parked replica that the operator has not suspended.
+    /// Returns the agents whose local replica failed to start, excluding those that the operator
+    /// suspended.
     pub(super) fn parked_by_fault(&self) -> impl Iterator<Item = &str> {
         let faulty = self
             .parked
@@ -87,7 +89,8 @@ impl Agents {
         faulty.map(|parked| &*parked.agent)
     }
 
-    /// Returns the address of a client's message to an agent, or the error with which it is refused.
+    /// Returns the bucket for a client's message to an agent, or the error with which it is
+    /// refused.
     pub(super) fn admit(
         &self,
         agent: usize,

@@ -13,12 +13,14 @@ use alloc::vec::Vec;
 use chatroom_consensus::Message;
 
 impl Agents {
-    /// Returns how many bytes may be in a link's queue, and unacknowledged in one stream of an agent.
+    /// Returns how many bytes may be in a link's queue, and unacknowledged in one stream of an
+    /// agent.
     pub(super) const fn window(&self) -> usize {
         self.lag / 32
     }
 
-    /// Returns how large the next item for a peer may be after `staged` bytes. An idle link takes any size.
+    /// Returns how large the next item for a peer may be after `staged` bytes. An idle link takes
+    /// any size.
     fn room(&self, cx: &Cx<'_>, peer: u32, staged: usize) -> usize {
         match cx.queued_for(peer) + staged {
             0 => usize::MAX,
@@ -80,19 +82,21 @@ impl Agents {
         group.map_or(id, |group| self.directory.agent_of(group).id)
     }
 
-    /// Returns whose lane a parcel takes.
+    /// Returns the id of the backlog lane for an envelope, which is usually an agent's id.
     fn agent_of_envelope(&self, envelope: &Envelope) -> u64 {
         match (envelope.to, &envelope.content) {
             (Endpoint::Agent(address), _) | (_, &Content::Answer { from: address, .. }) => {
                 address.agent
             }
-            // Moving buckets have a lane of their own, so that the agent's clients are served meanwhile.
+            // Moving buckets have a lane of their own, so that the agent's clients are served
+            // meanwhile.
             (Endpoint::Group(id), _) => !self.agent_of_group(id),
             (Endpoint::Server(_), _) => 0,
         }
     }
 
-    /// Sends the frame for a peer, which may end with a hello, and as much of the backlog as there is room for.
+    /// Sends the frame for a peer, which may end with a hello, and as much of the backlog as there
+    /// is room for.
     pub(super) fn send(&mut self, cx: &mut Cx<'_>, peer: u32) {
         let room = self.room(cx, peer, 0);
         let session = &mut self.peers[peer as usize];
@@ -104,7 +108,8 @@ impl Agents {
                 .backlog
                 .push_barrier(core::mem::take(&mut session.frame));
         }
-        // The node then closes the link, and reports that the peer fell too far behind.
+        // On overflow, send everything: the node then closes the link, and reports that the peer
+        // fell too far behind.
         let has_overflowed = session.backlog.has_overflowed(self.lag);
         loop {
             let staged = self.peers[peer as usize].frame.len();
@@ -136,7 +141,8 @@ impl Agents {
         }
     }
 
-    /// Returns what a message to a replica of a group requests, if the answer may be large.
+    /// Returns a flow-control key for `message` if its response may be large, as for a Paxos
+    /// prepare or a catch-up request.
     pub(super) fn request_in(&self, group: GroupId, message: &ToReplica) -> Option<Request> {
         let is_prepare = matches!(message, ToReplica::Consensus(Message::P1a(..)));
         let catches_up = matches!(

@@ -1,13 +1,16 @@
-//! Groups that have lost their state with their disks: they never begin again, and every server names them.
+//! Detects durable groups that have lost their state with their disks. Such a group must not
+//! silently restart empty, and every server reports it.
 //!
-//! A new log needs the promises of all its initial voters, so a voter that still has its first disk knows
-//! whether the group has begun before. A server on a *replacement* disk can't know, and therefore never leads
-//! the empty log of a group that is older than that disk. Before it runs any agent, a server registers its
-//! disk with the table's agent, which answers whether it is a replacement. Earlier releases registered
-//! nothing; for their disks, the peers' rollback detection is the evidence.
+//! Bootstrapping a log needs promises from all initial voters, so a voter with its original disk
+//! knows whether the group has run before. A server on a *replacement* disk can't know, and
+//! therefore never leads the empty log of a group that is older than that disk. Before it runs any
+//! agent, a server registers its disk with the metadata agent, which replies whether the disk is a
+//! replacement. Earlier releases registered no disks, so for theirs the server relies on its peers'
+//! rollback detection.
 //!
-//! A replica is *stranded* if too few of the voters that it knows still have their disks. It may just be
-//! behind. If all replicas of a group are stranded, so is the one that knows most, and the group is *lost*.
+//! A replica is *stranded* if too few of the voters that it knows still have their disks. One
+//! stranded replica may just have an outdated voter set. But if all replicas of a group are
+//! stranded, so is the most up-to-date one, and the group is *lost*.
 
 use super::{Agents, Cx, DISK};
 use crate::agent::BucketAddress;
@@ -27,7 +30,7 @@ use alloc::vec::Vec;
 /// How this server's disk relates to its earlier ones. Stored with the identity of the disk.
 #[derive(Debug, Default)]
 pub(super) struct DiskHistory {
-    /// Whether the table's agent knows this disk.
+    /// Whether the disk is registered with the metadata agent.
     pub(super) is_registered: bool,
     /// Whether the server may have run agents on another disk.
     pub(super) is_replacement: bool,
@@ -62,12 +65,13 @@ pub(super) struct Losses {
     pub(super) stranded: BTreeSet<(u32, GroupId)>,
     /// The groups whose loss has been logged.
     logged: BTreeSet<GroupId>,
-    /// Whether a peer has already said that it remembers other files of this server.
+    /// Whether a peer's rollback detection has already reported that this server lost its files.
     was_reminded: bool,
 }
 
 impl Agents {
-    /// Handles the first hello of a session.
+    /// Handles the first hello of a session. If the peer remembers an earlier disk of this server,
+    /// marks the current disk as a replacement, or warns if it is too late for that.
     pub(super) fn recall_earlier_disk(&mut self, cx: &mut Cx<'_>, peer: u32, hello: &Hello) {
         let losses = &mut self.versions.losses;
         losses.stranded.retain(|(server, _)| *server != peer);
@@ -89,7 +93,8 @@ impl Agents {
         }
     }
 
-    /// Tells all peers if the replica of a group has become stranded, or no longer is.
+    /// Tells all peers when a group's local replica becomes stranded (too few of its voters still
+    /// have their disks), or ceases to be.
     pub(super) fn announce_stranded(&mut self, cx: &mut Cx<'_>, group: usize) {
         let replica = self.replicas[group].as_ref();
         let is_stranded = replica.is_some_and(|replica| replica.is_stranded())
@@ -146,7 +151,8 @@ impl Agents {
         self.versions.has_news = true;
     }
 
-    /// Returns whether a group can never decide anything again. A server that is down may still have its disk.
+    /// Returns whether a group has lost so many disks that it can never commit again. A server that
+    /// is down is assumed to still have its disk.
     pub(super) fn is_lost(&self, index: usize) -> bool {
         let group = self.directory.group(index);
         let has_same_table = |server: u32| {
@@ -195,7 +201,7 @@ impl Agents {
         self.is_lost(group).then(|| self.describe_loss(group))
     }
 
-    /// Returns why a bucket takes no messages, if its group is lost.
+    /// Returns the error text for requests to a bucket, if its group has lost its state.
     pub(super) fn loss_at(&self, address: BucketAddress) -> Option<String> {
         // Spares each request the lookup while nothing is lost.
         if self.versions.losses.logged.is_empty() {
@@ -225,7 +231,7 @@ impl Agents {
         )
     }
 
-    /// Returns the loss that keeps this server from being ready, if any.
+    /// Describes the lost group that keeps this server from being ready, if there is one.
     pub(super) fn own_loss(&self) -> Option<String> {
         let mut groups = self.lost_groups();
         let group = groups.find(|group| {
@@ -236,7 +242,7 @@ impl Agents {
         self.loss_of(group?)
     }
 
-    /// Logs each loss once.
+    /// Warns once about each group that has lost its state.
     pub(super) fn log_losses(&mut self, cx: &mut Cx<'_>) {
         let directory = Arc::clone(&self.directory);
         self.versions

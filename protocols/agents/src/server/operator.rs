@@ -1,4 +1,4 @@
-//! The commands with which operators change the table. Each begins with `@grid`.
+//! The administrative `@grid` commands, which inspect and reconfigure the agents.
 
 use super::{Agents, Cx};
 use crate::composition::{AgentSpec, Composition};
@@ -18,28 +18,30 @@ use chatroom_machine::Conn;
 const MAX_TABLE: usize = 4 << 20;
 /// How many mistakes or groups an answer names at most.
 const MAX_NAMED: usize = 20;
-/// Begins the line that lets the lost groups of an agent begin again.
+/// The prefix of the `@grid want` item that restarts an agent's lost groups with an empty state.
 const RESET: &str = "reset ";
 
-/// A command of an operator. Answers are one line, with a tab between its parts.
+/// An administrative command. Its reply is one line, whose parts are separated by tabs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order<'a> {
-    /// `@grid want WHAT`: adds `agent SETTINGS`, `zone SERVER NAME` or `reset AGENT` to what this client
-    /// wants, until its next `plan` or `apply`. No answer.
+    /// `@grid want WHAT`: adds `agent SETTINGS`, `zone SERVER NAME` or `reset AGENT` to this
+    /// connection's desired configuration, which the next `plan` or `apply` consumes. Has no reply.
     Want(&'a str),
-    /// `@grid plan`: answers `plan VERSION` and the steps from that version of the table to what the
-    /// client wants.
+    /// `@grid plan`: replies `plan VERSION`, then the steps that lead from that table version to
+    /// the desired configuration. Changes nothing.
     Plan,
-    /// `@grid apply [VERSION]`: begins these steps, unless the table has another version by then.
-    /// Answers `applied VERSION` or `outdated`.
+    /// `@grid apply [VERSION]`: starts the change to the desired configuration. Replies
+    /// `applied VERSION`, or `outdated` if the table's version has changed meanwhile.
     Apply(Option<u64>),
-    /// `@grid show`: answers `table VERSION SETTLED`, where the second number is that of the last version
-    /// without an unfinished change, and what the next version waits for.
+    /// `@grid show`: replies `table VERSION SETTLED`, then the groups that a running
+    /// reconfiguration waits for. `SETTLED` is the table version that completed the last
+    /// reconfiguration.
     Show,
-    /// `@grid trace`: answers with the table, and from then on sends all events, as [lines](crate::Traced)
-    /// that don't wait for earlier answers.
+    /// `@grid trace`: sends the table, and then streams the server's events, all as [trace
+    /// lines](crate::Traced). These may overtake replies to earlier requests.
     Trace,
-    /// `@grid clock`: answers at once with such a line, without an event.
+    /// `@grid clock`: replies at once with a [trace line](crate::Traced) that has only the server's
+    /// time.
     Clock,
 }
 
@@ -66,7 +68,8 @@ impl<'a> Order<'a> {
 }
 
 impl Composition {
-    /// Returns the lines with which a client says that it [wants](Order::Want) these agents and zones.
+    /// Returns the [`@grid want`](Order::Want) lines that describe this composition's zones and
+    /// agents.
     #[must_use]
     pub fn to_orders(&self) -> String {
         let zones = self
@@ -89,7 +92,7 @@ impl Agents {
         let answer = match order {
             Order::Want(what) => {
                 let lines = self.gateway.wants(client);
-                // Anything longer is refused as a whole, later.
+                // An oversized description is refused as a whole by `plan` or `apply`.
                 if lines.len() <= MAX_TABLE {
                     lines.extend([what, "\n"]);
                 }
@@ -160,7 +163,7 @@ impl Agents {
         answer
     }
 
-    /// Returns the agents and zones that a client wants.
+    /// Parses a client's `@grid want` items into the desired composition.
     fn goal(&self, lines: &str) -> Result<Composition, String> {
         let mut goal = Composition {
             types: self.file.types.clone(),
@@ -195,7 +198,7 @@ impl Agents {
             };
             *zone = name;
         }
-        // The servers have their group agents from their files.
+        // Group agents are configured by each server's file, not by the table.
         let mut goal = goal.without_groups();
         if goal.agents.is_empty() {
             return Err("there are no agents: expected at least one".into());
@@ -204,7 +207,8 @@ impl Agents {
         Ok(goal)
     }
 
-    /// Replaces the lost groups of the named agents by empty ones, in the version that begins a change.
+    /// Replaces the lost groups of the named agents by empty ones, in the version that begins a
+    /// change.
     fn reset_lost(&self, next: &mut Table, names: &[&str]) -> Result<(), String> {
         let directory = &self.directory;
         let lost = || {
@@ -228,7 +232,8 @@ impl Agents {
             let table_entry = directory.table_entry(group);
             let (spec, is_moving) = (&table_entry.spec, !table_entry.owners.is_empty());
             let is_named = names.contains(&&*spec.name);
-            // That would never end, and nobody could tell afterwards which buckets were lost.
+            // Resharding with a lost group would never finish, and would obscure which buckets were
+            // lost.
             let begins_to_move = !is_moving
                 && next
                     .wanted()
@@ -242,7 +247,8 @@ impl Agents {
         Ok(())
     }
 
-    /// Returns the version of the table with which the change begins that a client wants.
+    /// Validates a client's desired configuration, and returns the table version that would start
+    /// the change.
     fn prepare(&mut self, client: Conn) -> Result<Table, (ErrorCode, String)> {
         let lines = core::mem::take(self.gateway.wants(client));
         let rejected = |why: String| Err((ErrorCode::Rejected, why));

@@ -1,4 +1,4 @@
-//! Local reads: answers of this server's own replica to messages that change nothing.
+//! Local reads: the server answers read-only requests from its own replica, without the log.
 
 use super::{Agents, Cx};
 use crate::agent::BucketAddress;
@@ -9,9 +9,11 @@ use alloc::sync::Arc;
 use chatroom_machine::Conn;
 
 impl Agents {
-    /// Answers a client's message by the replica on this server, if it changes nothing. Its state
-    /// may be older than that of the leader, but has everything that this client was told here: this server
-    /// answers what its replica has applied. The client must not wait for any other answer.
+    /// Answers a read-only request from the local replica. Returns `None` if it must go through the
+    /// log.
+    ///
+    /// The replica may lag behind the leader, but reads are monotonic, because the client's earlier
+    /// replies came from the same replica. The client must have no other open request.
     pub(super) fn read_locally(
         &mut self,
         cx: &mut Cx<'_>,
@@ -29,7 +31,7 @@ impl Agents {
             Scope::new(&directory, group),
             &mut self.replicas[group].as_mut()?.state,
         );
-        // During a change, clients are also told what this replica has not applied yet.
+        // During a reconfiguration, replies may come from the leader and be ahead of this replica.
         let is_steady = !scope.group.is_changing
             && state.assignment.version == scope.group.version
             && state.assignment.steady.contains(&self.id);
@@ -60,7 +62,8 @@ mod tests {
     use chatroom_machine::{Action, Incoming, Instant, Machine, gather};
     use std::borrow::ToOwned;
 
-    /// Returns what a server of its own answers, and how many messages were in the agent's log.
+    /// Sends lines to a single server. Returns its replies, and how many messages went through the
+    /// log.
     fn ask(local_reads: bool, lines: &[&str]) -> (String, u64) {
         ask_of(types(), local_reads, lines)
     }

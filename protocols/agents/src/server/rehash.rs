@@ -1,4 +1,5 @@
-//! When a server begins to address its clients' requests by the canonical spelling of their keys.
+//! Routes clients' requests to a sharded store while the grid is still in format 0, which hashes
+//! keys as they are written rather than in their canonical spelling.
 
 use super::{Agents, Cx};
 use crate::agent::BucketAddress;
@@ -6,8 +7,9 @@ use crate::format::Format;
 use chatroom_machine::Conn;
 
 impl Agents {
-    /// Returns the bucket to which a client's message goes now instead of `place`, its canonical one. `None` if
-    /// the message has to wait.
+    /// Returns the bucket for a client's request in the grid's current format, given its `address`
+    /// in the latest format. Returns `None` if the request is held back behind the client's earlier
+    /// ones.
     pub(super) fn address_in_current_format(
         &mut self,
         cx: &mut Cx<'_>,
@@ -18,7 +20,8 @@ impl Agents {
         if self.format == Format::V0
             && let Some(buckets) = self.directory.agents[agent].respelled(message.as_bytes())
         {
-            // The grid may have moved on by the time it arrives, and forward it to the canonical bucket.
+            // The grid may adopt format 1 before the request arrives, and then forwards it to the
+            // canonical bucket.
             let is_next = self.gateway.set_barrier(client, message);
             self.throttle(cx);
             return is_next.then_some(BucketAddress {

@@ -1,4 +1,4 @@
-//! What a server says of its agents, in its status and its metrics.
+//! Reports on a server's replicas, for `status`, readiness and metrics.
 
 use super::Agents;
 use alloc::collections::BTreeSet;
@@ -11,7 +11,7 @@ use chatroom_core::NamedGauge;
 const MAX_NAMES: usize = 200;
 
 impl Agents {
-    /// Returns the groups with a replica here but that of the table, each with whether it leads.
+    /// Returns (group index, whether it leads) for each local replica, except the metadata agent's.
     fn roles(&self) -> impl Iterator<Item = (usize, bool)> {
         let replicas = self.replicas.iter().enumerate();
         let replicas =

@@ -1,4 +1,5 @@
-//! Where parcels go: to the server that leads the group which has their bucket.
+//! Routes envelopes to the leader of the group that holds their bucket, and announces leaders and
+//! bucket moves to peers.
 
 use super::{Agents, Cx};
 use crate::agent::BucketAddress;
@@ -12,7 +13,8 @@ use alloc::vec::Vec;
 use chatroom_machine::Instant;
 
 impl Agents {
-    /// Returns the server that decides what a group receives, as far as this one knows.
+    /// Returns the server believed to lead a group. Without a local replica or a known leader,
+    /// returns any connected server with a replica, which can forward.
     pub(super) fn leader(&self, group: usize) -> Option<u32> {
         let placed = self.directory.group(group);
         match &self.replicas[group] {
@@ -23,8 +25,8 @@ impl Agents {
         }
     }
 
-    /// Notes that a peer does not lead a group. Another one may still say that it does: a leader that was
-    /// deposed can be heard after its successor.
+    /// Records that `peer` no longer leads a group, and falls back to another peer that claims to.
+    /// There may be one, because a deposed leader's announcement can arrive after its successor's.
     pub(super) fn forget_leader(&mut self, group: usize, peer: u32) {
         if self.routes[group] == Some(peer) {
             let id = self.directory.group(group).id;
@@ -49,7 +51,7 @@ impl Agents {
         }
     }
 
-    /// Returns the group that is a party or has it, as far as this server knows.
+    /// Returns the index of the group that an endpoint belongs to, as far as this server knows.
     pub(super) fn group_of(&self, endpoint: Endpoint) -> Option<usize> {
         match endpoint {
             Endpoint::Server(_) => None,
@@ -61,7 +63,7 @@ impl Agents {
         }
     }
 
-    /// Returns the server to which parcels for a party go.
+    /// Returns the next hop for envelopes to an endpoint.
     pub(super) fn server_of(&self, endpoint: Endpoint) -> Option<u32> {
         match endpoint {
             Endpoint::Server(server) => Some(server),
@@ -69,7 +71,8 @@ impl Agents {
         }
     }
 
-    /// Hands a parcel to its receiver, or to a server that knows more.
+    /// Delivers an envelope locally, or forwards it to the next hop. Drops it if there is no route
+    /// or it has made too many hops.
     pub(super) fn route(&mut self, cx: &mut Cx<'_>, hops: u8, envelope: Envelope) {
         match self.server_of(envelope.to) {
             Some(server) if server == self.id => {}
@@ -107,7 +110,8 @@ impl Agents {
         self.dirty.insert(group);
     }
 
-    /// Lets the sender of a letter forget it, if its agent was removed.
+    /// Acknowledges a message to an agent that was removed, so that its sender stops
+    /// retransmitting.
     fn ack_if_removed(&mut self, envelope: &Envelope) {
         if let (Endpoint::Agent(address), Content::Entry(entry)) = (envelope.to, &envelope.content)
             && self.directory.table.removed.contains(&address.agent)
@@ -124,7 +128,7 @@ impl Agents {
         }
     }
 
-    /// Sends everything again that waits for some parties, because they can be reached again.
+    /// Retransmits all unacknowledged messages to the endpoints that `concerns` selects.
     pub(super) fn send_again(&mut self, now: Instant, concerns: impl Fn(&Self, Endpoint) -> bool) {
         let mut envelopes = Vec::new();
         for address in self.gateway.addresses() {
@@ -151,7 +155,7 @@ impl Agents {
         }
     }
 
-    /// Sends everything again that waits for groups that have a new leader, or for places that have moved.
+    /// Retransmits to the groups that have a new leader, and to the buckets that have moved.
     pub(super) fn send_again_to_reachable(&mut self, now: Instant) {
         if self.reachable.is_empty() {
             return;
@@ -166,7 +170,8 @@ impl Agents {
         });
     }
 
-    /// Notes that a group has some buckets, each after so many moves.
+    /// Records that a group holds `buckets`, given as (bucket, move number), unless a later move is
+    /// known.
     pub(super) fn note_holder(&mut self, id: GroupId, buckets: &[(u16, u64)]) {
         let table_entry = self
             .directory
@@ -191,7 +196,7 @@ impl Agents {
         }
     }
 
-    /// Tells everybody that a group which this server leads has some buckets.
+    /// Tells all peers that `buckets` have moved to a group which this server leads.
     pub(super) fn announce_buckets(
         &mut self,
         cx: &mut Cx<'_>,
@@ -206,7 +211,8 @@ impl Agents {
         }
     }
 
-    /// Tells a peer whether this server leads a group, and then which buckets that has taken.
+    /// Tells a peer whether this server leads a group and, if so, which buckets have moved to the
+    /// group.
     pub(super) fn announce(&mut self, cx: &mut Cx<'_>, peer: u32, group: usize) {
         let id = self.directory.group(group).id;
         let leads = self.routes[group] == Some(self.id);
@@ -230,8 +236,8 @@ impl Agents {
         }
     }
 
-    /// Tells the servers without a replica of a group when its election begins and ends. With slow disks
-    /// it takes longer than their clients would wait for an agent that is down.
+    /// Tells the servers without a replica of a group when its election starts and ends, so that
+    /// they extend their request timeouts. With slow disks, an election outlasts the short timeout.
     pub(super) fn announce_election(&mut self, cx: &mut Cx<'_>, group: usize, elects: bool) {
         let id = self.directory.group(group).id;
         let own = &mut self.peers[self.id as usize].electing;
@@ -249,7 +255,7 @@ impl Agents {
         }
     }
 
-    /// Tells a peer of all groups that this server leads, or whose leader it elects.
+    /// Tells a peer which local replicas lead, and which are in an election.
     pub(super) fn announce_all(&mut self, cx: &mut Cx<'_>, peer: u32) {
         for id in self.peers[self.id as usize].electing.clone() {
             self.push(cx, peer, &Item::Elects(id, true));

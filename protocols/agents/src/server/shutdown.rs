@@ -1,5 +1,5 @@
-//! A graceful stop: leaders are handed over, and users' agents store a checkpoint, so that the next program
-//! has nothing to replay with a handler that may have changed.
+//! Graceful shutdown. The server hands over its leaderships and checkpoints its user-defined
+//! agents, so that the next program, whose handlers may have changed, has no log to replay.
 
 use super::{Agents, Cx, TICK};
 use crate::journal::Owner;
@@ -15,23 +15,25 @@ const TIMEOUT: Duration = Duration::from_millis(10_000);
 
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
-    /// The replicas that have led. A successor may diverge right after its election, so they stay listed.
+    /// The replicas that have given up leadership. They stay listed, because a successor may
+    /// diverge right after its election.
     retired: Vec<Owner>,
-    /// Whether all of them know another leader.
+    /// Whether every retired replica knows a new leader.
     has_successors: bool,
-    /// The stored replicas of users' agents.
+    /// The durable replicas of user-defined agents, which need a checkpoint.
     saving: Vec<Owner>,
-    /// Those of them whose checkpoint has not begun.
+    /// The replicas in `saving` whose checkpoint has not started.
     unsaved: BTreeSet<Owner>,
     /// The position in the journal after the checkpoints, once all are written.
     saved_at: Option<u64>,
     since: Option<Instant>,
-    /// Whether to exit now would leave an agent without a replica that the next program can run.
+    /// Whether the shutdown needs more time, because exiting now would leave an agent without a
+    /// replica that the next program can run.
     pub(super) is_prolonged: bool,
 }
 
 impl Agents {
-    /// Returns whether there is anything to do before the server exits.
+    /// Starts a graceful shutdown. Returns whether there is anything to wait for before exiting.
     pub(super) fn begin_shutdown(&mut self) -> bool {
         let mut shutdown = Shutdown::default();
         for (&owner, &group) in &self.owners {
@@ -99,8 +101,8 @@ impl Agents {
         self.shutdown = Some(shutdown);
     }
 
-    /// Lets each replica begin its checkpoint. A leader needs another one after whatever it still decides.
-    /// A follower does not: its leader has the later state.
+    /// Requests the final checkpoints of a shutdown. A leader writes another one if it commits more
+    /// values. A follower need not, because its leader has the later state.
     pub(super) fn request_checkpoints(&mut self, now: Instant) {
         let Some(shutdown) = &mut self.shutdown else {
             return;
@@ -127,7 +129,7 @@ impl Agents {
         }
     }
 
-    /// Returns a replica after the index of its group.
+    /// Returns the group index and the replica for a journal owner.
     fn replica_of(&self, owner: Owner) -> Option<(usize, &Replica)> {
         let group = *self.owners.get(&owner)?;
         Some((group, self.replicas[group].as_ref()?))

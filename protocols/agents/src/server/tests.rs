@@ -232,7 +232,7 @@ impl Grid {
             .extend(lines.bytes());
     }
 
-    /// Returns what a client has read after so many more milliseconds.
+    /// Runs the grid for `millis` milliseconds, and returns all lines that the client has read.
     fn read(&mut self, client: End, millis: u64) -> Vec<String> {
         self.run(millis);
         self.clients[&client]

@@ -1,4 +1,4 @@
-//! When the requests of clients time out, what the error says, and what operators are told of lost answers.
+//! Timeouts of clients' requests, and warnings about agents that reply twice or not at all.
 
 use super::{Agents, Cx, TICK};
 use crate::event::AgentsEvent;
@@ -9,11 +9,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// How long a client's message may wait while its agent can decide nothing.
+/// The timeout of a client's request while its agent has neither a leader nor an election.
 const TIMEOUT: Duration = Duration::from_millis(2_000);
-/// How long a deferred request may hold back later replies: enough for the agents that work on it to fail over.
+/// How long a request that its agent has handled but not yet answered may hold back later replies.
+/// It is long enough for the agents that work on it to fail over.
 const DEFERRED_TIMEOUT: Duration = Duration::from_millis(6_000);
-/// For how many syncs in a row it may do so in addition.
+/// [`DEFERRED_TIMEOUT`] is extended by the duration of this many syncs, to allow for slow disks.
 const DEFERRED_SYNCS: u64 = 16;
 /// The shortest interval between two equal warnings about an agent.
 const WARNING_INTERVAL: Duration = Duration::from_millis(60_000);
@@ -29,13 +30,14 @@ impl Agents {
         self.times.patience(TIMEOUT).times(LEADER_TIMEOUT_FACTOR)
     }
 
-    /// Repeats the requests that are late, and fails those whose time is up.
+    /// Retransmits overdue requests, and fails those that have timed out.
     pub(super) fn tick_requests(&mut self, cx: &mut Cx<'_>) {
         self.gateway.relays.expire(cx.now());
         let (mut envelopes, mut resharding) = (Vec::new(), BTreeMap::new());
         let timeout = self.times.patience(TIMEOUT);
         for address in self.gateway.addresses() {
-            // A bucket that moves may be with any group of its agent, and needs the one that takes it.
+            // A bucket that moves may be with any group of its agent, and needs the one that takes
+            // it.
             let others = *resharding.entry(address.agent).or_insert_with(|| {
                 let groups = self.directory.resharding(address.agent);
                 groups.map(|group| self.availability(group)).max()
@@ -79,7 +81,7 @@ impl Agents {
         if up.clone().count() < needed {
             return Availability::NoQuorum;
         }
-        // A new server creates its replicas once the table's agent has answered it.
+        // A new server creates its replicas once the metadata agent has answered it.
         let awaits_table = |server: &u32| match &self.peers[*server as usize].hello {
             Some(hello) => !hello.runs_agents,
             None => false,
@@ -93,7 +95,7 @@ impl Agents {
         }
     }
 
-    /// Warns of an agent's answers, unless that was done recently.
+    /// Logs a warning about an agent's replies, unless the same warning was logged recently.
     pub(super) fn warn_of_answer(&mut self, cx: &mut Cx<'_>, agent: u64, text: &'static str) {
         let now = cx.now();
         self.answer_warnings

@@ -1,8 +1,8 @@
-//! When a grid moves on to the latest [`Format`].
+//! Decides when a grid adopts the latest [`Format`].
 //!
-//! A server that sees all others support the format adopts it, and tells its peers before it sends them
-//! anything else. Links and the journal keep their order, so whoever holds data in the new format has
-//! already stored a record that earlier releases refuse.
+//! A server that sees all others support the format adopts it, and tells its peers before it sends
+//! them anything else. Links and the journal keep their order, so whoever holds data in the new
+//! format has already stored a record that earlier releases refuse.
 
 use super::{Agents, Cx, DISK};
 use crate::event::AgentsEvent;
@@ -11,8 +11,8 @@ use crate::frame::Item;
 use chatroom_core::Protocol;
 use chatroom_machine::Duration;
 
-/// How long after its start a server waits for peers that are down and have no replica. They may run an
-/// earlier release, but may also be gone for good.
+/// How long after its start a server waits for peers that are down and have no replica. They may
+/// run an earlier release, but may also be gone for good.
 const ABSENT_PEER_TIMEOUT: Duration = Duration::from_millis(10_000);
 
 impl Agents {
@@ -60,7 +60,8 @@ impl Agents {
         }
     }
 
-    /// Treats a peer as down if its release can't read the grid's format. Returns whether that is so.
+    /// Treats a peer as down if its release can't read the grid's format. Returns whether that is
+    /// so.
     pub(super) fn exclude_if_outdated(&mut self, cx: &mut Cx<'_>, peer: u32) -> bool {
         let is_outdated = cx.version_of(peer) < self.format as u32;
         if is_outdated && self.peers[peer as usize].is_up {

@@ -1,7 +1,8 @@
-//! How a server follows the table, and how the table advances.
+//! Installs new versions of the table of agents, and drives a reconfiguration from stage to stage.
 //!
-//! Servers pass each decided version on to all peers that lack it, and store it. So everything but changes
-//! goes on while the table's own replicas are away.
+//! Each server stores every committed version that it learns, and forwards it to peers with an
+//! older one. So while the metadata agent, which commits the versions, is unavailable, agents keep
+//! running and only reconfiguration stops.
 
 use super::losses::{DiskHistory, Losses};
 use super::{Agents, Cx, DISK, LOG, TABLE_RECORD};
@@ -24,55 +25,57 @@ use alloc::vec::Vec;
 use chatroom_consensus::PAUSE;
 use chatroom_machine::Conn;
 
-/// How many groups one item names at most.
+/// The maximum number of groups in one [`Item::Done`].
 const MAX_GROUPS_PER_ITEM: usize = 1_024;
 
-/// What a server knows of the table besides its contents.
+/// A server's progress in following the table of agents.
 #[derive(Debug, Default)]
 pub(super) struct Versions {
-    /// The table as peers get it, and a sum of that.
+    /// The encoded table, as it is stored and sent to peers.
     bytes: Vec<u8>,
     checksum: u64,
-    /// Whether this server has had the latest version since its disk was empty. An older one could have it
-    /// begin a group again that has moved on.
+    /// Whether this server has had the latest table at some time since its disk was empty. It runs
+    /// no agents before that, because an old table could make it bootstrap a group that has since
+    /// moved.
     is_confirmed: bool,
     pub(super) disk: DiskHistory,
     pub(super) losses: Losses,
-    /// The server's proposal to the table's agent, until it is answered.
+    /// The request number of this server's open proposal to the metadata agent.
     request: Option<u64>,
-    /// The request that registers its disk, until it is answered.
+    /// The request number of this server's open disk registration.
     registration: Option<u64>,
-    /// The version that the answer to the registration named.
+    /// The table version that the metadata agent reported when the disk was registered.
     latest: Option<u64>,
-    /// How many messages the table's agent had handled when it was last looked at.
+    /// The metadata agent's message count when its local replica was last checked for a new table.
     handled: u64,
-    /// The groups whose replicas here are done with this version.
+    /// The groups whose local replicas have durably completed this table version's step.
     pub(super) done: BTreeSet<GroupId>,
-    /// Those that will be once the log is durable below a position.
+    /// Groups that join `done` once the journal is durable below the given position.
     pub(super) storing: Option<(u64, Vec<GroupId>)>,
     /// Whether anything happened that may let the table advance.
     pub(super) has_news: bool,
 }
 
-/// Returns what owns the records of a server's replica of a group, if it has one.
+/// Returns the journal id of a server's replica of a group, or `None` if it has no such replica.
 pub(super) fn owner(directory: &Directory, group: usize, server: u32) -> Option<Owner> {
     let group = directory.group(group);
     Some(mix(group.id, group.since(server)?))
 }
 
 impl Agents {
-    /// Returns whether this server has the replicas of other agents than that of the table.
+    /// Returns whether this server may run all its replicas, rather than only the metadata agent's.
     pub(super) fn runs_agents(&self) -> bool {
         // Without a disk nothing can be changed, so no version is outdated.
         self.versions.is_confirmed || self.is_ephemeral || !self.file.has_table
     }
 
-    /// Returns whether the table's agent has begun again without the table that this server was taught.
+    /// Returns whether the metadata agent has restarted empty, although this server got a table
+    /// from a peer.
     pub(super) fn has_empty_register(&self) -> bool {
         self.versions.latest == Some(0) && !self.runs_agents()
     }
 
-    /// Begins with what was recovered.
+    /// Restores the disk id, the table and the replicas from the journal at startup.
     pub(super) fn recover(&mut self, cx: &mut Cx<'_>) {
         (self.format, self.journal.format) = (self.recovery.format, self.recovery.format);
         let mut recovered = core::mem::take(&mut self.recovery).groups;
@@ -112,7 +115,7 @@ impl Agents {
         }
         self.negotiate_format(cx);
         self.create_replicas(cx, &mut recovered);
-        // With a table, these are what is left of replicas that it has deleted.
+        // With a committed table, leftover records are harmless: they belong to deleted replicas.
         if !recovered.is_empty() && self.directory.table.version == 0 {
             let count = recovered.len();
             self.refusal.refuse(format!(
@@ -140,7 +143,8 @@ impl Agents {
         self.journal.end() - 1
     }
 
-    /// Creates the replicas that this server lacks, from what was recovered of them.
+    /// Creates the replicas that the table assigns to this server and that don't exist yet, from
+    /// their `recovered` records if there are any.
     fn create_replicas(&mut self, cx: &mut Cx<'_>, recovered: &mut BTreeMap<Owner, Recovered>) {
         let directory = Arc::clone(&self.directory);
         for group in 0..directory.groups.len() {
@@ -152,7 +156,9 @@ impl Agents {
             };
             let (env, is_stored) = (self.env(cx, &directory, group), self.is_stored(group));
             let found = recovered.remove(&owner).filter(|_| is_stored);
-            // The table's own replicas say which version is the latest. Several can't begin again.
+            // The metadata replica starts before the table is confirmed, since it is needed to
+            // confirm it. The exception is an empty sole initial voter, which could bootstrap the
+            // group a second time.
             let is_register = directory.register_group() == Some(group)
                 && (found.is_some()
                     || directory.table.version == 0
@@ -189,7 +195,8 @@ impl Agents {
             }
             self.owners.insert(owner, group);
             if is_stored && found.is_none() {
-                // Without its first checkpoint no record counts, so that can't wait.
+                // Recovery ignores records without a complete checkpoint, so write the first one in
+                // one go.
                 let (chunk_size, mut outputs) = (usize::MAX, Outputs::default());
                 replica.checkpoint(ReplicaEnv { chunk_size, ..env }, &mut outputs);
                 for (_, what) in outputs.records {
@@ -206,8 +213,8 @@ impl Agents {
         }
     }
 
-    /// Makes a version the one of this server, and keeps the replicas that it still has there. Returns the
-    /// others.
+    /// Switches to `table`, keeping the replicas that it still assigns to this server. Returns the
+    /// journal ids of the dropped replicas.
     fn set_table(&mut self, cx: &mut Cx<'_>, table: Table) -> Vec<Owner> {
         let (table, servers) = (Arc::new(table), self.peers.len());
         let directory = match table.zones.len() {
@@ -267,19 +274,20 @@ impl Agents {
         self.versions.losses.stranded.clear();
         (self.versions.storing, self.versions.has_news) = (None, true);
         self.peers.iter_mut().for_each(|peer| peer.done.clear());
-        // Those that go on are announced again.
+        // Elections that are still running will be announced again.
         self.peers[self.id as usize].electing.clear();
         crate::trace::emit(cx, AgentsEvent::Table(table));
         deleted
     }
 
-    /// Goes on with a version that was decided, if it is a later one. Returns `None` if it is invalid.
+    /// Installs and stores a committed table, if it is newer than the current one. Returns `None`
+    /// if it is invalid.
     pub(super) fn install(&mut self, cx: &mut Cx<'_>, bytes: &[u8]) -> Option<()> {
         if (&mut &*bytes).number()? <= self.directory.table.version {
             return Some(());
         }
         let table = Table::read(bytes)?;
-        // Wishes name groups by their index.
+        // Pending outputs refer to groups by index, and the new table changes the indexes.
         while !self.outputs.is_empty() {
             self.dispatch(cx);
         }
@@ -298,7 +306,7 @@ impl Agents {
         self.gateway.mark_replies_maybe_missed();
         self.reconcile_replicas(cx);
         if !self.directory.open_chains.is_empty() {
-            // What was reported counts for one version only.
+            // Progress reports are valid for one table version only, so report again.
             self.look_for_done(cx);
         }
         Some(())
@@ -340,7 +348,7 @@ impl Agents {
         }
     }
 
-    /// Tells a peer what this server is like.
+    /// Sends a peer this server's table version, disk id, zone and agent types.
     pub(super) fn send_hello(&mut self, cx: &mut Cx<'_>, peer: u32) {
         let hello = Item::Hello(Hello {
             version: self.directory.table.version,
@@ -362,13 +370,15 @@ impl Agents {
         }
     }
 
-    /// Sends another hello within a session, and repeats the announcements that it makes the peer forget.
+    /// Sends another hello within a session, and repeats the announcements that it makes the peer
+    /// forget.
     pub(super) fn resend_hello(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.send_hello(cx, peer);
         self.announce_all(cx, peer);
     }
 
-    /// Handles what a peer says of itself.
+    /// Handles a peer's hello, and brings the peer up to date on the format, the table and the
+    /// leaders.
     pub(super) fn handle_hello(&mut self, cx: &mut Cx<'_>, peer: u32, hello: Hello) {
         let version = self.directory.table.version;
         if hello.version == version && hello.checksum != self.versions.checksum {
@@ -379,7 +389,7 @@ impl Agents {
         }
         self.peers[peer as usize].hello = Some(hello);
         self.announce_format(cx, peer);
-        // The peer announces them again after each hello.
+        // The peer repeats its announcements of leaders and elections after each hello.
         self.peers[peer as usize].leading.clear();
         self.peers[peer as usize].electing.clear();
         self.versions.has_news = true;
@@ -394,14 +404,16 @@ impl Agents {
         });
     }
 
-    /// Begins and ends the sessions of all replicas with a peer.
+    /// Starts or ends the session of each local replica with a peer, as [`pair`](Self::pair)
+    /// decides.
     pub(super) fn pair_all(&mut self, peer: u32) {
         for group in 0..self.replicas.len() {
             self.pair(group, peer);
         }
     }
 
-    /// Lets a replica have a session with a peer if, and only if, both know each other's replica.
+    /// Starts or ends the local replica's session with a peer. They have a session exactly when
+    /// both servers' tables contain both replicas.
     pub(super) fn pair(&mut self, group: usize, peer: u32) {
         let placed = self.directory.group(group);
         let (Some(replica), Some(replica_id)) =
@@ -414,7 +426,7 @@ impl Agents {
         let version = hello
             .filter(|hello| hello.runs_agents || is_register)
             .map(|hello| hello.version);
-        // The members of a chain must also know that they are.
+        // In a chain, the peer's table must also have the current members.
         let chain = placed.chain.as_ref().map_or(0, |chain| chain.version);
         let since = placed.since(peer).map(|since| since.max(chain));
         let since = since.filter(|since| version >= placed.since(self.id).max(Some(*since)));
@@ -445,7 +457,8 @@ impl Agents {
         }
     }
 
-    /// Stores that replicas are done with this version. Called every 100 ms while it is not settled.
+    /// Finds the local replicas that have completed this table version's step, and makes their
+    /// progress durable so that it can be reported. Called on every tick during a reconfiguration.
     pub(super) fn look_for_done(&mut self, cx: &mut Cx<'_>) {
         if self.versions.storing.is_some() {
             return;
@@ -490,7 +503,8 @@ impl Agents {
         }
     }
 
-    /// Tells everybody of the replicas that are done, once no crash can undo that.
+    /// Reports to all peers which replicas have completed their step, once that progress is
+    /// durable.
     pub(super) fn report_stored(&mut self, cx: &mut Cx<'_>) {
         let is_durable = |(end, _): &mut (u64, _)| *end <= self.journal.durable;
         if let Some((_, done)) = self.versions.storing.take_if(is_durable) {
@@ -502,7 +516,7 @@ impl Agents {
         }
     }
 
-    /// Returns what a server has reported for this version.
+    /// Returns the groups that `server` has reported as done with the current table version.
     pub(super) fn done_at(&self, server: u32) -> &BTreeSet<GroupId> {
         if server == self.id {
             &self.versions.done
@@ -529,7 +543,8 @@ impl Agents {
         })
     }
 
-    /// Returns whether the server has something to do for the table now and then.
+    /// Returns whether the table needs periodic work: during startup, a reconfiguration or a chain
+    /// repair.
     pub(super) fn table_needs_ticks(&self) -> bool {
         let table = &self.directory.table;
         let repairs = !self.directory.open_chains.is_empty() && !self.is_ephemeral;
@@ -537,7 +552,8 @@ impl Agents {
             && (table.version == 0 || !table.is_settled() || !self.runs_agents() || repairs)
     }
 
-    /// Does what follows from the state of the table's agent, its answers and the reports of peers.
+    /// Installs a table that the local metadata replica has committed, handles the metadata agent's
+    /// replies, and proposes the next version if it is due.
     pub(super) fn maintain_table(&mut self, cx: &mut Cx<'_>) {
         let Some(group) = self.directory.register_group() else {
             return;
@@ -549,13 +565,13 @@ impl Agents {
         {
             let mut snapshot = Vec::new();
             bucket.agent.snapshot(&mut snapshot);
-            // Nothing is in it before the first version.
+            // The register is empty until the first version is committed.
             Register::restore(&snapshot).and_then(|register| self.install(cx, &register.table));
         }
         for (request, reply) in core::mem::take(&mut self.gateway.own) {
             let versions = &mut self.versions;
             if versions.request.take_if(|own| *own == request).is_some() {
-                // After `outdated`, the news is the version that came between.
+                // After `outdated`, don't retry until the version that won is installed.
                 versions.has_news |=
                     !matches!(&reply, Reply::Text(Some(text)) if **text == *b"outdated");
             } else if versions
@@ -575,7 +591,7 @@ impl Agents {
         if core::mem::take(&mut self.versions.has_news) {
             self.confirm(cx);
             self.advance(cx);
-            // Its index may have changed with the table.
+            // Look the group up again: a new table may have changed its index.
             if let Some(group) = self.directory.register_group() {
                 self.announce_stranded(cx, group);
             }
@@ -583,7 +599,8 @@ impl Agents {
         }
     }
 
-    /// Registers this server's disk, and begins to run agents once it has the version that the answer names.
+    /// Registers this server's disk with the metadata agent. Starts the agents once the local table
+    /// is at least as new as the version in the reply.
     fn confirm(&mut self, cx: &mut Cx<'_>) {
         let (version, disk) = (self.directory.table.version, self.durable_disk());
         if self.versions.disk.is_registered || version == 0 || disk == 0 {
@@ -607,7 +624,8 @@ impl Agents {
         }
     }
 
-    /// Proposes the next version, if this server leads the table's agent and nothing is awaited.
+    /// Proposes the next table version, if this server leads the metadata agent and one is due: the
+    /// first table, the next stage of a reconfiguration, or a chain repair.
     fn advance(&mut self, cx: &mut Cx<'_>) {
         let (table, group) = (&self.directory.table, self.directory.register_group());
         if self.versions.request.is_some()
@@ -618,10 +636,11 @@ impl Agents {
         let next = if table.version == 0 {
             let mut goal = self.file.clone();
             self.add_zones(&mut goal.zones);
-            // A peer that has yet to dial may have a table that all its voters have lost.
+            // A peer that has not connected yet may have a table that all metadata replicas have
+            // lost.
             let dialling = self.times.dial + self.times.backoff_max;
             let is_early = !self.is_ephemeral && cx.now().since(self.started) < dialling;
-            // Zones that the surroundings report are only known of servers that are up.
+            // Zones that come from the environment are known only for connected servers.
             if (is_early || !self.file.own_zone.is_empty())
                 && self.hellos().count() + 1 < self.peers.len()
             {
@@ -644,13 +663,13 @@ impl Agents {
         self.versions.request = self.ask_table(cx, None, put(self.id, &next.to_bytes()));
     }
 
-    /// Returns what the peers that are up have said of themselves.
+    /// Returns the id and the latest hello of each connected peer.
     pub(super) fn hellos(&self) -> impl Iterator<Item = (u32, &Hello)> {
         let peers = (0..).zip(&self.peers);
         peers.filter_map(|(id, peer)| Some((id, peer.hello.as_ref()?)))
     }
 
-    /// Completes the zones of a file by those that servers report, or last reported.
+    /// Fills the empty entries of `zones` with the zone that each server reports, or last reported.
     pub(super) fn add_zones(&self, zones: &mut Vec<String>) {
         zones.resize(self.peers.len(), String::new());
         for (id, zone) in zones
@@ -673,8 +692,8 @@ impl Agents {
         }
     }
 
-    /// Sends messages to the table's agent. A client gets the answer to the last one, whose number is
-    /// returned.
+    /// Sends requests to the metadata agent, and returns the last one's request number. If `client`
+    /// is given, it receives the last reply.
     pub(super) fn ask_table(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,11 +1,12 @@
 //! Checksums in the log, by which a replica notices that it has diverged.
 //!
-//! Every value names the checksum of the log that its leader expected before it. That is enough for the
-//! built-in types, whose behaviour changes only with the [`Format`].
+//! Every value carries the checksum of the preceding log, as its leader expected it. That is enough
+//! for the built-in types, whose behaviour changes only with the [`Format`].
 //!
-//! A user's handler may be nondeterministic, or may have changed in a deploy. So the replies and messages
-//! that a value causes are held back as a [`Batch`], until the leader's [`Confirmation`] of them is decided
-//! too. A replica that computed something else, now or in a later replay, stops instead of releasing it.
+//! A user's handler may be nondeterministic, or may have changed in a deploy. So the replies and
+//! messages that a value causes are held back as a [`Batch`], until the leader's checksum of them,
+//! a [`Confirmation`], is committed too. A replica that computed something else, now or in a later
+//! replay, stops instead of releasing it.
 
 use super::{Effects, Scope, State, Stop};
 use crate::codec::{Read, Write};
@@ -18,16 +19,17 @@ use chatroom_consensus::ALPHA;
 use chatroom_consensus::checksum::{MAX_STATE, Schedule, add};
 use core::hash::Hasher;
 
-/// The tag of the checksum that follows the time at the head of a value. No entry has it.
+/// The tag of the log checksum that follows a value's timestamp. No kind of entry uses this tag.
 const EXPECTED_LOG: u8 = 16;
-/// A leader has at most [`ALPHA`] slots open. If many more values in a row expect another log, it is this
-/// replica's log that is wrong.
+/// How many values in a row may be skipped for a wrong log checksum. A deposed leader leaves at
+/// most [`ALPHA`] values behind, so many more mean that this replica's own log is wrong.
 const MAX_SKIPPED: u64 = 2 * ALPHA;
 /// The cost of visiting a bucket, as a number of bytes of state.
 const BUCKET_COST: usize = 16;
 const HASH_PANICKED: &str =
     "its `Hash` panicked. It goes on, but its replicas can't compare their states";
 
+/// The checksums and held-back outputs with which a replica detects that it has diverged.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
     /// The checksum of the values applied since [`Format::V1`], and their size in bytes.
@@ -36,23 +38,25 @@ pub(crate) struct Audit {
     /// How many values in a row were skipped.
     skipped: u64,
     schedule: Schedule,
-    /// In the order of their slots. Bounded by the leader's window, since each value confirms all earlier
-    /// ones that the leader has applied.
+    /// The outputs that wait for the leader's checksum, in slot order. Bounded by the leader's
+    /// window, since each value confirms all earlier ones that the leader has applied.
     pub(crate) unconfirmed: VecDeque<Batch>,
-    /// Whether only outputs are compared, until the states match again. Two builds may lay out the same
-    /// state differently, which no repair would cure.
+    /// Whether only outputs are compared, until the states match again. Two builds may lay out the
+    /// same state differently, which no repair would cure.
     pub(crate) ignores_state: bool,
 }
 
-/// What one value of the log made a user's agent do.
+/// The outputs of a user-defined agent for one log value, held back until the leader's checksum
+/// confirms them.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) expected: Confirmation,
-    /// Whether a bucket was packed, whose state must not leave unconfirmed either.
+    /// Whether the value started to move a bucket away. The bucket is not sent before the
+    /// confirmation.
     pub(crate) moves_bucket: bool,
-    /// Each with the bucket that sends it.
+    /// The held messages, as (sending bucket, receiver, entry).
     pub(super) outgoing: Vec<(u16, Endpoint, OutboxEntry)>,
-    /// See [`Effects::answers`]. No snapshot has these.
+    /// The held replies to this server's own clients. Snapshots don't include them.
     pub(super) answers: Vec<(u64, u64, Reply)>,
 }
 
@@ -66,7 +70,8 @@ impl Batch {
     pub(super) fn hold(&mut self, from: u16, to: Endpoint, outgoing: OutboxEntry) {
         let mut bytes = Vec::new();
         to.write(&mut bytes);
-        // Whether an address is copied may depend on what a server logs, and a refusal's wording on its release.
+        // Other entries' contents may differ between correct replicas: whether an address is copied
+        // may depend on what a server logs, and a refusal's wording on its release.
         if matches!(
             outgoing,
             OutboxEntry::Message { .. } | OutboxEntry::Answer { text: Some(_), .. }
@@ -89,7 +94,7 @@ impl Effects {
 }
 
 impl Audit {
-    /// Returns the last slot whose state a value confirms.
+    /// Returns the last slot for which `value` carries a state checksum.
     pub(crate) fn compared_slot(mut value: &[u8]) -> Option<u64> {
         value.number()?;
         let mut entries = value.strip_prefix(&[EXPECTED_LOG])?;
@@ -108,11 +113,12 @@ impl Audit {
         value.checksum(log);
     }
 
-    /// Returns the entries of a value, given what follows its time, or `None` if the value must be skipped.
+    /// Returns the entries of a value, given the `rest` after its timestamp, or `None` if the value
+    /// must be skipped.
     ///
-    /// Paxos may decide a deposed leader's proposal after values of its successors. Its time and its
-    /// confirmations then belong to a history that never happened. Nobody was answered, and senders repeat
-    /// their messages.
+    /// Paxos may decide a deposed leader's proposal after values of its successors. Its time and
+    /// its confirmations then belong to a history that never happened. Skipping it is safe: no
+    /// client was answered, and senders repeat their messages.
     pub(crate) fn admit<'a>(
         &mut self,
         value: &[u8],
@@ -181,7 +187,8 @@ impl Audit {
 }
 
 impl State {
-    /// Returns whether everything up to its current orders is confirmed, and so has been answered.
+    /// Returns whether all outputs up to the slot of the current assignment are confirmed and
+    /// released.
     pub(crate) fn has_confirmed_assignment(&self) -> bool {
         let oldest = self.audit.unconfirmed.front();
         oldest.is_none_or(|batch| batch.expected.slot > self.assigned_at)
@@ -194,7 +201,8 @@ impl State {
         }
     }
 
-    /// Keeps what the value of `slot` caused until it is confirmed.
+    /// Queues the outputs of `slot` until the leader confirms them, and adds a state checksum if
+    /// one is due.
     pub(super) fn close_batch(&mut self, scope: Scope<'_>, slot: u64, effects: &mut Effects) {
         let Some(mut batch) = effects
             .batch
@@ -218,8 +226,9 @@ impl State {
         }
     }
 
-    /// Gives the newest batch the checksum of the agent's state, and returns the size of that state in bytes.
-    /// Returns `None` instead if it exceeds `max_size`, and a warning if the agent panics.
+    /// Gives the newest batch the checksum of the agent's state, and returns the size of that state
+    /// in bytes. Returns `None` instead if it exceeds `max_size`, and a warning if the agent
+    /// panics.
     pub(crate) fn add_checksum(
         &mut self,
         scope: Scope<'_>,
@@ -256,7 +265,8 @@ impl State {
         Ok(Some(size))
     }
 
-    /// Releases the oldest batch if the leader computed the same.
+    /// Releases the held outputs of a slot if their checksums match the leader's. A mismatch stops
+    /// the replica, unless the operator accepts the replay.
     pub(super) fn confirm(
         &mut self,
         leaders: Confirmation,
@@ -294,8 +304,8 @@ impl State {
         Ok(())
     }
 
-    /// Moves what a bucket has sent unconfirmed to its outbox, just before the bucket is packed. The whole
-    /// bucket is then held back instead.
+    /// Moves a bucket's unconfirmed messages into its outbox, just before the bucket is serialized
+    /// for a move. The whole bucket is then held back instead.
     pub(super) fn hold_bucket(&mut self, id: u16, effects: &mut Effects) {
         let Some(current) = &mut effects.batch else {
             return;

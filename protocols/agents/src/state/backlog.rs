@@ -1,8 +1,9 @@
-//! The bounds on what a group keeps for later: timers, and messages and replies that nobody has acknowledged.
+//! Limits on a group's pending timers and on its unacknowledged messages and replies.
 //!
-//! Nothing that an agent sent is dropped. Instead the group takes less and less new work. A request of ten bytes
-//! can cause megabytes, so the bounds are checked before every turn (`mailbox.rs`). That makes them part of the
-//! replicated state: leaders log their [`Bounds`], and the sizes in this file change only with the format.
+//! An agent's outputs are never dropped. Instead, a full group accepts less and less new work. A
+//! request of ten bytes can cause megabytes of output, so the limits are checked before each
+//! message is handled (`mailbox.rs`). All replicas must decide alike, so the leader logs its
+//! [`Bounds`], and the constants in this file may change only with the format version.
 
 use super::{Bucket, State};
 use crate::codec::{Read, Write};
@@ -13,9 +14,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// The memory of a message or timer besides its bytes.
+/// The bytes that a message or timer counts in addition to its payload.
 const OVERHEAD: usize = 64;
-/// What a shorter reply counts as, so that the wording of a built-in type's errors decides nothing.
+/// The minimum size in bytes that a reply counts as, so that releases which word an error
+/// differently still make the same flow-control decisions.
 const MIN_REPLY: usize = 256;
 /// The bounds of the outboxes and of the timers, as multiples of [`Bounds::high_water`].
 const MAX_OUTBOXES: usize = 64;
@@ -24,9 +26,11 @@ const MAX_TIMERS: usize = 128;
 /// The limits of a group, which follow from the options of its leader's server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
-    /// See [`Limits::high_water`](chatroom_core::Limits::high_water).
+    /// The leader's [`Limits::high_water`](chatroom_core::Limits::high_water) in bytes, of which
+    /// the limits on outboxes and timers are multiples.
     pub(crate) high_water: usize,
-    /// How many bytes of replies to one server may be unacknowledged, and how many one value may cause.
+    /// How many bytes of replies to one server may be unacknowledged, and how many one value may
+    /// cause.
     pub(crate) replies: usize,
     /// How long a server waits at most for the reply to a client's request.
     pub(crate) request_timeout: Duration,
@@ -48,16 +52,18 @@ impl Bounds {
     }
 }
 
-/// Sizes in bytes. They include outputs that are held back until they are confirmed.
+/// The sizes in bytes of a group's outboxes, timers and unacknowledged replies. They include
+/// outputs that are held back until they are confirmed.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// Of the messages to agents.
+    /// The bytes of unacknowledged messages to agents.
     outboxes: usize,
     pub(super) timers: usize,
     pub(super) replies: ReplySizes,
 }
 
-/// The bytes of replies to each server's clients. A server that is down or busy must not hold up the others.
+/// The bytes of replies, counted per server so that one that is down or busy does not hold up the
+/// others.
 #[derive(Debug, Default)]
 pub(crate) struct ReplySizes(BTreeMap<u32, usize>);
 
@@ -71,7 +77,8 @@ impl ReplySizes {
     }
 }
 
-/// What a group holds off. Each step includes the earlier ones.
+/// Which work a group holds off because its outboxes or timers are full. Each level includes the
+/// earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Backpressure {
     #[default]
@@ -154,7 +161,7 @@ fn entry_size(outgoing: &OutboxEntry) -> usize {
 }
 
 impl Bucket {
-    /// Returns everything in its outbox, each entry after its receiver.
+    /// Returns all entries of the outbox, as (receiver, entry).
     pub(super) fn outbox_entries(&self) -> impl Iterator<Item = (Endpoint, &OutboxEntry)> {
         let streams = self.outbox.iter();
         streams.flat_map(|(to, stream)| stream.waiting.iter().map(|outgoing| (*to, outgoing)))
@@ -162,7 +169,7 @@ impl Bucket {
 }
 
 impl State {
-    /// Called for a state that was read from a snapshot.
+    /// Computes the backlog's sizes after a restore, since snapshots don't store them.
     pub(super) fn count_backlog(&mut self) {
         let held = self
             .audit

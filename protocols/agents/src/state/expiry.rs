@@ -1,15 +1,17 @@
 //! Frees expired [`Locks`], also in buckets that get no more messages.
 //!
-//! The next expiry counts as a [timer](State::next_timer), so it reaches the log without a request. It is no
-//! [`Turn::wake`](crate::Turn::wake), which would use up a token and outlive an `unlock`. No reply depends on
-//! whether an expired lock is still stored, so this applies in every format.
+//! The next expiry counts as a [timer](State::next_timer), so it reaches the log without a request.
+//! It does not use [`Turn::wake`](crate::Turn::wake), which would use up a token and outlive an
+//! `unlock`. No reply depends on whether an expired lock is still stored, so this applies in every
+//! format.
 
 use super::{Bucket, State};
 use crate::types::Locks;
 use chatroom_machine::Duration;
 
 impl Bucket {
-    /// Returns the log time at which its next lock expires, or `now` if one has.
+    /// Returns the log time at which the bucket's next lock expires, or `now` if one has already
+    /// expired.
     fn next_expiry(&self, now: u64) -> Option<u64> {
         let expiry = self.agent_as::<Locks>()?.next_expiry()?.as_micros();
         Some(now.saturating_add(expiry.saturating_sub(now.wrapping_add(self.offset))))
@@ -17,7 +19,7 @@ impl Bucket {
 }
 
 impl State {
-    /// Called when a bucket may have new locks.
+    /// Brings the group's next expiry forward if bucket `id` has a lock that expires earlier.
     pub(super) fn note_expiry(&mut self, id: u16) {
         if let Some(expiry) = self
             .buckets
@@ -28,7 +30,7 @@ impl State {
         }
     }
 
-    /// Called when all buckets may have changed.
+    /// Recomputes the group's next lock expiry from all buckets.
     pub(super) fn find_next_expiry(&mut self) {
         let buckets = self.buckets.values();
         self.next_expiry = buckets

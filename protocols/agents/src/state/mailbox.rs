@@ -1,8 +1,9 @@
-//! When a decided message or a due timer gets its turn: as soon as the group has [room](super::backlog) for
-//! more outputs. Until then a message waits in a mailbox, which is part of the replicated state.
+//! Delivers committed messages and due timers to the agent, as soon as the group has
+//! [room](super::backlog) for more outputs. Until then a message waits in a mailbox, which is part
+//! of the replicated state.
 //!
-//! The clients of each server have a mailbox, and all agents share one. A leader admits nothing for a mailbox that
-//! is full, so further messages stay with their senders.
+//! The clients of each server have a mailbox, and all agents share one. A leader admits nothing for
+//! a mailbox that is full, so further messages stay with their senders.
 
 use super::backlog::{ReplySizes, timer_size};
 use super::turn::Source;
@@ -13,10 +14,11 @@ use crate::message::{AgentMessage, Endpoint, Entry};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-/// The size in bytes at which a mailbox is full. What the leader has admitted by then still joins it.
+/// The size in bytes at which a mailbox is full. Messages that the leader has already accepted are
+/// still added.
 const MAX_MAILBOX: usize = 4 << 20;
 
-/// Whose messages a mailbox has.
+/// Identifies a mailbox: all sending agents share one, and each server's clients have their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Senders {
     Agents,
@@ -32,7 +34,7 @@ impl From<Endpoint> for Senders {
     }
 }
 
-/// None of them is empty.
+/// The queues of committed messages that wait for room. An empty mailbox is removed.
 #[derive(Debug, Default)]
 pub(crate) struct Mailboxes(BTreeMap<Senders, Mailbox>);
 
@@ -42,10 +44,10 @@ struct Mailbox {
     bytes: usize,
 }
 
-/// The messages of a letter that have not had their turn.
+/// The messages of a committed batch that the agent has not handled yet.
 #[derive(Debug)]
 struct Postponed {
-    /// The log time at which they were decided.
+    /// The log time in microseconds at which the batch was committed.
     since: u64,
     entry: Vec<u8>,
 }
@@ -71,7 +73,7 @@ impl Mailboxes {
         mailbox.is_some_and(|mailbox| mailbox.bytes >= MAX_MAILBOX)
     }
 
-    /// Adds a letter at the end of its mailbox that `push` chooses.
+    /// Adds a message to its sender's mailbox. `push` chooses the front or the back.
     fn insert(
         &mut self,
         since: u64,
@@ -119,7 +121,8 @@ impl Mailboxes {
 }
 
 impl State {
-    /// There are none in format 0, nor while keys migrate: the shards of a store would wait for each other.
+    /// Returns the flow-control limits in force. There are none in format 0, nor during a key
+    /// migration, when they could deadlock the shards of a store.
     fn active_bounds(&self) -> Option<Bounds> {
         self.bounds.filter(|_| !self.rehash.is_migrating())
     }
@@ -130,7 +133,8 @@ impl State {
         })
     }
 
-    /// Returns whether a message may have its turn, after the current value has caused the replies in `replied`.
+    /// Returns whether there is room to handle a message from `senders`. `replied` has the bytes of
+    /// replies that the current value has already caused.
     fn has_room(&self, senders: Senders, replied: &ReplySizes) -> bool {
         match senders {
             Senders::Agents => self.pressure() < Backpressure::Agents,
@@ -154,17 +158,18 @@ impl State {
         next.is_some_and(|((at, _), _)| *at <= self.now) && self.pressure() < Backpressure::Timers
     }
 
-    /// Returns whether something waits for nothing but the next value.
+    /// Returns whether a due timer or a postponed message has room now, and only needs another
+    /// value to be applied.
     pub(crate) fn has_pending_turns(&self) -> bool {
         self.can_fire_timer() || self.next_mailbox(&ReplySizes::default()).is_some()
     }
 
-    /// Returns whether an acknowledgement in the log might give something its turn.
+    /// Returns whether any message waits for room, which logging an acknowledgement might free.
     pub(crate) fn has_postponed_messages(&self) -> bool {
         !self.mailboxes.0.is_empty()
     }
 
-    /// Hands over the timers that are due. Those that are set meanwhile are due later.
+    /// Fires the timers that are due. The loop ends because any timer that they set is due later.
     pub(super) fn fire_timers(
         &mut self,
         scope: Scope<'_>,
@@ -187,7 +192,7 @@ impl State {
         Ok(())
     }
 
-    /// Handles the messages of a letter that was just decided, and postpones those that must wait.
+    /// Handles a newly committed batch of messages, and postpones those for which there is no room.
     pub(super) fn deliver(
         &mut self,
         scope: Scope<'_>,
@@ -246,8 +251,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns whether these are requests whose server has given up. They must not take effect when it
-    /// returns, perhaps hours after their clients have repeated them elsewhere.
+    /// Returns whether these are client requests that have timed out at their server. They must not
+    /// be applied when that server returns, perhaps hours after the clients have retried elsewhere.
     fn has_timed_out(&self, postponed: &Postponed) -> bool {
         let waited = self.now.saturating_sub(postponed.since);
         self.bounds
@@ -255,7 +260,7 @@ impl State {
             && !postponed.message().from.is_agent()
     }
 
-    /// Handles the messages of a letter while there is room, and returns the rest.
+    /// Handles the messages of a batch while there is room, and returns the rest.
     fn take_turns<'a>(
         &mut self,
         scope: Scope<'_>,

@@ -1,8 +1,9 @@
-//! Buckets that move from one group to another.
+//! Moves buckets between groups during resharding.
 //!
-//! The giver stops handling a bucket's messages at one place of its log, and keeps the packed bucket until
-//! the taker has decided all of it in its own. Every move of a bucket has a higher number than the one
-//! before, so one that is repeated changes nothing. Meanwhile senders keep their messages, as always.
+//! The source group stops handling a bucket's messages at one position of its log. It keeps the
+//! serialized bucket until the destination has committed every chunk in its own log. Each move of a
+//! bucket has a higher move number than the last, so duplicates are ignored. Meanwhile senders
+//! retransmit their messages to the bucket, as usual.
 
 use super::backlog::timer_size;
 use super::{Bucket, Effects, Scope, State, Stop, Writer};
@@ -13,39 +14,41 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// How many buckets with a state a group gives away at a time. Their messages wait meanwhile.
+/// How many non-empty buckets a group sends at a time. Messages to these buckets wait meanwhile.
 const MAX_CONCURRENT_MOVES: usize = 4;
-/// How much of a bucket has arrived, once it is taken.
+/// The byte count that acknowledges a bucket as completely received and installed.
 pub(crate) const ALL_RECEIVED: u64 = u64::MAX;
 
+/// A group's replicated record of the buckets that move into and out of it.
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
-    /// For each bucket that came or went: the number of that move, and whether it came.
+    /// The last move of each bucket into or out of this group, as (move number, whether it was
+    /// inbound).
     pub(crate) last: BTreeMap<u16, (u64, bool)>,
     pub(crate) leaving: BTreeMap<u16, Leaving>,
-    /// The first pieces of buckets, after the sum of the whole.
+    /// Partly received buckets, as (checksum of the whole bucket, bytes so far).
     arriving: BTreeMap<u16, (u64, Vec<u8>)>,
 }
 
-/// A bucket that was given to a group, and may not have arrived.
+/// An outgoing bucket that its destination has not fully acknowledged.
 #[derive(Debug)]
 pub(crate) struct Leaving {
     pub(crate) to: GroupId,
-    /// The version of the orders by which it was given.
+    /// The version of the assignment that started the move.
     pub(crate) version: u64,
-    /// Nothing if it has no state yet, else what [`Packed`] writes.
+    /// The encoded [`Packed`] bucket, or nothing if it has never handled a message.
     pub(crate) bytes: Vec<u8>,
     pub(crate) checksum: u64,
 }
 
-/// A bucket between two groups.
+/// A bucket in transit between two groups, with its clock and timers.
 #[derive(Debug)]
 pub(crate) struct Packed {
-    /// The type of its state.
+    /// The name of the agent type that wrote the state.
     kind: String,
-    /// Its time, which stands still while it moves.
+    /// The bucket's time in microseconds, which is paused during the move.
     pub(crate) now: u64,
-    /// Its timers in order, each after the time that is left.
+    /// The bucket's timers in firing order, as (remaining microseconds, payload).
     pub(crate) timers: Vec<(u64, Vec<u8>)>,
     pub(crate) bucket: Bucket,
 }
@@ -142,14 +145,16 @@ impl State {
         last.map_or_else(|| scope.group.buckets.contains(&bucket), |(_, came)| *came)
     }
 
-    /// Returns whether it has the buckets that its orders give it, and no others.
+    /// Returns whether the group holds exactly its assigned buckets, and has finished sending the
+    /// others.
     pub(crate) fn has_its_buckets(&self, scope: Scope<'_>) -> bool {
         let mut owners = self.assignment.owners();
         self.moves.leaving.is_empty()
             && owners.all(|(bucket, owner)| self.holds(scope, bucket) == (owner == scope.group.id))
     }
 
-    /// Gives away the next buckets that belong elsewhere, once the last ones have arrived.
+    /// Starts to move the next buckets that are assigned elsewhere, once the previous moves are
+    /// complete.
     pub(super) fn start_moves(
         &mut self,
         scope: Scope<'_>,
@@ -217,14 +222,15 @@ impl State {
         })
     }
 
-    /// Forgets a bucket that has arrived.
+    /// Drops the copy of an outgoing bucket whose destination has acknowledged move number `count`.
     pub(super) fn finish_move(&mut self, bucket: u16, count: u64) {
         if self.moves.count(bucket) == count {
             self.moves.leaving.remove(&bucket);
         }
     }
 
-    /// Handles a piece of a bucket. Returns how much of the bucket has arrived, if the giver should know.
+    /// Applies a chunk of an incoming bucket, and installs the bucket after its last chunk. Returns
+    /// the byte count to acknowledge, if any.
     pub(super) fn receive_chunk(
         &mut self,
         scope: Scope<'_>,
@@ -235,12 +241,13 @@ impl State {
         if self.moves.count(id) >= chunk.count {
             return Ok(Some(ALL_RECEIVED));
         }
-        // Neither the settings of a bucket nor its type may go back.
+        // Wait until this group's configuration is as new as the source's, so that the bucket's
+        // settings and type never go back.
         if chunk.version > self.assignment.version {
             return Ok(None);
         }
         let (checksum, bytes) = self.moves.arriving.entry(id).or_default();
-        // Another replica of the giver may write the same state in another way.
+        // A new leader of the source group may have serialized the same state differently.
         if core::mem::replace(checksum, chunk.checksum) != chunk.checksum {
             bytes.clear();
         }
@@ -252,7 +259,8 @@ impl State {
         }
         let bytes = core::mem::take(bytes);
         self.moves.arriving.remove(&id);
-        // Replicas whose programs have the bucket's type go on with it, so this one can't go on without.
+        // Replicas whose programs have the type install the bucket, so this one must stop rather
+        // than diverge.
         if let Some(name) = (&*bytes)
             .text()
             .filter(|name| scope.directory.kind(name).is_none())
@@ -267,7 +275,7 @@ impl State {
             effects.unreadable = true;
             return Ok(None);
         }
-        // It may come back before this group has heard that it arrived there.
+        // The bucket may return before this group has seen the acknowledgement of its move away.
         self.moves.leaving.remove(&id);
         self.moves.last.insert(id, (chunk.count, true));
         effects.acquired.push(id);

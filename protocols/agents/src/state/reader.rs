@@ -1,4 +1,4 @@
-//! A state that is restored from a snapshot a piece at a time.
+//! Restores a group's state from a snapshot in chunks.
 
 use super::State;
 use alloc::collections::VecDeque;
@@ -6,10 +6,10 @@ use alloc::collections::VecDeque;
 #[derive(Debug)]
 pub(crate) struct Reader {
     state: State,
-    /// The buckets whose agents are not restored yet, each with the length of its agent's snapshot and the
-    /// number of bytes that follow that.
+    /// The buckets that remain to be restored, as (bucket, length of its data, bytes that follow it
+    /// in the snapshot).
     agents: VecDeque<(u16, usize, usize)>,
-    /// How much of the first one is.
+    /// How many bytes of the first remaining bucket are restored.
     at: usize,
 }
 
@@ -22,7 +22,8 @@ impl Reader {
         }
     }
 
-    /// Reads about `size` more bytes of the snapshot. Returns whether that was all, or `None` if it is invalid.
+    /// Reads about `size` more bytes of the snapshot. Returns whether that was all, or `None` if it
+    /// is invalid.
     pub(crate) fn read(&mut self, snapshot: &[u8], mut size: usize) -> Option<bool> {
         while let Some((id, length, behind)) = self.agents.front().copied().filter(|_| size > 0) {
             let end = snapshot.len() - behind;
@@ -37,7 +38,7 @@ impl Reader {
         Some(self.agents.is_empty())
     }
 
-    /// Reads all that is left.
+    /// Reads the rest of the snapshot, and returns the state, or `None` if the snapshot is invalid.
     pub(crate) fn finish(mut self, snapshot: &[u8]) -> Option<State> {
         while !self.read(snapshot, usize::MAX)? {}
         self.state.find_next_expiry();

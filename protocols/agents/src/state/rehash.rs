@@ -1,19 +1,21 @@
 //! Migrates a sharded [`Store`] from hashing keys as they are written (format 0) to hashing their
 //! [canonical spelling](Respelled).
 //!
-//! 1. At its format entry a group stops taking requests and giving buckets away. Senders keep and repeat their
-//!    requests, as when a bucket moves.
-//! 2. Its buckets send each misplaced pair to the right bucket. These are messages between agents, so they take
-//!    effect exactly once through crashes. A bucket whose pairs are all acknowledged is *clean*, and stays so.
-//! 3. Any bucket may have had a pair for any other, so the group resumes once its leader has found all buckets of
-//!    the store clean (`replica/rehash.rs`).
+//! 1. When a group's log switches to format 1, the group stops accepting requests and moving
+//!    buckets away. Senders keep and repeat their requests, as when a bucket moves.
+//! 2. Its buckets send each misplaced key-value pair to the right bucket. These are messages
+//!    between agents, so they take effect exactly once through crashes. A bucket whose pairs are
+//!    all acknowledged is *clean*, and stays so.
+//! 3. Any bucket may have had a pair for any other, so the group resumes once its leader has found
+//!    all buckets of the store clean (`replica/rehash.rs`).
 //!
-//! If a key had several values, the one under the canonical spelling stays, or else the first to arrive. The
-//! others go to `KEY.conflict-1`, `KEY.conflict-2` and so on. A sharded store has no `scan`, and the log suppresses
-//! repeated warnings, so the store lists these keys under [`CONFLICTS`].
+//! If a key had several values, the one under the canonical spelling stays, or else the first to
+//! arrive. The others go to `KEY.conflict-1`, `KEY.conflict-2` and so on. A sharded store has no
+//! `scan`, and the server's log suppresses repeated warnings, so the store lists these keys under
+//! [`CONFLICTS`].
 //!
-//! A request that was addressed in format 0 can arrive at any later time. Its old bucket forwards it, and the
-//! new one replies to the original sender.
+//! A request that was addressed in format 0 can arrive at any later time. Its old bucket forwards
+//! it, and the new one replies to the original sender.
 
 use super::turn::Source;
 use super::{Bucket, Effects, Scope, State, Stop, bucket_address};
@@ -28,27 +30,30 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The ports at which the buckets of one store send each other pairs, names for the list, and requests.
+/// The ports at which a store's buckets send each other key-value pairs, the names of conflicting
+/// keys, and forwarded requests.
 const PAIR: &str = "pair";
 const CONFLICT: &str = "conflict";
 const FORWARDED: &str = "forwarded";
-/// The key that counts the renamed values. The keys `chatroom.conflicts-1` and so on have their names.
+/// The key that counts the values which the migration renamed after a conflict. The keys
+/// `chatroom.conflicts-1` and so on hold their new names.
 const CONFLICTS: &str = "chatroom.conflicts";
 /// Once this many bytes of pairs are in flight, further buckets wait until all are acknowledged.
 const BATCH: usize = 512 << 10;
 /// What a pair counts towards a batch besides its bytes.
 const OVERHEAD: usize = 64;
 
+/// A group's progress in migrating a store's keys to their canonical buckets.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) enum Rehash {
-    /// The group is in format 0, or is no sharded store.
+    /// Keys are hashed as written: the group is in format 0, or is not part of a sharded store.
     #[default]
     Verbatim,
     Migrating {
         /// The buckets that may still have misplaced pairs.
         unchecked: BTreeSet<u16>,
     },
-    /// All buckets of the store are clean, in all groups.
+    /// Every bucket of the store, in all groups, has handed over its misplaced keys.
     Finished,
     /// The group began with canonical hashing, and knows nothing about the others.
     Unneeded,
@@ -84,17 +89,17 @@ impl Rehash {
     }
 }
 
-/// A pair on its way to its bucket, in canonical spelling.
+/// A key-value pair that is migrating to its correct bucket, in canonical spelling.
 #[derive(Clone, Copy)]
 struct Pair<'a> {
     key: &'a str,
     value: &'a str,
-    /// How many names it has found taken.
+    /// How many keys were tried for this value and found occupied.
     conflicts: u64,
 }
 
 impl<'a> Pair<'a> {
-    /// Returns the key under which to store it.
+    /// Returns the key to try next: `KEY`, or `KEY.conflict-N` after N conflicts.
     fn name(self) -> String {
         match self.conflicts {
             0 => self.key.into(),
@@ -120,7 +125,8 @@ impl<'a> Pair<'a> {
 }
 
 impl Scope<'_> {
-    /// Returns whether the group belongs to a sharded store, and the sender is a bucket of that store.
+    /// Returns whether the group belongs to a sharded store, and the sender is a bucket of that
+    /// store.
     pub(crate) fn is_sibling(self, sender: Endpoint) -> bool {
         matches!(sender, Endpoint::Agent(address) if address.agent == self.agent.id)
             && self.agent.is_sharded_store()
@@ -140,15 +146,16 @@ impl Bucket {
     }
 }
 
-/// A store has no routes, so whatever it gets from itself belongs to the migration.
+/// Returns whether `message` is migration traffic for `port`. A store has no routes, so any message
+/// from its own buckets belongs to the migration.
 fn is_internal(scope: Scope<'_>, message: &AgentMessage<'_>, port: &str) -> bool {
     matches!(message.from, Endpoint::Agent(address) if address.agent == scope.agent.id)
         && message.port == port
 }
 
 impl State {
-    /// Called after the format or the type may have changed. `had_begun` says whether the group had an epoch
-    /// before.
+    /// Starts the key migration if the group has just become a sharded store in format 1. A new
+    /// group, for which `had_begun` is false, has no keys to migrate.
     pub(super) fn begin_rehash(&mut self, scope: Scope<'_>, had_begun: bool) {
         let is_canonical = self.format >= Format::V1
             && self.has_begun()
@@ -165,7 +172,8 @@ impl State {
         }
     }
 
-    /// Called when a bucket has arrived, which its giver may have packed in format 0.
+    /// Includes a bucket that has just moved here in the migration, since its source may have been
+    /// in format 0.
     pub(super) fn rehash_arrival(&mut self, id: u16) {
         if let Rehash::Migrating { unchecked } = &mut self.rehash {
             unchecked.insert(id);
@@ -213,7 +221,7 @@ impl State {
         }
     }
 
-    /// Returns whether all buckets that this group holds are clean.
+    /// Returns whether this group's buckets have handed over all their misplaced keys.
     pub(crate) fn is_clean(&self, scope: Scope<'_>) -> bool {
         match &self.rehash {
             Rehash::Verbatim => false,
@@ -224,14 +232,15 @@ impl State {
         }
     }
 
-    /// Returns whether a letter must wait for the end of the migration.
+    /// Returns whether a message must wait for the end of the key migration.
     pub(crate) fn defers(&self, scope: Scope<'_>, message: &AgentMessage<'_>) -> bool {
         self.rehash.is_migrating()
             && !is_internal(scope, message, PAIR)
             && !is_internal(scope, message, CONFLICT)
     }
 
-    /// Returns whether the key of a message may be in another bucket than `id` at this position of the log.
+    /// Returns whether the key of a message may be in another bucket than `id` at this position of
+    /// the log.
     pub(super) fn may_be_elsewhere(&self, scope: Scope<'_>, id: u16, message: &[u8]) -> bool {
         let respelled = || scope.agent.respelled(message);
         match self.rehash {
@@ -243,7 +252,8 @@ impl State {
         }
     }
 
-    /// Handles a letter's current message if it belongs to the migration, and returns whether it did.
+    /// Handles migration traffic, and forwards a request that was addressed to its key's old
+    /// bucket. Returns `false` for any other message.
     pub(super) fn intercept(
         &mut self,
         scope: Scope<'_>,
@@ -286,8 +296,8 @@ impl State {
         Ok(true)
     }
 
-    /// Returns whether a bucket's message to a store could overtake one with the same key that was addressed in
-    /// format 0.
+    /// Returns whether a bucket's message to a store could overtake one with the same key that was
+    /// addressed in format 0.
     pub(crate) fn would_overtake(
         &self,
         scope: Scope<'_>,
@@ -330,8 +340,10 @@ impl State {
         })
     }
 
-    /// Forwarded requests, which a bucket may bring from a group that has finished, don't count: they wait for
-    /// the end of the migration. A bucket sends its pairs before it forwards anything.
+    /// Returns whether any migrated pair is unacknowledged. Forwarded requests, which a bucket may
+    /// bring from a group that has finished, don't count: they wait for the end of the migration.
+    /// Checking each stream's oldest entry suffices, because pairs are sent before any such
+    /// request.
     fn has_pairs_in_flight(&self, scope: Scope<'_>) -> bool {
         let mut outgoing = self
             .buckets
@@ -390,7 +402,8 @@ impl State {
         self.send_internal(from, to, PAIR, pair.to_bytes(), effects);
     }
 
-    /// No user code made the message, so it need not wait for a confirmation.
+    /// Adds migration traffic directly to the outbox. No user code produced it, so it need not wait
+    /// for the leader's checksum.
     fn send_internal(
         &mut self,
         from: u16,

@@ -1,21 +1,22 @@
-//! Why a replica can't go on applying its log.
+//! The reasons for which a replica stops applying its log.
 
 use alloc::sync::Arc;
 use core::fmt;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// Its replies, messages or timers for a slot are not those that the log has confirmed.
+    /// The replica's replies, messages or timers for `slot` don't match the leader's logged
+    /// checksum.
     OutputsDiffer { slot: u64 },
-    /// Nor is its state after that slot.
+    /// The replica's state after `slot` doesn't match the leader's logged checksum.
     StateDiffers { slot: u64 },
-    /// It has applied other values than its leader.
+    /// The replica has applied different values than its leader.
     LogDiffers,
     /// The log needs a type, or a conversion to it, that this program lacks.
     MissingType { name: Arc<str> },
-    /// Code of the agent other than its handler panicked, so that no state is left to go on with.
+    /// A function of the agent other than its handler panicked, which leaves no usable state.
     Panicked { function: &'static str },
-    /// The operator wants none of the agent's code to run.
+    /// The operator has suspended the agent with `--suspend-agent`.
     Suspended,
 }
 

@@ -1,4 +1,5 @@
-//! One turn of an agent: it handles a message, and its replies, messages and timers are carried out.
+//! One turn of an agent: it handles a message, and its replies, messages and timers are carried
+//! out.
 
 use super::backlog::timer_size;
 use super::{Bucket, Effects, Observed, Scope, State, Stop, bucket_address};
@@ -23,7 +24,8 @@ pub(super) struct Source<'a> {
     pub(super) sender: &'a Address,
     /// The sender's epoch.
     pub(super) sent_in: u64,
-    /// See [`Letter::wants_mail`](crate::letter::Letter::wants_mail).
+    /// Whether the leader must send the reply to the client's server, even if that has its own
+    /// replica.
     pub(super) wants_relay: bool,
 }
 
@@ -56,7 +58,8 @@ impl State {
         };
         bucket.unshare(scope)?;
         let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
-        // A server with a steady replica answers its clients by itself.
+        // A server that keeps its replica computes its clients' replies itself, so they skip the
+        // outbox.
         let steady = match sender.0 {
             Origin::Client {
                 server,
@@ -165,7 +168,8 @@ impl State {
         Ok(())
     }
 
-    /// Does what a bucket asked for in its turn. Returns the answer to a client that sent the message.
+    /// Queues the messages and timers that bucket `id` produced in its turn. Returns the reply to
+    /// the sender, if that is a client.
     fn carry_out(
         &mut self,
         scope: Scope<'_>,
@@ -174,7 +178,7 @@ impl State {
         effects: &mut Effects,
     ) -> Option<Vec<u8>> {
         let mut outputs = core::mem::take(&mut effects.outputs);
-        // Several answers to one client are one, so that each of its requests gets one.
+        // Join several replies to the requesting client, so that each request gets a single reply.
         let mut answer: Option<Vec<u8>> = None;
         for output in outputs.drain(..) {
             match output {
@@ -190,7 +194,8 @@ impl State {
                 Output::Send(route, body) => self.send(scope, id, &route, &body, effects),
                 Output::Wake(after, message) => {
                     self.timers_set += 1;
-                    // Later than now, so that no value is followed by others without end.
+                    // Strictly later than now, or a timer that sets itself again would fire without
+                    // end.
                     let at = self.now.saturating_add(after.as_micros().max(1));
                     if let Some(batch) = &mut effects.batch {
                         batch.record(at, &message);
@@ -204,8 +209,8 @@ impl State {
         answer
     }
 
-    /// Returns the answer to a client's message that changes nothing, and which state it shows. `None` if
-    /// the state is unknown or not confirmed yet.
+    /// Runs a read-only request without the log. Returns the reply and a description of the state
+    /// that was read, or `None` if this replica lacks the bucket or has unconfirmed outputs.
     pub(crate) fn peek(
         &mut self,
         scope: Scope<'_>,
@@ -219,7 +224,8 @@ impl State {
             return None;
         }
         let kind = self.kind(scope);
-        // A new state is not kept: replicas create theirs at the same message.
+        // Use a temporary state for an unused bucket: all replicas must create it at the same log
+        // position.
         let mut new = None;
         let bucket = match self.buckets.get_mut(&id) {
             Some(bucket) => bucket,
@@ -277,7 +283,7 @@ impl State {
         }
     }
 
-    /// Sends an answer, and keeps it until it arrived.
+    /// Queues a reply in the outbox of bucket `from`, where it stays until it is acknowledged.
     fn answer(&mut self, from: u16, to: &Address, text: Option<Vec<u8>>, effects: &mut Effects) {
         match &to.0 {
             Origin::Timer => {}
@@ -339,7 +345,8 @@ impl State {
     }
 }
 
-/// Returns the reply that an agent gets in place of a sharded receiver's, if its message has no bucket.
+/// Returns the error reply that an agent gets if its message to a sharded receiver has no single
+/// key.
 pub(crate) fn unroutable(route: &str, message: &[u8]) -> String {
     let echo = crate::agent::echo(message);
     format!(
@@ -351,8 +358,8 @@ const fn is_client(sender: &Address) -> bool {
     matches!(sender.0, Origin::Client { .. })
 }
 
-/// Returns an agent's answer to a message that changes nothing. If it panics, there is none, and the log will
-/// show that to all replicas alike.
+/// Runs a read-only request, and returns the agent's reply. Returns `None` if it gives none or
+/// panics. The request then goes through the log, so that all replicas see the same outcome.
 pub(crate) fn read(
     spec: &Agent,
     settings: &Settings,

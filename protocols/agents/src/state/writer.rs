@@ -1,28 +1,30 @@
-//! A snapshot that is written a piece at a time, from the agents' states as they were when it began.
+//! Serializes a point-in-time snapshot of a group's state in chunks.
 
 use crate::agent::AnyAgent;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// The bytes of the length before an agent's state, which is filled in afterwards.
+/// The size in bytes of the padded varint that precedes an agent's state. It is filled in once the
+/// state's length is known.
 const LENGTH: usize = 5;
 
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
-    /// All of the snapshot but the states of agents, and how much of that is written.
+    /// The snapshot without the agents' states. `written` bytes of it have been copied to the
+    /// output.
     pub(super) frame: Vec<u8>,
     written: usize,
-    /// The states that are left, each after its offset in the frame. They are shared with their buckets
-    /// until these change.
+    /// The states that remain to be serialized, as (offset in `frame`, state). Each is shared with
+    /// its bucket until the bucket changes.
     agents: VecDeque<(usize, Arc<dyn AnyAgent>)>,
-    /// Where the first of them begins in the snapshot, if it has begun, and its own bookmark.
+    /// The state being serialized: its start offset in the output, and its `snapshot_part` cursor.
     open: Option<(usize, Vec<u8>)>,
     bytes: Vec<u8>,
 }
 
 impl From<Vec<u8>> for Writer {
-    /// Returns a snapshot that is whole.
+    /// Wraps a snapshot that is already complete.
     fn from(bytes: Vec<u8>) -> Self {
         Self {
             bytes,
@@ -40,7 +42,7 @@ impl Writer {
         }
     }
 
-    /// Adds the state of an agent, after its length.
+    /// Appends an agent's state, which is serialized later with a length prefix.
     pub(super) fn add(&mut self, agent: &Arc<dyn AnyAgent>) {
         self.agents.push_back((self.frame.len(), Arc::clone(agent)));
     }
@@ -80,7 +82,7 @@ impl Writer {
         self.whole()
     }
 
-    /// Writes everything.
+    /// Serializes the rest, and returns the complete snapshot.
     pub(super) fn into_bytes(mut self) -> Vec<u8> {
         self.write(usize::MAX);
         self.bytes

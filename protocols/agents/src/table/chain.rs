@@ -1,15 +1,19 @@
-//! Chain replication (van Renesse and Schneider, OSDI 2004), with the table as its master.
+//! Chain replication (van Renesse and Schneider, OSDI 2004), with the metadata agent, which
+//! replicates the table, as the configuration manager.
 //!
-//! The head of a chain proposes values, each replica passes them on to the next, and a value is decided once
-//! all members have stored it. So any one member has everything, and the table may drop all others when they
-//! fail: f + 1 replicas survive f failures, as long as the table's own majority does.
+//! The head of a chain proposes values, each replica passes them on to the next, and a value is
+//! decided once all members have stored it. So any one member has everything, and the table may
+//! drop all others when they fail: f + 1 replicas survive f failures, as long as a majority of the
+//! metadata replicas do.
 //!
-//! Replicas only talk to those that know the same members, and a new head first gets a promise from each. One
-//! of them was a member before, which stops the earlier chain, and reports all that this may have decided
-//! (Lamport, Malkhi and Zhou, "Vertical Paxos and Primary-Backup Replication", 2009).
+//! Replicas only talk to those that know the same members, and a new head first gets a promise from
+//! each. At least one of them belonged to the previous chain. Its promise stops that chain, and
+//! reports every value that it may have committed (Lamport, Malkhi and Zhou, "Vertical Paxos and
+//! Primary-Backup Replication", 2009).
 //!
-//! A chain begins with all its voters. Later a replica joins in three steps: it catches up, it is needed for
-//! each decision, and once it has stored one of these with all before, it is complete.
+//! A chain starts with all its voters. Later a replica joins in three steps. It catches up; it
+//! becomes a member, whose vote every commit needs; and it is marked *complete* once it has stored
+//! one such commit and all earlier ones.
 
 use super::{Group, Table};
 use crate::codec::{Read, Write};
@@ -19,7 +23,7 @@ use alloc::vec::Vec;
 pub(crate) struct Chain {
     /// The version of the table in which the members last changed.
     pub(crate) version: u64,
-    /// Empty at first. From then on at least one is complete.
+    /// The members, head first. Empty until the chain starts; then at least one member is complete.
     pub(crate) members: Vec<Member>,
 }
 
@@ -28,16 +32,17 @@ pub(crate) struct Member {
     pub(crate) server: u32,
     /// The identity of the server's disk.
     pub(crate) disk: u64,
-    /// Whether it has everything that was ever decided.
+    /// Whether the member has stored every committed value.
     pub(crate) is_complete: bool,
 }
 
-/// What the master knows of the servers.
+/// What the metadata agent's leader must know about the servers to repair chains.
 pub(crate) trait Servers {
     /// Returns the identity of a server's disk, if it is up.
     fn disk(&self, server: u32) -> Option<u64>;
 
-    /// Returns whether a server's replica of a group has reported that it can take its next step.
+    /// Returns whether a server's replica has reported that it is up to date with the group's
+    /// current chain.
     fn has_caught_up(&self, server: u32, group: &Group) -> bool;
 }
 
@@ -46,7 +51,8 @@ impl Chain {
         self.members.iter().find(|member| member.server == server)
     }
 
-    /// Returns the server that proposes. Complete members come before the others.
+    /// Returns the head of the chain, which proposes values. Up-to-date members come before joining
+    /// ones.
     pub(crate) fn head(&self) -> Option<u32> {
         self.members.first().map(|member| member.server)
     }
@@ -55,7 +61,7 @@ impl Chain {
         self.member(server).is_some_and(|member| member.is_complete)
     }
 
-    /// Returns whether it has members, and only these servers among them.
+    /// Returns whether the chain has members, and all of them are in `servers`.
     pub(crate) fn is_within(&self, servers: &[u32]) -> bool {
         !self.members.is_empty()
             && self
@@ -64,7 +70,8 @@ impl Chain {
                 .all(|member| servers.contains(&member.server))
     }
 
-    /// Returns the members that it should have next.
+    /// Returns the chain's next members: failed or replaced ones leave, and replicas that have
+    /// caught up join. The last complete member is never dropped.
     fn repaired(&self, group: &Group, servers: &impl Servers) -> Vec<Member> {
         let member = |server: &u32, is_complete| {
             let (server, disk) = (*server, servers.disk(*server)?);
@@ -75,8 +82,8 @@ impl Chain {
             })
         };
         if self.members.is_empty() {
-            // Nothing was decided yet, so all are complete. With fewer, the first values would be on fewer
-            // disks than the operator asked for.
+            // Nothing was decided yet, so all are complete. With fewer, the first values would be
+            // on fewer disks than the operator asked for.
             let all: Option<_> = group
                 .voters
                 .iter()
@@ -103,8 +110,8 @@ impl Chain {
         let wanted = members
             .iter()
             .filter(|member| member.is_complete && is_wanted(member));
-        // Those that should leave stay until most of the others can replace them, and until they have applied
-        // the orders by which their clients' answers are sent to them.
+        // Departing members stay until a majority of the new voters are complete. They must also
+        // have applied the assignment under which the head sends them their clients' replies.
         let are_replaced = 2 * wanted.count() > group.voters.len()
             && members
                 .iter()
@@ -143,13 +150,14 @@ impl Chain {
 }
 
 impl Group {
-    /// Returns what a server reports when its replica has caught up with the chain, in the place of the id,
-    /// which says that it is done with a change.
+    /// Returns the id that a server reports when its replica has caught up with the chain.
+    /// Reporting the plain group id means instead that it has completed a reconfiguration step.
     pub(crate) const fn chain_report(&self) -> u64 {
         !self.id
     }
 
-    /// Returns whether it is a chain in which a server, with its current disk, is no complete member.
+    /// Returns whether the group is a chain in which `server`, with its current disk, is not an
+    /// up-to-date member.
     pub(crate) fn is_missing_from_chain(&self, server: u32, servers: &impl Servers) -> bool {
         let has_all =
             |member: &Member| member.is_complete && servers.disk(server) == Some(member.disk);
@@ -158,7 +166,8 @@ impl Group {
             .is_some_and(|chain| !chain.member(server).is_some_and(has_all))
     }
 
-    /// Returns whether it is a chain whose complete members are not its voters.
+    /// Returns whether the group is a chain that needs repair: its up-to-date members differ from
+    /// its configured voters.
     pub(crate) fn has_open_chain(&self) -> bool {
         self.chain.as_ref().is_some_and(|chain| {
             !chain.is_within(&self.voters)
@@ -168,7 +177,8 @@ impl Group {
 }
 
 impl Table {
-    /// Returns the next version, if any chain should have other members. It is in the same stage.
+    /// Returns the next table version if any chain needs different members. The stage of a running
+    /// reconfiguration is unchanged.
     pub(crate) fn repair_chains(&self, servers: &impl Servers) -> Option<Self> {
         let mut next = None;
         for (agent, table_entry) in self.agents.iter().enumerate() {
@@ -181,7 +191,8 @@ impl Table {
                     next.version = self.version + 1;
                     let (group, mut version) =
                         (&mut next.agents[agent].groups[shard], chain.version);
-                    // Members that become complete decide as before.
+                    // Marking a member as complete does not change the quorum, so it needs no new
+                    // chain version.
                     if !members
                         .iter()
                         .map(|member| member.server)
@@ -190,7 +201,8 @@ impl Table {
                         (group.version, version) = (next.version, next.version);
                     }
                     group.chain = Some(Chain { version, members });
-                    // No group takes a bucket from one with later orders.
+                    // A group refuses buckets from a group with a newer assignment, so all shards
+                    // advance together.
                     if version == next.version && !table_entry.owners.is_empty() {
                         next.agents[agent]
                             .groups

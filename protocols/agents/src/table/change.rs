@@ -1,4 +1,4 @@
-//! From one version of the table to the next.
+//! Validates a reconfiguration, and computes the table version for each of its stages.
 
 use super::{Group, GroupId, ReplicaHost, Stage, Table, TableEntry, own_spec, place_replicas};
 use crate::composition::{AgentSpec, Composition, Mistake};
@@ -8,8 +8,8 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Returns the shard of each bucket if there are so many shards: all have about as many, and as few as
-/// possible have another one than in `homes`.
+/// Assigns the buckets evenly to `shards` shards, and moves as few as possible from their current
+/// shard in `homes`. Returns the new shard of each bucket.
 pub(super) fn distribute(homes: &[u16], shards: usize) -> Vec<u16> {
     let share = |shard: usize| homes.len() / shards + usize::from(shard < homes.len() % shards);
     let homed = homes.iter().max().map_or(0, |last| usize::from(*last) + 1);
@@ -42,12 +42,13 @@ impl TableEntry {
         }
     }
 
-    /// Returns whether buckets move, with these settings.
+    /// Returns whether changing to `spec` moves buckets, or an earlier resharding is unfinished.
     pub(super) fn reshards(&self, spec: &AgentSpec) -> bool {
         !self.owners.is_empty() || spec.shards != self.spec.shards
     }
 
-    /// Returns why it can't get these settings: the setting, its value, and the reason.
+    /// Returns why the agent can't change to `spec`, as (setting, value, reason), or `None` if it
+    /// can.
     fn obstacle(&self, spec: &AgentSpec, goal: &Composition) -> Option<(&str, String, String)> {
         const ANEW: &str = "remove the agent with one change, and add it with the next";
         let was = &self.spec;
@@ -112,7 +113,8 @@ impl TableEntry {
         Some(("type", format!("{:?}", spec.kind), why))
     }
 
-    /// Gets these settings in a version of the table.
+    /// Starts the agent's change to `spec` in table `version`: assigns its new buckets, voters and
+    /// type.
     fn start(&mut self, spec: &AgentSpec, zones: &[String], version: u64) {
         let reshards = self.reshards(spec);
         if reshards {
@@ -151,7 +153,8 @@ impl TableEntry {
 }
 
 impl Group {
-    /// Lets its buckets change, and its voters become these. All replicas stay until that has happened.
+    /// Marks the group as changing, with `voters` as its target. Old replicas stay until the change
+    /// is complete.
     fn move_to(&mut self, voters: Vec<u32>, version: u64) {
         for &server in &voters {
             match self.replicas.iter_mut().find(|host| host.server == server) {
@@ -169,10 +172,11 @@ impl Group {
 }
 
 impl Table {
-    /// Returns the version with which a change to these agents begins, in a grid of so many servers.
+    /// Returns the table version that starts a reconfiguration to `goal`, in a grid of `servers`
+    /// servers.
     ///
     /// # Errors
-    /// The mistakes of the agents, or else why they can't be reached from here.
+    /// `goal` is invalid, or needs a change that a running agent does not support.
     pub(crate) fn prepare(&self, goal: &Composition, servers: u32) -> Result<Self, Vec<Mistake>> {
         let mut mistakes = goal.mistakes(servers);
         if !mistakes.is_empty() {
@@ -184,7 +188,7 @@ impl Table {
         next.zones.resize(servers as usize, String::new());
         next.goal.clone_from(&goal.agents);
         next.goal.push(own_spec(&goal.agents, &next.zones));
-        // What an earlier change has only prepared is not needed.
+        // Drop the empty groups that an earlier, unfinished reconfiguration had prepared.
         next.agents.retain(|agent| !agent.is_spare());
         for agent in &mut next.agents {
             agent.groups.retain(|group| !group.is_spare);
@@ -214,7 +218,7 @@ impl Table {
                 let voters = agent.voters(spec, &next.zones, shard);
                 let moves = agent.reshards(spec) || !same(&voters, &agent.groups[shard].voters);
                 let group = &mut agent.groups[shard];
-                // Once it may have moved, nobody can begin it.
+                // A group can't bootstrap once it may have moved, so it must do so first.
                 group.must_begin = moves && group.initial_voters > 0;
             }
             for shard in agent.groups.len()..spec.shards.unwrap_or(1) as usize {
@@ -235,8 +239,8 @@ impl Table {
         }
     }
 
-    /// Replaces a group by an empty one, in a version that was just [prepared](Self::prepare). The buckets of
-    /// its agent must not be moving.
+    /// Replaces a group by an empty one, in a version that was just [prepared](Self::prepare). The
+    /// buckets of its agent must not be moving.
     pub(crate) fn reset(&mut self, id: GroupId) {
         for agent in &mut self.agents {
             let Some(shard) = agent.groups.iter().position(|group| group.id == id) else {
@@ -263,7 +267,8 @@ impl Table {
         names.zip(0..).collect()
     }
 
-    /// Returns the version that follows once no group is [awaited](Self::awaited) any more.
+    /// Returns the table version for the next stage. Call it once all [awaited](Self::awaited)
+    /// groups are done.
     pub(crate) fn advance(&self) -> Self {
         let mut next = self.clone();
         next.version += 1;

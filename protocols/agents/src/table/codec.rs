@@ -1,4 +1,4 @@
-//! The table as bytes, for links and disks.
+//! The binary encoding of the table of agents, as servers send and store it.
 
 use super::{Chain, Group, ReplicaHost, Stage, Table, TableEntry};
 use crate::codec::{Read, Write};

@@ -1,26 +1,27 @@
-//! What operators see of a table.
+//! The public, read-only view of the table of agents.
 
 use super::Table;
 use crate::composition::Composition;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Where a group of replicas is.
+/// The servers on which a replica group runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Placement {
-    /// That of its agent, with the shard if there may be several, as in `stock/2`.
+    /// The agent's name, followed by the shard if it is sharded, as in `stock/2`.
     pub name: String,
     /// The servers that should vote.
     pub voters: Vec<u32>,
     /// The servers with a replica. During a change these include those that will lose it.
     pub hosts: Vec<u32>,
-    /// Whether an unfinished change concerns it.
+    /// Whether the group is being reconfigured.
     pub is_changing: bool,
 }
 
 impl Table {
-    /// Returns the agents and zones that the grid has once no change is unfinished, without types.
+    /// Returns the agents and zones that the grid will have after any running reconfiguration. The
+    /// result's `types` is empty.
     #[must_use]
     pub fn composition(&self) -> Composition {
         Composition {
@@ -30,7 +31,8 @@ impl Table {
         }
     }
 
-    /// Returns all groups but that of the table itself.
+    /// Returns the placement of every replica group, except the one that replicates the table
+    /// itself.
     pub fn placements(&self) -> impl Iterator<Item = Placement> {
         let agents = self
             .agents

@@ -1,4 +1,5 @@
-//! The agent that decides the versions of the table: it takes each one that follows its own.
+//! The metadata agent: a compare-and-set register for the table of agents. It accepts a proposed
+//! table only if that has the next version number.
 
 use crate::agent::{Agent, Turn};
 use crate::codec::{CHUNK_SIZE, Read, Write};
@@ -9,18 +10,21 @@ use alloc::vec::Vec;
 
 /// The first word of the answer to a server that has registered another disk before.
 pub(crate) const REPLACEMENT: &str = "replacement";
-/// The length of a draft that never becomes a table.
+/// The total length that marks a message as a disk registration. No upload reaches it, so the data
+/// is never taken for a table.
 const ENDLESS: u64 = u64::MAX;
 /// The size in bytes of a disk's identity.
 const DISK_SIZE: usize = size_of::<u64>();
 
-/// Answers `applied VERSION` to the last [piece](put) of a table that it takes, and `table VERSION` or
-/// `replacement VERSION` to a [disk](register_disk).
+/// The state of the metadata agent. It replies `applied VERSION` or `outdated` to the last
+/// [chunk](put) of a proposed table, and `table VERSION` or `replacement VERSION` to a [disk
+/// registration](register_disk).
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Register {
-    /// Begins with its version.
+    /// The encoded current table, which starts with its version number.
     pub(crate) table: Vec<u8>,
-    /// What has arrived of each server's last proposal, and under the complement of its id its disks.
+    /// Each server's partly uploaded table, by server id. The key `!id` holds that server's disk
+    /// ids.
     drafts: BTreeMap<u32, Vec<u8>>,
 }
 
@@ -41,8 +45,8 @@ pub(crate) fn put(server: u32, table: &[u8]) -> Vec<Vec<u8>> {
 
 /// Returns the message with which a server registers its disk.
 ///
-/// It has the form of a draft's second piece, so that the replicas of every release store the same: the first
-/// disk that the server ever registered, then its latest.
+/// The message is encoded as the second chunk of a table upload, so that releases without disk
+/// registration store the same bytes: the server's first disk id, then its latest.
 pub(crate) fn register_disk(server: u32, disk: u64) -> Vec<u8> {
     let mut out = Vec::new();
     for number in [(!server).into(), DISK_SIZE as u64, ENDLESS, 0] {
@@ -57,7 +61,7 @@ fn version(mut table: &[u8]) -> u64 {
 }
 
 impl Register {
-    /// Returns whether a message has registered another disk than its server's first.
+    /// Returns whether `message` has registered a disk that differs from its server's first one.
     fn is_replacement(&self, mut message: &[u8]) -> Option<bool> {
         let from = &mut message;
         let (key, _, length) = (from.small()?, from.number()?, from.number()?);
@@ -65,7 +69,8 @@ impl Register {
         Some(length == ENDLESS && !latest.is_empty() && first != latest)
     }
 
-    /// Handles a piece. Returns whether the table was taken, if it is the last one.
+    /// Adds a chunk of a proposed table. After the last chunk, returns whether the table was
+    /// accepted.
     fn add(&mut self, mut message: &[u8]) -> Option<bool> {
         let from = &mut message;
         let (server, at, length) = (from.small()?, from.number()?, from.number()?);
@@ -76,7 +81,7 @@ impl Register {
         if at + (chunk.len() as u64) < length {
             return None;
         }
-        // A server gives up messages that wait for too long, so pieces may be missing.
+        // Chunks may be missing, because a server abandons requests that time out.
         let draft = self.drafts.remove(&server)?;
         let follows = hash(&draft) == checksum && version(&draft) == version(&self.table) + 1;
         if follows {

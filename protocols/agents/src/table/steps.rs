@@ -1,4 +1,4 @@
-//! What a change does, in words.
+//! Describes the steps of a reconfiguration in words, for `grid plan`.
 
 use super::change::{distribute, same};
 use super::{Group, GroupId, TABLE, Table, TableEntry};
@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// Returns servers as in `servers 0, 2`.
+/// Formats server ids, as in `servers 0, 2`.
 pub(crate) fn servers(ids: impl IntoIterator<Item = u32>) -> String {
     let ids: BTreeSet<_> = ids.into_iter().collect();
     let ids: Vec<_> = ids.iter().map(u32::to_string).collect();
@@ -25,7 +25,7 @@ fn amount(bytes: u64) -> String {
 }
 
 impl TableEntry {
-    /// Returns the name of a group: that of its agent, with the shard if there may be several.
+    /// Returns a group's display name: `AGENT`, or `AGENT/SHARD` for a sharded agent.
     pub(crate) fn name_of(&self, shard: usize) -> String {
         match self.spec.shards {
             Some(_) => format!("{}/{shard}", self.spec.name),
@@ -33,7 +33,7 @@ impl TableEntry {
         }
     }
 
-    /// Returns the steps by which it gets these settings.
+    /// Describes the steps that change this agent to `spec`.
     fn steps(
         &self,
         spec: &AgentSpec,
@@ -114,8 +114,9 @@ impl TableEntry {
 }
 
 impl Table {
-    /// Returns the steps of the change that this version [prepares](Self::prepare) after another one.
-    /// `size` returns that of a group's state in bytes. Those that begin with `delete` come last.
+    /// Describes the steps from the table `before` to the configuration that this version
+    /// [prepares](Self::prepare). Deletions come last. `size` returns a group's state size in
+    /// bytes.
     pub(crate) fn steps(&self, before: &Self, size: &dyn Fn(GroupId) -> u64) -> Vec<String> {
         let mut table_entry: BTreeMap<_, _> = self
             .agents

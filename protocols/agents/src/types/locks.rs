@@ -8,12 +8,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// Locks with leases: `lock NAME MILLISECONDS` is answered with `token N`, or `held` while somebody else
-/// has the lock; `unlock NAME N` with `ok` or `stale`. An expired lock takes no room.
+/// Locks with leases: `lock NAME MILLISECONDS` is answered with `token N`, or `held` while somebody
+/// else has the lock; `unlock NAME N` with `ok` or `stale`. Expired locks are freed.
 ///
-/// The tokens of a lock increase. Whoever uses what the lock protects passes the token on, so that this can
-/// refuse those whose lease ended long ago. Tokens count from the time at which the agent began, so they need
-/// 64 bits.
+/// `N` is a fencing token, which increases each time the lock is acquired. The holder passes it to
+/// the protected resource, which can then refuse an earlier holder whose lease has expired. Tokens
+/// count from the time at which the agent was created, so they need 64 bits.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Locks {
     held: BTreeMap<Arc<str>, Lease>,

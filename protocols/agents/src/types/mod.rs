@@ -1,4 +1,4 @@
-//! Agents that every program has.
+//! The built-in agent types.
 
 mod locks;
 mod spelling;
@@ -11,7 +11,7 @@ pub use locks::Locks;
 pub(crate) use spelling::Respelled;
 pub use store::{Machine, Store};
 
-/// Returns the types that every program knows: `kv`, a [`Store`]; [`locks`](Locks); and `chat`, an
+/// Returns the built-in agent types: `kv`, a [`Store`]; [`locks`](Locks); and `chat`, an
 /// [`OrderedChat`].
 #[must_use]
 pub fn types() -> Vec<AgentType> {

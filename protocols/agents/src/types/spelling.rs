@@ -1,8 +1,8 @@
 //! The canonical spelling of a store's key, from which its bucket follows.
 //!
-//! `a/b`, `a%2fb` and `a%2Fb` are one key. The canonical spelling is the one that `scan` prints: lowercase `%xx`
-//! for `%`, spaces, control characters and invalid UTF-8, and nothing else escaped. It is part of the stored
-//! format, and the migration relies on `scan` printing it.
+//! `a/b`, `a%2fb` and `a%2Fb` are one key. The canonical spelling is the one that `scan` prints:
+//! lowercase `%xx` for `%`, spaces, control characters and invalid UTF-8, and nothing else escaped.
+//! It is part of the stored format, and the migration relies on `scan` printing it.
 
 use super::Store;
 use crate::agent::{Agent, Key};
@@ -12,7 +12,8 @@ use alloc::vec::Vec;
 use chatroom_paxos::{KeyValue, Request, StateMachine};
 use core::fmt::Write;
 
-/// The two buckets of a command whose key is not spelled canonically. They differ.
+/// The old and the new bucket of a command whose key hashes differently once it is spelled
+/// canonically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Respelled {
     /// The bucket of the key as it is written, which format 0 uses.
@@ -21,7 +22,7 @@ pub(crate) struct Respelled {
 }
 
 impl Respelled {
-    /// Returns `None` if the command has the same bucket in all formats, or none.
+    /// Returns the command's two buckets, or `None` if they are equal or it has no single key.
     pub(crate) fn of(command: &[u8]) -> Option<Self> {
         let Key::One(word) = Store::key(command) else {
             return None;
@@ -43,7 +44,8 @@ impl Respelled {
 
 /// Returns the bytes of a command's key, which begins with `word`.
 fn decode_key(command: &[u8], word: &[u8]) -> Option<Vec<u8>> {
-    // Other agents can send newlines, with which the store marks bytes that follow their length.
+    // Unlike clients, agents can send a newline, which the store reads as the start of a
+    // length-prefixed key.
     if word.contains(&b'\n')
         && let Ok(Request::Read(_, query)) = KeyValue::parse_bytes(command, usize::MAX)
     {

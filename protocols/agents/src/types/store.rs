@@ -1,4 +1,4 @@
-//! Services of the replicated log as agents.
+//! Adapts the state machines of `chatroom-paxos`, such as the key-value store, to run as agents.
 
 use crate::agent::{Agent, Key, Turn};
 use crate::keys::bucket_of;
@@ -11,18 +11,19 @@ use core::fmt;
 /// The maximum length of a command in bytes.
 const MAX_COMMAND: usize = 64 << 10;
 
-/// Any [`StateMachine`] as an agent, which then has the same commands and answers.
+/// Runs a [`StateMachine`] as an agent, with the same commands and replies.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Machine<S>(pub S);
 
 impl<S: StateMachine> Machine<S> {
-    /// Executes the command of a [turn](Turn::index), and returns the answer.
+    /// Executes a command and returns its reply. `index` is the current [`Turn::index`].
     pub fn execute(&mut self, index: u64, command: &[u8]) -> String {
         let answer = execute(&mut self.0, index, command);
         answer.unwrap_or_else(|why| ["error ", &*why].concat())
     }
 
-    /// Snapshots don't have the first id, so every turn sets it.
+    /// Tells the state machine the number from which its ids count. Snapshots don't store it, so
+    /// every turn sets it.
     fn set_first_id(&mut self, turn: &Turn<'_>) {
         if S::ISSUES_IDS {
             self.0.set_first_id(turn.first_id());
@@ -77,7 +78,8 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
     }
 
     fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
-        // A service may expect text before its own.
+        // Use a fresh buffer: a state machine may expect it to hold only text, and `out` has binary
+        // data.
         let mut part = Vec::new();
         let is_last = self.0.write_snapshot(from, size, &mut part);
         out.extend(part);
@@ -98,15 +100,17 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
     }
 }
 
-/// The key-value store, with the commands of [`KeyValue`]. It can be sharded by its keys, without the
-/// commands that may concern several: `scan`, `txn`, `watch`, and those of leases.
+/// The key-value store, with the commands of [`KeyValue`]. It can be sharded by its keys, without
+/// the commands that may concern several: `scan`, `txn`, `watch`, and those of leases.
 ///
-/// All spellings of a key reach one shard. That holds for this type only: [`key`](Agent::key) returns the key as
-/// it is written, so the clients of a sharded type that wraps a store must spell keys as `scan` prints them.
+/// All spellings of a key reach one shard. That holds for this type only: [`key`](Agent::key)
+/// returns the key as it is written, so the clients of a sharded type that wraps a store must spell
+/// keys as `scan` prints them.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Store(Machine<KeyValue>);
 
-/// What the migration of keys needs. Keys and values are spelled as `scan` prints them.
+/// Operations for migrating keys to their canonical buckets. Keys and values are spelled as `scan`
+/// prints them.
 impl Store {
     /// Returns the pairs that belong to other buckets.
     pub(crate) fn misplaced(&self, bucket: u16) -> Vec<(String, String)> {
@@ -140,7 +144,8 @@ impl Store {
         pairs
     }
 
-    /// Stores a pair. Returns `false` if the key has another value, or the store is full.
+    /// Stores a migrated pair. Returns `false` if the key has a different value, or the store is
+    /// full.
     pub(crate) fn adopt(&mut self, key: &str, value: &str) -> bool {
         let same = if value == "-" { "%2d" } else { value };
         ["-", same]

@@ -1,4 +1,4 @@
-//! The flaws that concern changes of the table.
+//! Injected bugs in reconfiguration: bucket moves, voter changes and type upgrades.
 
 use super::{Agents, Cx, Flaw, Flawed};
 use crate::envelope::{Content, Envelope};
@@ -11,7 +11,8 @@ use alloc::vec::Vec;
 use chatroom_consensus::PAUSE;
 
 impl Flawed {
-    /// Changes part of a bucket that a peer sent, and returns it as an entry.
+    /// Applies the injected bug to a chunk of a moving bucket, and returns it as an encoded log
+    /// entry.
     pub(super) fn inject_chunk_bug(&mut self, mut chunk: BucketChunk<'_>) -> Vec<u8> {
         let (directory, mut entry) = (Arc::clone(&self.agents.directory), Vec::new());
         let group = directory.find_group(chunk.from);
@@ -63,7 +64,7 @@ impl Flawed {
         packed.to_bytes()
     }
 
-    /// Called before the server does what follows from its input.
+    /// Corrupts the reconfiguration state as the injected bug demands. Called before each flush.
     pub(super) fn inject_change_bug(&mut self, cx: &mut Cx<'_>) {
         let (agents, bug) = (&mut self.agents, self.bug);
         let directory = Arc::clone(&agents.directory);
@@ -117,7 +118,7 @@ impl Flawed {
     }
 }
 
-/// Replaces a replica by one that takes itself for the only founder of its group.
+/// Replaces a replica with one that believes it is the only initial voter of its group.
 fn bootstrap_alone(agents: &mut Agents, cx: &mut Cx<'_>, group: usize) {
     let directory = Arc::clone(&agents.directory);
     let mut alone = directory.group(group).clone();
