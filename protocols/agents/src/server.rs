@@ -2,6 +2,8 @@
 //! its state and its entry points, and each submodule implements one of its jobs.
 
 mod chains;
+mod clients;
+mod inbound;
 #[doc(hidden)]
 pub mod injected_bugs;
 mod isolation;
@@ -10,9 +12,12 @@ mod losses;
 mod operator;
 mod reads;
 mod rehash;
+mod replicas;
 mod report;
 mod routes;
+mod scheduler;
 mod shutdown;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod timeouts;
@@ -23,31 +28,27 @@ pub use operator::Order;
 
 use crate::agent::BucketAddress;
 use crate::backlog::Backlog;
-use crate::codec::Read;
 use crate::composition::Composition;
 use crate::directory::Directory;
-use crate::envelope::{Content, Envelope};
+use crate::envelope::Envelope;
 use crate::event::AgentsEvent;
 use crate::format::Format;
-use crate::frame::{Hello, Item};
-use crate::gateway::{Gateway, Replies};
-use crate::journal::{Journal, Owner, Recovery, ToStore};
-use crate::keys::{GroupId, mix};
+use crate::frame::Hello;
+use crate::gateway::Gateway;
+use crate::journal::{Journal, Owner, Recovery};
+use crate::keys::GroupId;
 use crate::message::Endpoint;
-use crate::replica::{DIVERGED, NO_QUORUM, Outputs, Replica, ReplicaEnv, STOPPED, ToReplica};
+use crate::replica::{DIVERGED, NO_QUORUM, Outputs, Replica};
 use crate::reply::Reply;
-use crate::state::{Bounds, Scope};
 use crate::table::Table;
-use crate::trace;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_consensus::{Disk, PAUSE};
 use chatroom_core::{
-    CloseReason, Config, Context, ErrorCode, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt,
-    Refusal, ServiceList, Times,
+    CloseReason, Config, Context, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal,
+    ServiceList, Times,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
 use isolation::Parked;
@@ -60,26 +61,13 @@ const LOG: VolumeId = VolumeId(0);
 const TICK: Duration = Duration::from_millis(100);
 /// The command with which a client asks that each multi-line reply be preceded by `@lines COUNT`.
 const COUNT_LINES: &str = "@grid lines";
-const LINE_COUNT: &str = "@lines ";
 /// The size in bytes at which a frame is sent without waiting for more items.
 const FRAME: usize = 32 << 10;
-/// The maximum number of envelopes and replica runs in one flush, so that network input is not
-/// starved.
-const MAX_STEPS: usize = 10_000;
-/// The limit on unsynced bytes, on top of twice the size of all checkpoints. Above it, replicas
-/// neither lead nor accept values until the backlog has fallen to half the limit.
-const UNSAVED_MAX: usize = 32 << 20;
 /// The pause between two chunks of a snapshot, which lets other work run.
 const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
-/// If a sync takes at least this long, snapshots are stored in one go, because a sync per chunk
-/// would take too long.
-const SLOW_DISK: Duration = Duration::from_millis(100);
 /// The journal owners of the server's own records: its disk id and its table of agents.
 const DISK: Owner = 0;
 const TABLE_RECORD: Owner = 1;
-/// A leader announces its state's size again when that has changed by a quarter plus this many
-/// bytes.
-const SIZE_SLACK: u64 = 8 << 10;
 
 type Cx<'a> = Context<'a, AgentsEvent>;
 
@@ -184,619 +172,6 @@ pub enum Command<'a> {
     Message(&'a str),
     /// An administrative command, which begins with `@grid`.
     Order(Order<'a>),
-}
-
-impl Agents {
-    fn env<'a>(&self, cx: &Cx<'_>, directory: &'a Directory, group: usize) -> ReplicaEnv<'a> {
-        ReplicaEnv {
-            scope: Scope::new(directory, group),
-            group,
-            server: self.id,
-            servers: self.peers.len() as u32,
-            incarnation: self.incarnation,
-            now: cx.now(),
-            format: self.format,
-            // A group without a disk or a table never moves, and needs all its replicas to begin.
-            replicas_are_current: self.format >= Format::V1
-                || (self.is_ephemeral
-                    || !directory.agent_of(group).durable
-                    || directory.register.is_none())
-                    && directory
-                        .group(group)
-                        .hosts()
-                        .all(|host| host == self.id || cx.version_of(host) >= Format::V1 as u32),
-            observes: trace::observes(cx),
-            generation: self.replicas[group]
-                .as_ref()
-                .map_or(0, |replica| replica.generation),
-            window: self.window(),
-            kept: self.high_water / 4,
-            bounds: Bounds {
-                high_water: self.high_water,
-                // Enough to keep a stream's window full while acknowledgements pass through the
-                // log.
-                replies: 4 * self.window(),
-                request_timeout: self.longest_request_timeout(),
-            },
-            chunk_size: if cx.storing_time() >= SLOW_DISK {
-                usize::MAX
-            } else if self.shutdown.is_some() {
-                shutdown::CHUNK_SIZE.max(self.high_water / 2)
-            } else {
-                self.high_water / 2
-            },
-            chain: directory
-                .group(group)
-                .chain
-                .as_ref()
-                .filter(|_| !self.is_ephemeral),
-        }
-    }
-
-    fn is_stored(&self, group: usize) -> bool {
-        self.directory.agent_of(group).durable && !self.is_ephemeral
-    }
-
-    fn store(&mut self, cx: &mut Cx<'_>, group: usize, what: ToStore) {
-        if let Some(owner) = owner(&self.directory, group, self.id) {
-            self.journal
-                .store(owner, what, |record| cx.store(LOG, record));
-        }
-    }
-
-    /// Starts a group's local replica. A durable replica may start only once the disk id is
-    /// durable.
-    fn start_replica(&mut self, cx: &mut Cx<'_>, group: usize) {
-        let directory = Arc::clone(&self.directory);
-        let env = self.env(cx, &directory, group);
-        if let Some(replica) = &mut self.replicas[group] {
-            let disk = if replica.is_stored {
-                self.disk
-            } else {
-                self.incarnation
-            };
-            let since = env.scope.group.since(self.id).unwrap_or_default();
-            replica.start(env, mix(disk, since), &mut self.outputs);
-            self.dirty.insert(group);
-        }
-    }
-
-    /// Queues a request from a client or from the server itself for a bucket. Returns its request
-    /// number.
-    fn submit(
-        &mut self,
-        cx: &mut Cx<'_>,
-        message: (Option<Conn>, &[u8]),
-        address: BucketAddress,
-    ) -> u64 {
-        self.ticks_at.get_or_insert(cx.now() + TICK);
-        let agent = self.directory.agent(address.agent);
-        let has_short_reply =
-            agent.is_some_and(|agent| self.directory.agents[agent].kind.has_short_reply(message.1));
-        let request = self
-            .gateway
-            .submit(cx.now(), message, address, has_short_reply);
-        self.throttle(cx);
-        request
-    }
-
-    /// Stops reading from a client whose latest request has exceeded a flow-control limit.
-    fn throttle(&mut self, cx: &mut Cx<'_>) {
-        if let Some(client) = self.gateway.newly_throttled.take() {
-            cx.throttle(client, true);
-        }
-    }
-
-    /// Reads again from the clients that have room.
-    fn unthrottle(&mut self, cx: &mut Cx<'_>) {
-        for client in self.gateway.unthrottle() {
-            cx.throttle(client, false);
-            if let Some(message) = self.gateway.lift_barrier(client) {
-                self.command(cx, client, Command::Message(&message));
-            }
-        }
-    }
-
-    /// Handles an envelope addressed to this server: a reply for a client, or an acknowledgement.
-    fn receive(&mut self, cx: &mut Cx<'_>, content: Content) {
-        let mut envelopes = Vec::new();
-        match content {
-            Content::Ack {
-                by: Endpoint::Agent(address),
-                at,
-            } => {
-                self.gateway.handle_ack(address, at, &mut envelopes);
-            }
-            Content::Answer {
-                from,
-                at,
-                after,
-                outgoing,
-            } => {
-                if self.gateway.receive(from, (at, after), &mut envelopes)
-                    && let Some((incarnation, request, reply)) = outgoing.into_answer()
-                {
-                    // The replica here may be about to apply the first answer to the same request.
-                    if let Some(group) = self.group_of(Endpoint::Agent(from))
-                        && self.dirty.remove(&group)
-                    {
-                        self.run(cx, group);
-                        self.dispatch(cx);
-                    }
-                    if matches!(reply, Reply::Text(Some(_)))
-                        && self.gateway.was_answered(incarnation, request)
-                    {
-                        self.warn_of_answer(cx, from.agent, timeouts::EXTRA_ANSWER);
-                    }
-                    let answer = (incarnation, request, reply);
-                    let replies = self.gateway.handle_answers([answer].into());
-                    self.reply(cx, replies);
-                }
-            }
-            Content::Ack { .. } | Content::Entry(_) | Content::ChunkAck { .. } => {}
-        }
-        self.envelopes
-            .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
-    }
-
-    fn reply(&mut self, cx: &mut Cx<'_>, replies: Replies) {
-        self.throttle(cx);
-        // Answers in a row to one client are queued together.
-        let mut lines = (None, Vec::new());
-        let send = |cx: &mut Cx<'_>, (client, text): &mut (Option<Conn>, Vec<u8>)| {
-            if let Some(client) = client.take() {
-                cx.reply(client, text);
-                text.clear();
-            }
-        };
-        for (client, request, reply) in replies {
-            if trace::observes(cx) {
-                let answered = AgentsEvent::Answered {
-                    client,
-                    sender: self.gateway.sender(request),
-                    is_error: matches!(reply, Reply::Error(..)),
-                    text: match &reply {
-                        Reply::OneWay => Vec::new(),
-                        Reply::Text(text) => text.as_deref().unwrap_or_default().into(),
-                        Reply::Error(_, why) => why.clone().into(),
-                    },
-                };
-                trace::emit(cx, answered);
-            }
-            match reply {
-                Reply::Text(Some(text)) => {
-                    if lines.0 != Some(client) {
-                        send(cx, &mut lines);
-                    }
-                    lines.0 = Some(client);
-                    let needs_count =
-                        text.contains(&b'\n') || text.starts_with(LINE_COUNT.as_bytes());
-                    if needs_count && self.gateway.counts_lines(client, request) {
-                        let count = text.split(|byte| *byte == b'\n').count();
-                        lines.1.extend(format!("{LINE_COUNT}{count}\n").bytes());
-                    }
-                    lines.1.extend_from_slice(&text);
-                    lines.1.push(b'\n');
-                }
-                Reply::Text(None) | Reply::OneWay => {}
-                Reply::Error(code, why) => {
-                    send(cx, &mut lines);
-                    cx.refuse_with(client, code, &why);
-                }
-            }
-        }
-        send(cx, &mut lines);
-    }
-
-    /// Carries out the replicas' pending outputs: stores records, sends messages and replies, and
-    /// emits events.
-    fn dispatch(&mut self, cx: &mut Cx<'_>) {
-        if !self.outputs.has_none() {
-            self.dispatch_outputs(cx);
-        }
-    }
-
-    fn dispatch_outputs(&mut self, cx: &mut Cx<'_>) {
-        let mut outputs = core::mem::take(&mut self.outputs);
-        for event in outputs.events {
-            trace::emit(cx, event);
-        }
-        for (group, what) in outputs.records.drain(..) {
-            self.store(cx, group, what);
-        }
-        for (id, server, range) in outputs.messages.drain(..) {
-            self.push(cx, server, &Item::Replica(id, &outputs.bytes[range]));
-        }
-        // Reuse these buffers, since nearly every step fills them again.
-        outputs.bytes.clear();
-        outputs.bytes.shrink_to(2 * FRAME);
-        (self.outputs.records, self.outputs.messages) = (outputs.records, outputs.messages);
-        self.outputs.bytes = outputs.bytes;
-        if !outputs.answers.is_empty() {
-            let replies = self.gateway.handle_answers(outputs.answers);
-            self.reply(cx, replies);
-        }
-        let envelopes = outputs.envelopes.into_iter().map(|envelope| (0, envelope));
-        self.envelopes.extend(envelopes);
-        for (group, buckets) in outputs.acquired {
-            self.announce_buckets(cx, group, buckets);
-        }
-        for group in outputs.skipped {
-            for address in self.gateway.addresses() {
-                if self.group_of(Endpoint::Agent(address)) == Some(group)
-                    && let Some(Replica { state, .. }) = &self.replicas[group]
-                    && state.assignment.steady.contains(&self.id)
-                {
-                    let at = state.last_applied(
-                        address.bucket,
-                        Endpoint::Server(self.id),
-                        self.incarnation,
-                    );
-                    let replies = self.gateway.skip(address, at);
-                    self.reply(cx, replies);
-                }
-            }
-            // The skipped slots may have had another assignment, or buckets that have since moved
-            // away.
-            if self.directory.group(group).initial_voters == 0 {
-                self.gateway.mark_replies_maybe_missed();
-            }
-        }
-        for (group, server, message) in outputs.retries {
-            if let Some(request) =
-                self.request_in(group, &ToReplica::FetchSnapshot { slot: 0, offset: 0 })
-            {
-                self.peers[server as usize]
-                    .backlog
-                    .postpone(request, message);
-            }
-        }
-        for group in outputs.lost {
-            let generation = self.replicas[group]
-                .as_ref()
-                .map_or(0, |replica| replica.generation);
-            self.reset_group(cx, group, generation + 1);
-        }
-    }
-
-    /// Restarts a non-durable group that has lost its state, with an empty replica of the given
-    /// [generation](ReplicaEnv::generation).
-    fn reset_group(&mut self, cx: &mut Cx<'_>, group: usize, generation: u64) {
-        let directory = Arc::clone(&self.directory);
-        let env = ReplicaEnv {
-            generation,
-            ..self.env(cx, &directory, group)
-        };
-        let replica = Replica::new(env, false, self.times.patience(PAUSE));
-        let before = self.replicas[group].replace(replica);
-        for peer in directory.group(group).hosts() {
-            self.pair(group, peer);
-        }
-        self.start_replica(cx, group);
-        if before.is_some_and(|before| before.state.has_begun()) {
-            let agent = Arc::clone(&directory.agent_of(group).name);
-            cx.emit(AgentsEvent::Lost { agent });
-        }
-    }
-
-    /// Runs a replica, schedules its next run, and announces any change of leadership.
-    fn run(&mut self, cx: &mut Cx<'_>, group: usize) {
-        let directory = Arc::clone(&self.directory);
-        let env = self.env(cx, &directory, group);
-        let Some(replica) = &mut self.replicas[group] else {
-            return;
-        };
-        replica.run(env, &mut self.outputs);
-        if let Some(reason) = replica.refusal(env) {
-            self.refusal.refuse(reason);
-            return cx.crash();
-        }
-        if replica.has_diverged(env.scope.group) {
-            self.gateway.relay(env.now, env.scope.agent.id);
-        }
-        if replica.needs_ticks() {
-            self.ticking.insert(group);
-            self.ticks_at.get_or_insert(cx.now() + TICK);
-        } else {
-            self.ticking.remove(&group);
-        }
-        // What is due and can't be proposed yet waits for an event, such as a decision.
-        let (size, due, elects) = (replica.size, replica.due(), replica.elects());
-        self.announce_election(cx, group, elects);
-        self.announce_stranded(cx, group);
-        self.note_work(cx, group);
-        let due = due.filter(|at| *at > env.now);
-        let before = match due {
-            Some(at) => self.alarm_of.insert(group, at),
-            None => self.alarm_of.remove(&group),
-        };
-        if before != due {
-            if let Some(before) = before {
-                self.alarms.remove(&(before, group));
-            }
-            self.alarms.extend(due.map(|at| (at, group)));
-        }
-        let (leader, id) = (self.leader(group), env.scope.group.id);
-        let before = core::mem::replace(&mut self.routes[group], leader);
-        let has_grown = || {
-            let told = self.sizes.get(&id).copied().unwrap_or_default();
-            size.abs_diff(told) > told / 4 + SIZE_SLACK
-        };
-        let (led, leads) = (before == Some(self.id), leader == Some(self.id));
-        if led != leads || leads && has_grown() {
-            for peer in 0..self.peers.len() as u32 {
-                self.announce(cx, peer, group);
-            }
-        }
-        if before != leader && leader.is_some() {
-            self.versions.has_news |= directory.register_group() == Some(group);
-            self.reachable.insert(Endpoint::Group(id));
-        }
-    }
-
-    /// Handles a message to a replica. Returns `None` if it is invalid.
-    fn deliver(&mut self, cx: &mut Cx<'_>, peer: u32, id: GroupId, encoded: &[u8]) -> Option<()> {
-        let mut message = encoded;
-        let directory = Arc::clone(&self.directory);
-        let generation = message.number()?;
-        let message = ToReplica::read(&mut message, self.peers.len() as u32)?;
-        let Some(group) = directory.find_group(id) else {
-            return Some(());
-        };
-        let replica = self.replicas[group]
-            .as_ref()
-            .filter(|replica| replica.paired.contains_key(&peer));
-        let Some((replica, replica_id)) = replica.zip(directory.group(group).replica_id(peer))
-        else {
-            return Some(());
-        };
-        if !replica.is_stored && replica.generation < generation {
-            self.reset_group(cx, group, generation);
-        }
-        let request = self.request_in(id, &message);
-        let backlog = &mut self.peers[peer as usize].backlog;
-        if let Some(request) = request.filter(|request| !backlog.admits(*request, self.lag)) {
-            backlog.postpone(request, encoded.into());
-            return Some(());
-        }
-        let env = self.env(cx, &directory, group);
-        if let Some(replica) = &mut self.replicas[group]
-            && replica.generation == generation
-        {
-            replica.handle(env, replica_id, message, &mut self.outputs);
-            self.dirty.insert(group);
-        }
-        if let Some(request) = request {
-            // The size of this answer decides whether the next request must wait.
-            self.run(cx, group);
-            self.dispatch(cx);
-            self.peers[peer as usize].backlog.note_answer(request);
-        }
-        Some(())
-    }
-
-    /// Handles a peer's frame. Returns `None` if it is invalid.
-    fn handle_frame(&mut self, cx: &mut Cx<'_>, peer: u32, from: &mut &[u8]) -> Option<()> {
-        while !from.is_empty() && self.refusal.reason().is_none() {
-            let (session, table) = (&mut self.peers[peer as usize], &self.directory.table);
-            // For a group with a local replica, consensus knows the leader better than
-            // announcements do.
-            let elsewhere = |id| {
-                self.directory
-                    .find_group(id)
-                    .filter(|group| self.replicas[*group].is_none())
-            };
-            match Item::read(from)? {
-                Item::Replica(id, message) => self.deliver(cx, peer, id, message)?,
-                Item::Envelope { hops, envelope } => self.envelopes.push_back((hops, envelope)),
-                Item::Format(format) => self.adopt_format(cx, format),
-                Item::Hello(hello) => {
-                    self.gateway.last_hello_at = cx.now();
-                    self.handle_hello(cx, peer, hello);
-                }
-                Item::Leads { group: id, size } => {
-                    if self.directory.find_group(id).is_some() {
-                        self.sizes.insert(id, size);
-                    }
-                    if let Some(group) = elsewhere(id) {
-                        session.leading.insert(id);
-                        if self.routes[group].replace(peer) != Some(peer) {
-                            self.reachable.insert(Endpoint::Group(id));
-                        }
-                    }
-                }
-                Item::Follows(id) => {
-                    session.leading.remove(&id);
-                    if let Some(group) = elsewhere(id) {
-                        self.forget_leader(group, peer);
-                    }
-                }
-                Item::Elects(id, elects) => {
-                    if elects && elsewhere(id).is_some() {
-                        session.electing.insert(id);
-                    } else {
-                        session.electing.remove(&id);
-                    }
-                }
-                Item::Stranded {
-                    version,
-                    group,
-                    is_stranded,
-                } => self.note_stranded(peer, version, group, is_stranded),
-                Item::Table { is_last, chunk } => {
-                    session.table.extend_from_slice(chunk);
-                    if is_last {
-                        let table = core::mem::take(&mut session.table);
-                        session.table_sent = session.table_sent.max((&*table).number()?);
-                        self.install(cx, &table)?;
-                    }
-                }
-                // A peer with an older table may be reporting the moves of an earlier
-                // reconfiguration.
-                Item::Holds(id, buckets) => {
-                    if session.hello.as_ref()?.version > table.settled {
-                        self.note_holder(id, &buckets);
-                    }
-                }
-                Item::Done { version, groups } => {
-                    if version == table.version {
-                        session.done.extend(groups);
-                        self.versions.has_news = true;
-                    }
-                }
-            }
-        }
-        Some(())
-    }
-
-    /// Routes envelopes and runs replicas until no work is left or [`MAX_STEPS`] is reached. Then
-    /// starts the checkpoints that are due, and sends the frames.
-    fn process_pending(&mut self, cx: &mut Cx<'_>) {
-        self.negotiate_format(cx);
-        for _ in 0..MAX_STEPS {
-            self.dispatch(cx);
-            if !self.gateway.unsent.is_empty() {
-                let mut envelopes = Vec::new();
-                self.gateway.flush(cx.now(), &mut envelopes);
-                self.envelopes
-                    .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
-            }
-            if let Some((hops, envelope)) = self.envelopes.pop_front() {
-                self.route(cx, hops, envelope);
-            } else if let Some(group) = self.dirty.pop_first() {
-                self.run(cx, group);
-            } else {
-                self.answer_postponed(cx);
-                self.maintain_table(cx);
-                self.send_again_to_reachable(cx.now());
-                self.dispatch(cx);
-                self.unthrottle(cx);
-                self.request_checkpoints(cx.now());
-                if !self.is_busy() {
-                    break;
-                }
-            }
-        }
-        self.dispatch(cx);
-        if self.table_needs_ticks() || self.gateway.needs_ticks() {
-            self.ticks_at.get_or_insert(cx.now() + TICK);
-        }
-        for id in self.journal.oldest() {
-            self.store_again(cx, id);
-        }
-        for peer in 0..self.peers.len() as u32 {
-            self.send(cx, peer);
-        }
-        self.continue_shutdown(cx);
-    }
-
-    /// Returns whether [`process_pending`](Self::process_pending) has work left.
-    fn is_busy(&self) -> bool {
-        !(self.envelopes.is_empty()
-            && self.dirty.is_empty()
-            && self.reachable.is_empty()
-            && self.gateway.unsent.is_empty())
-    }
-
-    /// Lets each replica write its next snapshot chunk, if its previous chunk is durable.
-    fn work(&mut self, cx: &mut Cx<'_>) {
-        let (directory, durable) = (Arc::clone(&self.directory), self.journal.durable);
-        let ready = self.working.iter().filter(|(_, end)| **end <= durable);
-        for owner in Vec::from_iter(ready.map(|(owner, _)| *owner)) {
-            self.working.remove(&owner);
-            let Some(&group) = self.owners.get(&owner) else {
-                continue;
-            };
-            let (env, end) = (self.env(cx, &directory, group), self.journal.end());
-            if let Some(replica) = &mut self.replicas[group] {
-                replica.work(env, &mut self.outputs);
-                self.dirty.insert(group);
-            }
-            self.dispatch(cx);
-            if self.journal.end() > end {
-                self.working.insert(owner, self.journal.end());
-            }
-        }
-    }
-
-    /// Writes a checkpoint for `owner`, so that the journal can discard its older records.
-    fn store_again(&mut self, cx: &mut Cx<'_>, owner: Owner) {
-        if [DISK, TABLE_RECORD].contains(&owner) {
-            self.store_own(cx, owner);
-        } else if let Some(&group) = self.owners.get(&owner) {
-            self.checkpoint(cx, group);
-        } else {
-            self.copy_parked(cx, owner);
-        }
-    }
-
-    fn checkpoint(&mut self, cx: &mut Cx<'_>, group: usize) {
-        let directory = Arc::clone(&self.directory);
-        let env = self.env(cx, &directory, group);
-        if let Some(replica) = &mut self.replicas[group] {
-            replica.checkpoint(env, &mut self.outputs);
-        }
-        self.dispatch(cx);
-        self.note_work(cx, group);
-    }
-
-    /// Schedules a replica's next snapshot chunk, if it has an unfinished snapshot.
-    fn note_work(&mut self, cx: &Cx<'_>, group: usize) {
-        if self.replicas[group].as_ref().is_some_and(Replica::has_work)
-            && let Some(owner) = owner(&self.directory, group, self.id)
-            && *self.working.entry(owner).or_default() <= self.journal.durable
-        {
-            self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
-        }
-    }
-
-    /// Returns the identity of the disk, or 0 until that is durable.
-    const fn durable_disk(&self) -> u64 {
-        if self.disk_storing.is_none() {
-            self.disk
-        } else {
-            0
-        }
-    }
-
-    fn tick(&mut self, cx: &mut Cx<'_>) {
-        self.ticks_at = None;
-        let directory = Arc::clone(&self.directory);
-        let max = UNSAVED_MAX + 2 * self.journal.needed_size;
-        let max = if self.disk_is_full { max / 2 } else { max };
-        self.disk_is_full = cx.unsaved() > max;
-        let disk = Disk {
-            time: cx.storing_time(),
-            is_full: self.disk_is_full,
-            hangs: cx.disk_hangs(),
-        };
-        for group in core::mem::take(&mut self.ticking) {
-            let env = self.env(cx, &directory, group);
-            if let Some(replica) = &mut self.replicas[group] {
-                replica.tick(env, disk, &mut self.outputs);
-                self.dirty.insert(group);
-            }
-        }
-        if self.table_needs_ticks() {
-            self.versions.has_news = true;
-            self.look_for_done(cx);
-        }
-        self.tick_requests(cx);
-    }
-
-    /// Returns the agent name and the reason for each local replica that is not ready.
-    fn lacking(&self) -> impl Iterator<Item = (&str, &'static str)> {
-        let replicas = self.replicas.iter().enumerate();
-        let running = replicas.filter_map(|(group, replica)| {
-            let reason = replica
-                .as_ref()?
-                .unready_reason(Scope::new(&self.directory, group), self.id)?;
-            Some((&*self.directory.agent_of(group).name, reason))
-        });
-        self.parked_by_fault()
-            .map(|name| (name, STOPPED))
-            .chain(running)
-    }
 }
 
 impl Protocol for Agents {
@@ -980,79 +355,7 @@ impl Protocol for Agents {
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
-        if !self.gateway.knows(client) {
-            self.gateway.keep(|conn| cx.is_open(conn));
-        }
-        let message = match command {
-            Command::Message(COUNT_LINES) => {
-                self.gateway.count_lines(client);
-                let replies = self.gateway.reply(client, Reply::text("lines"));
-                return self.reply(cx, replies);
-            }
-            Command::Message(message) => message,
-            Command::Order(order) => return self.handle_order(cx, client, order),
-            Command::Choose(name) => {
-                // Select even an unknown name, so that the client's requests don't go to the
-                // previous agent.
-                self.gateway.choose(client, name);
-                if self.directory.find(name).is_some() {
-                    return;
-                }
-                let names: Vec<_> = self.directory.names().take(20).collect();
-                let why = format!("there is no agent {name:?}: expected {}", names.join(", "));
-                let replies = self.gateway.refuse(client, ErrorCode::Invalid, why);
-                return self.reply(cx, replies);
-            }
-        };
-        let first = self.directory.agents.first().map(|agent| &*agent.name);
-        let Some(name) = self.gateway.agent_of(client).or(first) else {
-            let why = "the grid's file has no agents".into();
-            let replies = self.gateway.refuse(client, ErrorCode::Unavailable, why);
-            return self.reply(cx, replies);
-        };
-        let Some(agent) = self.directory.find(name) else {
-            let why = "the agent that was chosen last does not exist".into();
-            let replies = self.gateway.refuse(client, ErrorCode::Invalid, why);
-            return self.reply(cx, replies);
-        };
-        let address = match self.admit(agent, message.as_bytes()) {
-            Ok(address) => address,
-            Err((code, why)) => {
-                let replies = self.gateway.refuse(client, code, why);
-                return self.reply(cx, replies);
-            }
-        };
-        let Some(address) = self.address_in_current_format(cx, client, (agent, address), message)
-        else {
-            return;
-        };
-        if let Some(loss) = self.loss_at(address) {
-            let replies = self.gateway.refuse(client, ErrorCode::Unavailable, loss);
-            return self.reply(cx, replies);
-        }
-        if self.directory.agents[agent].local_reads
-            && !self.gateway.owes(client)
-            && !self.gateway.relays.contains(address.agent)
-            && self
-                .read_locally(cx, client, (agent, address), message.as_bytes())
-                .is_some()
-        {
-            return;
-        }
-        if let Some(why) = self.gateway.overload(address.agent) {
-            let replies = self.gateway.refuse(client, ErrorCode::Unavailable, why);
-            return self.reply(cx, replies);
-        }
-        let request = self.submit(cx, (Some(client), message.as_bytes()), address);
-        if trace::observes(cx) {
-            let asked = AgentsEvent::Asked {
-                client,
-                sender: self.gateway.sender(request),
-                agent: Arc::clone(&self.directory.agents[agent].name),
-                message: message.into(),
-            };
-            trace::emit(cx, asked);
-        }
+        self.handle_command(cx, client, command);
     }
 
     fn refused(&mut self, cx: &mut Cx<'_>, client: Conn, reason: &str) {

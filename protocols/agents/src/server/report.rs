@@ -1,6 +1,8 @@
 //! Reports on a server's replicas, for `status`, readiness and metrics.
 
 use super::Agents;
+use crate::replica::STOPPED;
+use crate::state::Scope;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -11,6 +13,20 @@ use chatroom_core::NamedGauge;
 const MAX_NAMES: usize = 200;
 
 impl Agents {
+    /// Returns the agent name and the reason for each local replica that is not ready.
+    pub(super) fn lacking(&self) -> impl Iterator<Item = (&str, &'static str)> {
+        let replicas = self.replicas.iter().enumerate();
+        let running = replicas.filter_map(|(group, replica)| {
+            let reason = replica
+                .as_ref()?
+                .unready_reason(Scope::new(&self.directory, group), self.id)?;
+            Some((&*self.directory.agent_of(group).name, reason))
+        });
+        self.parked_by_fault()
+            .map(|name| (name, STOPPED))
+            .chain(running)
+    }
+
     /// Returns (group index, whether it leads) for each local replica, except the metadata agent's.
     fn roles(&self) -> impl Iterator<Item = (usize, bool)> {
         let replicas = self.replicas.iter().enumerate();
