@@ -11,7 +11,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
 
-/// Forwards what a server delivers.
+/// An observer that sends each chat message that its server delivers to a channel.
 struct Deliveries {
     id: u32,
     sender: mpsc::Sender<String>,
@@ -29,7 +29,7 @@ impl Observer<ChatServer> for Deliveries {
     fn inspect(&mut self, _: Instant, _: &ChatServer) {}
 }
 
-/// Returns addresses that are free now.
+/// Returns `count` loopback addresses whose ports are currently unused.
 fn free(count: usize) -> Result<Vec<SocketAddr>, Box<dyn Error>> {
     let listeners: Vec<_> = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0"))

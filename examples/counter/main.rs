@@ -17,27 +17,27 @@ use std::process::ExitCode;
 /// How long a server collects additions before it tells its peers, so that a burst is one message.
 const DELAY: Duration = Duration::from_millis(10);
 
-/// How much each server has added, as far as this one knows: a grow-only counter (Shapiro et al.,
-/// "Conflict-free Replicated Data Types", 2011).
+/// A grow-only counter (Shapiro et al., "Conflict-free Replicated Data Types", 2011). It stores
+/// each server's total of additions, as far as this server knows them. Its value is their sum.
 #[derive(Clone, Debug, Hash)]
 struct Counter {
     id: u32,
     added: Vec<u64>,
-    /// When the peers are told of this server's additions, if there are new ones.
+    /// When to send this server's total to its peers. `None` if there are no new additions.
     announce_at: Option<Instant>,
     bug: Option<Bug>,
 }
 
-/// A deliberate bug, for the simulator to find.
+/// An injected bug, for the simulator to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Bug {
-    /// Treats a total as an increment.
+    /// Adds a peer's total to the known one instead of replacing it.
     Increments,
-    /// Never sets the timer.
+    /// Never sets the timer that announces additions to peers.
     NoTimer,
 }
 
-/// The event that the sum has changed, with the new one.
+/// The event that the counter's value has changed. It carries the new value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Counted(u64);
 
@@ -103,7 +103,8 @@ impl Protocol for Counter {
         }
     }
 
-    /// Handles `SERVER TOTAL`, and forwards it if it is new.
+    /// Handles a peer's message `SERVER TOTAL`, and forwards it to all peers if the total has
+    /// grown.
     fn message(
         &mut self,
         cx: &mut Context<'_, Counted>,

@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 
 type Server = Node<Counter>;
 
-/// How long a grid may take to agree after the last fault, start or request. Generated plans end
-/// 4.5 s after their faults.
+/// How long the servers may take to converge after the last fault, start or request. It must be
+/// less than the 4.5 s for which generated test plans run on after their faults.
 const SETTLING: Duration = Duration::from_millis(3_000);
 
 /// The grids to simulate.
@@ -48,8 +48,8 @@ impl World for Counters {
     }
 }
 
-/// Client 0 sends `add` and `get` while there are faults. After them client 1 adds, at each
-/// server another amount.
+/// The workload. Client 0 sends `add` and `get` while faults are injected. After the faults, client
+/// 1 adds a different amount at each server.
 impl Commands for Counters {
     const NAME: &'static str = "counter";
     const LISTENER: ListenerId = MASTERS;
@@ -79,9 +79,9 @@ impl Commands for Counters {
 #[derive(Debug)]
 pub(crate) struct Judge {
     added: u64,
-    /// The sum of each server that runs, and the step in which it last changed.
+    /// Each running server's count, and the simulation step in which it last changed.
     sums: BTreeMap<Host, (u64, u64)>,
-    /// From when the servers must agree.
+    /// The time from which all servers must have the same count.
     deadline: Instant,
 }
 
@@ -146,7 +146,8 @@ impl Subject for Counters {
     }
 
     fn prepare(&self, plan: &Plan) -> Result<(Self, ByLine<Judge>), PlanError> {
-        // Taken from the plan, since the shrinker removes changes and moves the end.
+        // Derive the deadline from the plan, because shrinking a failing plan removes events and
+        // moves its end.
         let last = (plan.events.iter())
             .filter(|event| matches!(event.change, Change::Start(_) | Change::Say(..)))
             .fold(plan.phases.heal, |last, event| last.max(event.at));

@@ -60,12 +60,14 @@ impl Agent for Stock {
     }
 }
 
-/// Customers that wait until the stock has answered, each with an item.
+/// The agent that sells items. Its state is the queue of customers who wait for the stock agent's
+/// reply, each with the item that they asked for.
 #[derive(Clone, Debug, Default, Hash)]
 struct Till(VecDeque<(Address, String)>);
 
-/// Returns whether the stock, the store of receipts and the till's snapshot can all take this name.
-/// The stock's errors name no item, so the till could not tell which customer to answer.
+/// Returns whether `name` is valid for the stock agent, the receipt store and the till's snapshot.
+/// The till checks this first because the stock's errors name no item, so it could not tell which
+/// customer an error is for.
 fn is_item(name: &str) -> bool {
     let is_allowed =
         |letter: char| !(letter.is_whitespace() || letter.is_control() || letter == '%');
@@ -102,7 +104,7 @@ impl Agent for Till {
                     turn.answer(&customer, answer);
                 }
             }
-            // An answer is never answered, or two agents would exchange errors for ever.
+            // Never reply to a reply, or two agents could exchange errors forever.
             ("stock" | "receipts", _) => {}
             _ => turn.reply("error expected buy ITEM, with up to 64 characters and no space or %"),
         }
@@ -129,7 +131,8 @@ fn main() -> ExitCode {
         AgentType::of::<Till>("till"),
         AgentType::of::<Stock>("stock"),
     ];
-    // All commands of `chatroom`. `chatroom_serve::agents::main` has only those of a server.
+    // This gives the program every subcommand of `chatroom`. For the server's commands alone, use
+    // `chatroom_serve::agents::main`.
     chatroom::main_with("shop", types)
 }
 

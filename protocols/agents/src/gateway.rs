@@ -91,12 +91,13 @@ pub(crate) struct Gateway {
     pub(crate) newly_throttled: Option<Conn>,
     /// Whether any reply may be waiting for an earlier one.
     is_blocked: bool,
-    /// The clock for deferred requests: the number of calls of [`Self::tick_deferred`].
+    /// The clock for requests that an agent has handled but not yet answered. It counts the calls
+    /// of [`Self::tick_deferred`].
     ticks: u64,
     /// The most recent requests that were abandoned before their agent replied.
     given_up: BTreeSet<u64>,
-    /// When a peer last sent a hello, after which replicas need some round trips to find each
-    /// other.
+    /// When a peer last sent a hello. Replicas then need a few round trips to find a leader, so
+    /// timeouts are lenient for a while.
     pub(crate) last_hello_at: Instant,
     pub(crate) relays: Relays,
 }
@@ -614,7 +615,7 @@ impl Gateway {
         self.is_blocked = false;
         for (&conn, Client { pipeline, .. }) in &mut self.clients {
             if !is_backpressured(conn) {
-                // Their numbers are forgotten, and no request has the number 0.
+                // Evicted requests have lost their numbers, so use 0, which no request has.
                 sends.extend((0..pipeline.take_evicted()).map(|_| (conn, 0, error())));
                 sends.extend(
                     from_fn(|| pipeline.pop()).map(|(request, reply)| (conn, request, reply)),
@@ -720,8 +721,8 @@ impl Gateway {
         if availability == Availability::Deciding {
             stream.led_at = now;
         }
-        // With enough servers up, a moment without a leader is no reason to fail what has waited
-        // long.
+        // While a quorum is up, a brief loss of the leader must not fail requests that have already
+        // waited longer than the short timeout.
         let may_recover = now.since(stream.led_at.max(self.last_hello_at)) < timeout;
         let is_late = |waiting: &&Waiting| {
             let may_succeed = match availability {

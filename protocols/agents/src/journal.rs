@@ -20,7 +20,7 @@ pub(crate) type Owner = u64;
 /// A replica's request to the journal.
 #[derive(Debug)]
 pub(crate) enum ToStore {
-    /// A record. The replica must be told when it is durable.
+    /// A consensus record. The replica must be told when it is durable.
     Record(Vec<u8>),
     /// A record whose durability need not be reported to the replica.
     Note(Vec<u8>),
@@ -69,14 +69,14 @@ pub(crate) struct Journal {
     open: BTreeMap<Owner, Needed>,
     /// The size of the log when a group last failed to store a checkpoint.
     postponed: BTreeMap<Owner, usize>,
-    /// Checkpoints that are not durable yet: the position of the last and of the first record.
+    /// Complete checkpoints that are not durable yet, as (last position, first position, owner).
     checkpoints: VecDeque<(u64, u64, Owner)>,
     /// Deleted replicas, as (position of the deleting record, replica). Their records are kept
     /// until that position is durable, because a crash would bring the replicas back.
     deleted: VecDeque<(u64, Owner)>,
 }
 
-/// What was recovered for a group.
+/// A group's last checkpoint and its later records, as read from the journal at startup.
 #[derive(Debug, Default)]
 pub(crate) struct Recovered {
     /// Whether a complete checkpoint was recovered. Without one the records are unusable.

@@ -181,7 +181,7 @@ impl Proposals {
             || self.due(state).is_some_and(|at| at <= now)
     }
 
-    /// Returns the confirmations that this leader has yet to propose.
+    /// Returns the output checksums of applied values that this leader has yet to propose.
     fn confirmations<'a>(&self, state: &'a State) -> impl Iterator<Item = Confirmation> + use<'a> {
         let (batches, first) = (state.audit.unconfirmed.iter(), self.confirmed);
         batches

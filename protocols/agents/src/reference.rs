@@ -180,8 +180,8 @@ struct Request {
     message: Vec<u8>,
     /// Whether the client was sent an error. The message may take effect nevertheless.
     is_over: bool,
-    /// Whether its agent neither replied nor kept the address, so that later replies don't wait for
-    /// it.
+    /// Whether the agent neither replied nor kept the sender's address. Later replies don't wait
+    /// for such a request.
     is_one_way: bool,
     /// For agents with local reads: the state after the request, and whether it was a local read.
     seen: Option<(Seen, bool)>,
@@ -398,10 +398,11 @@ impl Reference {
         }
     }
 
-    /// Handles an event of a server. Returns what the client of the event reads next, if anything.
+    /// Checks an event of `server`, which the caller numbers `step`. For an
+    /// [`Answered`](AgentsEvent::Answered) event, returns the reply that its client must read next.
     ///
     /// # Errors
-    /// The event contradicts the agents' code.
+    /// The event violates a property of the model.
     pub fn observe(
         &mut self,
         step: u64,
@@ -833,7 +834,8 @@ impl Reference {
                 && message.port == observed.port
                 && *message.answers == *answers
         };
-        // What took effect before the receiver's state was lost is not repeated.
+        // After a state loss the receiver may skip messages: those that it had acknowledged are not
+        // sent again.
         let end = if at > 0 { sent.end() } else { next + 1 };
         let number = (next..end).find(|number| sent.get(*number).is_some_and(fits));
         let number =

@@ -330,8 +330,7 @@ impl Replica {
         is_spare && consensus.leads().is_some()
     }
 
-    /// Called when the server is about to exit. A leader logs the time, and hands its agent no more
-    /// work.
+    /// Prepares for shutdown: a leader logs the current time, and proposes no more messages.
     pub(crate) const fn wind_down(&mut self) {
         (self.proposals.is_draining, self.proposals.wants_time) = (true, true);
     }
@@ -459,7 +458,8 @@ impl Replica {
             self.pressure >= Backpressure::Clients && self.state.bounds.is_none()
         } || self.state.mailboxes.is_full(from);
         if at > applied {
-            // The shards of a store that migrates would otherwise wait for each other.
+            // Messages between a store's own shards bypass backpressure, which could deadlock a key
+            // migration.
             if !is_held_off || env.scope.is_sibling(from) {
                 self.proposals
                     .admit((bucket, from), (at, after), applied, entry);
@@ -614,7 +614,7 @@ impl Replica {
         let group = consensus.group();
         let memberships = group.memberships();
         if consensus.leads().is_some() {
-            // One at a time, so that a majority always has all decisions.
+            // Replace one voter at a time, so that a majority always has every committed value.
             if let Some((peer, disk)) = replaced(consensus, memberships.latest()).first().copied() {
                 let mut members = Members::clone(memberships.latest());
                 members.insert(peer, disk);

@@ -187,7 +187,7 @@ pub(crate) struct Effects {
     pub(crate) panicked: bool,
     /// A reusable buffer for a turn's outputs. It is empty between turns.
     pub(crate) outputs: Vec<Output>,
-    /// Every message that took effect, and what it caused, for checkers.
+    /// Collects each handled message for checkers and traces. `None` if nobody observes them.
     pub(crate) observed: Option<Vec<Observed>>,
     /// How many bytes of replies the value has caused for each server.
     pub(crate) replied: ReplySizes,
@@ -533,7 +533,8 @@ impl State {
         self.deliver(scope, message, effects)
     }
 
-    /// Adds a message to a bucket's outbox. The backlog must count it already.
+    /// Adds an entry to a bucket's outbox. The caller must already have added its size to
+    /// `backlog`.
     fn enqueue(&mut self, from: u16, to: Endpoint, outgoing: OutboxEntry) {
         let Some(bucket) = self.buckets.get_mut(&from) else {
             return;

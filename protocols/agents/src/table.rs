@@ -332,10 +332,8 @@ impl Table {
     /// metadata agent.
     pub(crate) fn wanted(&self) -> impl Iterator<Item = &AgentSpec> {
         let stays = |agent: &&TableEntry| !agent.is_leaving && self.stage != Stage::Preparing;
-        let table_entry = self.agents.iter().filter(stays).map(|agent| &agent.spec);
-        table_entry
-            .chain(&self.goal)
-            .filter(|spec| spec.name != TABLE)
+        let staying = self.agents.iter().filter(stays).map(|agent| &agent.spec);
+        staying.chain(&self.goal).filter(|spec| spec.name != TABLE)
     }
 
     /// Returns the groups that must complete the current stage before the reconfiguration can

@@ -101,7 +101,7 @@ impl Pipeline {
             .any(|slot| matches!(slot.state, State::InFlight))
     }
 
-    /// Returns whether a reply waits for an earlier one.
+    /// Returns whether a ready reply is held back by an earlier request.
     pub(super) const fn is_blocked(&self) -> bool {
         self.ready > 0
     }

@@ -24,7 +24,8 @@ impl Relays {
         self.0.contains_key(&agent)
     }
 
-    /// Returns whether every copy of a request has asked for its reply to be relayed.
+    /// Returns whether `request` was submitted after relaying began, so that the leader sends its
+    /// reply.
     pub(super) fn covers(&self, agent: u64, request: u64) -> bool {
         self.0
             .get(&agent)

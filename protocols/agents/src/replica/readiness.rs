@@ -80,7 +80,7 @@ impl Replica {
         let Log::Decided(consensus) = &self.log else {
             return None;
         };
-        // Nobody counts on a replica that is about to get its vote, or has given it up.
+        // A replica that is joining or leaving the voters does not affect readiness.
         let (group, memberships) = (scope.group, consensus.group().memberships());
         let replica_id = group.replica_id(server).unwrap_or_default();
         let is_voter = |members: &Members| members.disk(replica_id).is_some();
@@ -99,7 +99,8 @@ impl Replica {
         } else if !consensus.has_vote() || joins {
             Some("this server has no vote yet")
         } else if !self.state.has_begun() {
-            // Until its log has the disks of all voters, a group needs every one of them.
+            // Until the log records the disk ids of all initial voters, the group needs every one
+            // of them.
             Some("its replicas have not begun yet")
         } else {
             has_diverged.then_some(super::DIVERGED)

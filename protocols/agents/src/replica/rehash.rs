@@ -66,8 +66,9 @@ impl Replica {
         is_imminent || self.state.defers(env.scope, message)
     }
 
-    /// Returns whether a bucket must not acknowledge an agent's requests yet, because it may only
-    /// have forwarded them. The agent's next ones would
+    /// Returns whether a store's bucket must delay acknowledging an agent's requests, because it
+    /// may have forwarded them to their keys' new buckets. After an acknowledgement, the agent's
+    /// next requests would go there directly, and could
     /// [overtake](crate::state::State::would_overtake) them.
     pub(super) fn is_forwarding(&self, env: ReplicaEnv<'_>, bucket: u16, sender: Endpoint) -> bool {
         env.scope.agent.is_sharded_store()

@@ -45,7 +45,8 @@ pub(super) struct Repair {
     /// Whether the replica stopped while replaying its stored log, and no peer has sent a snapshot
     /// since.
     is_replay: bool,
-    /// The earliest snapshot that would help. The log is kept in memory from that slot on.
+    /// The lowest slot of a snapshot that can repair this replica. The log is kept in memory from
+    /// there on.
     from_slot: u64,
     request: Option<Attempt>,
     last_asked: u32,

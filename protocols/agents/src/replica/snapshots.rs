@@ -513,7 +513,7 @@ impl Replica {
         }
     }
 
-    /// Lets the next [work](Self::work) answer a peer with a snapshot.
+    /// Queues a peer to be sent a snapshot, which [`work`](Self::work) then serializes.
     pub(super) fn await_snapshot(&mut self, to: u32) {
         self.snapshots.awaited_by.insert(to);
     }

@@ -47,7 +47,8 @@ impl Agents {
         );
     }
 
-    /// Stores the records of a parked replica again, as a checkpoint.
+    /// Copies the records of a replica that was not started to the end of the journal, as a
+    /// checkpoint.
     pub(super) fn copy_parked(&mut self, cx: &mut Cx<'_>, owner: Owner) {
         let Some(stored) = self
             .parked

@@ -58,7 +58,8 @@ impl Agents {
                 agent: self.agent_of_group(*group),
             };
             if self.is_proposal(message) {
-                // The leader repeats it if this vote is needed. Otherwise the peer catches up.
+                // A proposal may be dropped. The leader retransmits it if it needs this peer's
+                // vote, and otherwise the peer catches up later.
                 self.peers[peer].backlog.offer(lane, encoded, lag);
             } else {
                 self.peers[peer].backlog.push(lane, encoded);

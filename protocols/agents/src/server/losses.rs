@@ -61,7 +61,8 @@ impl DiskHistory {
 /// What a server knows of lost groups. Bounded by the size of the table.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
-    /// The stranded replicas in this version of the table, by server and group.
+    /// The replicas whose known voters have lost too many disks to form a quorum, as (server,
+    /// group). Valid for the current table version.
     pub(super) stranded: BTreeSet<(u32, GroupId)>,
     /// The groups whose loss has been logged.
     logged: BTreeSet<GroupId>,
@@ -108,7 +109,8 @@ impl Agents {
         }
     }
 
-    /// Tells a peer of all stranded replicas on this server.
+    /// Tells a peer about every local replica whose voters have lost too many disks to form a
+    /// quorum.
     pub(super) fn announce_all_stranded(&mut self, cx: &mut Cx<'_>, peer: u32) {
         let own = (self.id, 0)..=(self.id, GroupId::MAX);
         let stranded: Vec<_> = self.versions.losses.stranded.range(own).copied().collect();

@@ -8,7 +8,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
 
-/// How many bytes of a checkpoint are stored at a time, now that latency matters less.
+/// The minimum chunk size in bytes for checkpoints during a shutdown, when latency matters less.
 pub(super) const CHUNK_SIZE: usize = 2 << 20;
 /// How long to wait for one sync, for a leader's last values, or for the repair of a successor.
 const TIMEOUT: Duration = Duration::from_millis(10_000);

@@ -525,14 +525,15 @@ impl Agents {
         }
     }
 
-    /// Returns the groups for which the next version waits, each with its voters that are not done.
+    /// Returns the groups that hold up the reconfiguration, each with the voters that have not
+    /// completed the current stage.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = (GroupId, Vec<u32>)> {
         self.directory.table.awaited().filter_map(|group| {
             let missing = group.voters.iter().copied().filter(|id| {
                 !self.done_at(*id).contains(&group.id) || group.is_missing_from_chain(*id, self)
             });
             let missing: Vec<_> = missing.collect();
-            // Nothing moves to a new chain before it has all its disks.
+            // A new chain gets no data until all its voters are members.
             let needs_all = group.is_spare && group.chain.is_some();
             let tolerated = if needs_all {
                 0

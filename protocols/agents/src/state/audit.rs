@@ -24,7 +24,7 @@ const EXPECTED_LOG: u8 = 16;
 /// How many values in a row may be skipped for a wrong log checksum. A deposed leader leaves at
 /// most [`ALPHA`] values behind, so many more mean that this replica's own log is wrong.
 const MAX_SKIPPED: u64 = 2 * ALPHA;
-/// The cost of visiting a bucket, as a number of bytes of state.
+/// The fixed cost of checksumming one bucket, expressed in bytes of state.
 const BUCKET_COST: usize = 16;
 const HASH_PANICKED: &str =
     "its `Hash` panicked. It goes on, but its replicas can't compare their states";
@@ -194,7 +194,8 @@ impl State {
         oldest.is_none_or(|batch| batch.expected.slot > self.assigned_at)
     }
 
-    /// Starts to hold outputs back, if the agent's type needs that at this position of the log.
+    /// Starts to hold outputs back until the leader confirms their checksum. This applies to
+    /// user-defined agents from format 1 on, if the value can be replayed.
     pub(super) fn open_batch(&self, scope: Scope<'_>, effects: &mut Effects) {
         if effects.is_replayable && self.format >= Format::V1 && !self.kind(scope).is_built_in {
             effects.batch.get_or_insert_default();

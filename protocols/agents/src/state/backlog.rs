@@ -83,7 +83,7 @@ impl ReplySizes {
 pub(crate) enum Backpressure {
     #[default]
     None,
-    /// At a bound, requests of clients are refused.
+    /// When the outboxes or timers reach their limit, clients' requests are refused.
     Clients,
     /// At twice the bound, messages of other agents wait.
     Agents,

@@ -40,7 +40,7 @@ const FORWARDED: &str = "forwarded";
 const CONFLICTS: &str = "chatroom.conflicts";
 /// Once this many bytes of pairs are in flight, further buckets wait until all are acknowledged.
 const BATCH: usize = 512 << 10;
-/// What a pair counts towards a batch besides its bytes.
+/// The bytes that a key-value pair counts towards [`BATCH`], in addition to its own size.
 const OVERHEAD: usize = 64;
 
 /// A group's progress in migrating a store's keys to their canonical buckets.

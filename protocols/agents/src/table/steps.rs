@@ -118,7 +118,7 @@ impl Table {
     /// [prepares](Self::prepare). Deletions come last. `size` returns a group's state size in
     /// bytes.
     pub(crate) fn steps(&self, before: &Self, size: &dyn Fn(GroupId) -> u64) -> Vec<String> {
-        let mut table_entry: BTreeMap<_, _> = self
+        let mut by_name: BTreeMap<_, _> = self
             .agents
             .iter()
             .map(|agent| (&*agent.spec.name, agent))
@@ -129,7 +129,7 @@ impl Table {
             steps.push(format!("send clients that name no agent to {name}"));
         }
         for spec in &self.goal {
-            if let Some(agent) = table_entry.remove(&*spec.name) {
+            if let Some(agent) = by_name.remove(&*spec.name) {
                 steps.extend(agent.steps(spec, &self.zones, size));
             }
         }
@@ -148,7 +148,7 @@ impl Table {
                 }
             }
         }
-        for (name, agent) in table_entry.into_iter().filter(|(name, _)| *name != TABLE) {
+        for (name, agent) in by_name.into_iter().filter(|(name, _)| *name != TABLE) {
             let bytes = amount(agent.groups.iter().map(|group| size(group.id)).sum());
             steps.push(format!("delete {name} with its state, {bytes}"));
         }
