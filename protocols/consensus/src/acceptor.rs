@@ -7,11 +7,11 @@ use crate::output::{Message, Outbox, Output, Record};
 use crate::value::Value;
 use alloc::collections::{BTreeMap, VecDeque};
 
-/// How far beyond its frontier an acceptor accepts slots. A server that is further behind learns
-/// first; the leader asks again.
+/// How many slots beyond its first undecided one an acceptor accepts. A server that lags further
+/// must catch up first; the leader resends the proposal.
 const MAX_AHEAD: u64 = 1 << 16;
-/// The limit that replaces [`MAX_AHEAD`] once there are as many accepted values. Until a server has
-/// learned the missing slots, no snapshot replaces what it accepts, in memory and on disk.
+/// The tighter limit that replaces [`MAX_AHEAD`] once this many accepted values are undecided. It
+/// bounds memory and disk use, since a lagging server cannot compact what it accepts.
 const MAX_AHEAD_WHEN_FULL: u64 = 1 << 12;
 
 /// The state that an acceptor must never lose, and its pending answers.
@@ -20,11 +20,11 @@ pub(crate) struct Acceptor<V> {
     promised: Ballot,
     /// The value last accepted for each open slot. Decided values are in the log.
     accepted: BTreeMap<u64, (Ballot, V)>,
-    /// For each record that is not durable yet, in order: the answer that waits for it. Once
-    /// they are too many, the caller sets [`is_full`](Self::is_full).
+    /// For each record that is not durable yet, in order, the reply to send once it is. The caller
+    /// bounds this queue by setting [`is_full`](Self::is_full).
     unsaved: VecDeque<Option<Answer>>,
-    /// Whether too much waits for the disk. Until that ends, nothing new is accepted; leaders ask
-    /// again.
+    /// Whether the disk's write backlog is at its limit. New proposals are ignored meanwhile, and
+    /// the leader resends them.
     pub(crate) is_full: bool,
 }
 
@@ -116,7 +116,8 @@ impl<V: Value> Acceptor<V> {
         self.store(out, Record::Promised(ballot), Some(answer));
     }
 
-    /// Refuses a promise if it must not be given.
+    /// Rejects a phase 1 request if its ballot is too low or it asks about compacted slots. Returns
+    /// whether the request was rejected.
     #[cold]
     fn refuses(
         &self,
@@ -173,8 +174,8 @@ impl<V: Value> Acceptor<V> {
             count: 1,
         };
         if { self.accepted.get(&slot) }.is_some_and(|(accepted, _)| *accepted == ballot) {
-            // The leader sent it again, and a ballot has one value for a slot: to store it twice
-            // would keep a slow disk from other records.
+            // A retransmission. A ballot has only one value for a slot, so storing it again would
+            // only add load to a slow disk.
             if !self.unsaved.contains(&Some(answer)) {
                 self.answer(out, log, answer);
             }
@@ -251,8 +252,7 @@ impl<V: Value> Acceptor<V> {
         self.accepted = self.accepted.split_off(&slot);
     }
 
-    /// Applies a record of an earlier incarnation. Returns whether all records were there that it
-    /// relies on.
+    /// Replays a stored record at startup. Returns `false` if it depends on a missing record.
     pub(crate) fn recover(&mut self, log: &mut Log<V>, record: Record<V>) -> bool {
         match record {
             Record::Promised(ballot) => self.promised = self.promised.max(ballot),

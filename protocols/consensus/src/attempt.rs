@@ -1,27 +1,27 @@
-//! Requests that are repeated until they are answered, with pauses that double. So they reach a server
-//! that has lost one, and never keep a slow link or disk busy with copies of themselves.
+//! Retransmission with exponential backoff, so that a lost request is repeated without flooding a
+//! slow link or disk with duplicates.
 
 use chatroom_machine::{Duration, Instant};
 
-/// How often a pause doubles at most.
+/// The maximum number of times that a retry interval doubles.
 const MAX_DOUBLINGS: u32 = 8;
 
-/// Returns a pause after `failures` attempts that failed.
+/// Returns `pause` doubled once for each failure, up to [`MAX_DOUBLINGS`] times.
 pub(crate) fn doubled(pause: Duration, failures: u32) -> Duration {
     pause.times(1 << failures.min(MAX_DOUBLINGS))
 }
 
-/// A request that was sent once or more.
+/// The retransmission timer of a request, with exponential backoff.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Attempt {
-    /// When it was last sent.
+    /// When the request was last sent.
     at: Instant,
-    /// How often it was repeated.
+    /// The number of retransmissions since the backoff was last reset.
     repeated: u32,
 }
 
 impl Attempt {
-    /// Creates a request that is sent now, for the first time.
+    /// Starts the timer for a request first sent at `now`.
     #[must_use]
     pub const fn first(now: Instant) -> Self {
         Self {
@@ -30,18 +30,19 @@ impl Attempt {
         }
     }
 
-    /// Called when it is sent again.
+    /// Records a retransmission at `now`, which doubles the retry interval.
     pub const fn repeat(&mut self, now: Instant) {
         self.at = now;
         self.repeated = self.repeated.saturating_add(1);
     }
 
-    /// Begins again with the first pause, because others make progress.
+    /// Resets the backoff to the initial interval. Call it when the receiver shows progress.
     pub const fn reset(&mut self) {
         self.repeated = 0;
     }
 
-    /// Returns whether to repeat it. `pause` is the first pause.
+    /// Returns whether the request is due for retransmission. `pause` is the initial retry
+    /// interval.
     #[must_use]
     pub fn is_late(&self, now: Instant, pause: Duration) -> bool {
         now.since(self.at) >= doubled(pause, self.repeated)

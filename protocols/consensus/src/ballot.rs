@@ -7,7 +7,7 @@ use core::str::FromStr;
 /// one after a restart, because it stores a ballot before it requests promises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot {
-    /// The number of the attempt to lead. 0 is lower than every round in use.
+    /// The election round, comparable to a Raft term. Rounds in use start at 1.
     pub round: u64,
     /// The owner, which breaks ties between ballots of one round.
     pub server: u32,

@@ -1,19 +1,20 @@
-//! The checksums by which this project's hosts of a log compare their replicas, and how often they do.
+//! The checksum with which `chatroom-paxos` and `chatroom-agents` detect diverged replicas, and the
+//! schedule for comparing states.
 
 /// A state is compared while it has at most this many bytes: serialising a larger one would take too long.
 pub const MAX_STATE: usize = 1 << 20;
 /// A state of up to this many bytes is compared at every opportunity.
 const SMALL_STATE: usize = 4 << 10;
-/// A larger one is compared once this many times its size was applied of the log, since serialising a byte
-/// costs about as much as applying one.
+/// A state above [`SMALL_STATE`] is compared once the log has grown by this multiple of the state's
+/// size. Serialising a byte costs about as much as applying one, so this bounds the overhead.
 const INTERVAL: u64 = 16;
 
-/// When a state was last compared.
+/// Records the last comparison of a replica's state, to decide when the next one is due.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub struct Schedule {
-    /// Its size in bytes then.
+    /// The state's size at the last comparison, in bytes.
     pub size: usize,
-    /// How many bytes of the log had been applied.
+    /// The log bytes applied at the last comparison.
     pub applied: u64,
 }
 
@@ -27,8 +28,8 @@ impl Schedule {
     }
 }
 
-/// Adds bytes to a sum. Equal sums mean equal bytes, unless somebody looks for a collision.
-/// Logs store the results, so they must never change.
+/// Extends the running checksum `sum` with `bytes`. The checksum is not cryptographic. Its results
+/// are stored on disk, so the algorithm must never change.
 #[must_use]
 pub fn add(sum: u64, bytes: &[u8]) -> u64 {
     const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;

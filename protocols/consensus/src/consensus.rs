@@ -1,5 +1,5 @@
-//! One server: hands each message to the part that it concerns, and applies the rules between the
-//! parts.
+//! One server: dispatches each message to its acceptor, leader or learner, and coordinates these
+//! roles.
 
 use crate::acceptor::Acceptor;
 use crate::attempt::Attempt;
@@ -17,48 +17,48 @@ use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
 
-/// How far beyond a server's frontier it learns single decisions. The next leader would have to fill
-/// all slots below one that does not exist.
+/// Decisions more than this many slots beyond the first undecided slot are ignored. A bogus slot
+/// number would otherwise make the next leader fill every slot below it.
 const MAX_DISTANCE: u64 = 1 << 20;
 
-/// The usual [pause](Config::pause). It doubles with every ballot that failed, so that one of several
-/// candidates gets the time that it needs.
+/// The default for [`Config::pause`], the minimum time between two election attempts. The wait
+/// doubles with every failed ballot, so that one of several candidates gets enough time to win.
 pub const PAUSE: Duration = Duration::from_millis(200);
-/// How many pauses a server waits for a peer with a lower id to lead.
+/// How long a server lets a peer with a lower id campaign first, in multiples of [`Config::pause`].
 const DEFERRAL: u64 = 3;
-/// How many pauses a slot may stay open before its proposal is resent to those that have not accepted
-/// it. The time doubles each time.
+/// How long a proposal may stay undecided before it is resent to the acceptors that have not
+/// acknowledged it, in multiples of [`Config::pause`]. The interval doubles with each retry.
 const RESEND: u64 = 5;
-/// How many pauses a peer may take to send decided slots, or to go on with them, before another one is
-/// asked. A slow link needs this long for one message, and every repeated request makes it carry the
-/// same slots again, so the time doubles. If the session ends, another peer is asked at once.
+/// How long a peer may stay silent during catch-up before another peer is asked, in multiples of
+/// [`Config::pause`]. A slow link can need this long for one message, and each retry makes it carry
+/// the same slots again, so the timeout doubles. A disconnect cancels the request at once.
 const LEARN: u64 = 15;
 
 /// The configuration of a server.
 #[derive(Clone, Debug)]
 pub struct Config<Q> {
-    /// Its id.
+    /// The id of this server, below `servers`.
     pub id: u32,
     /// The number of servers, members or not. Their ids begin at 0.
     pub servers: u32,
     /// The initial members, which must be the same on all servers.
     pub members: Members,
-    /// Which votes count.
+    /// The [quorum rules](Quorums), usually an [`InitialQuorum`](crate::InitialQuorum).
     pub quorums: Q,
-    /// The minimum time between two attempts to lead, of which all other pauses are multiples:
+    /// The minimum time between two election attempts. All other timeouts are multiples of it. Use
     /// [`PAUSE`], or more if links are slow.
     pub pause: Duration,
 }
 
-/// What a server's disk is like. Without one, the default.
+/// The latency and health of a server's disk. A server without a disk uses the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Disk {
-    /// How long it needs to store a record.
+    /// How long the disk takes to make a record durable.
     pub time: Duration,
-    /// Whether too much waits for it. Until that ends, the server neither leads nor accepts nor
-    /// learns.
+    /// Whether the write backlog is at its limit. Meanwhile the server does not lead, accept
+    /// proposals or catch up.
     pub is_full: bool,
-    /// Whether it stores nothing. If those of others do, one of them should lead.
+    /// Whether writes have stalled. A leader then steps down if its peers decide slots without it.
     pub hangs: bool,
 }
 
@@ -75,9 +75,9 @@ pub struct Consensus<V, Q> {
     role: Role<V>,
     pause: Duration,
     disk: Disk,
-    /// Whether slots are used for nothing but the caller's values.
+    /// Whether housekeeping proposals are suppressed: see [`reserve`](Self::reserve).
     is_reserved: bool,
-    /// The frontier at the last tick.
+    /// The first undecided slot at the last tick, to detect a stall.
     last_frontier: u64,
     out: Outbox<V>,
 }
@@ -108,12 +108,14 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
-    /// Returns what to do next. Must be called until there is nothing left, after every other call.
+    /// Returns the next output for the caller to handle. After any call that changes this server,
+    /// poll until the result is `None`.
     pub fn poll(&mut self) -> Option<Output<V>> {
         self.out.0.pop_front()
     }
 
-    /// Frees the room that its queues have needed for a burst, which adds up for a server in many groups.
+    /// Frees the queue capacity left over from a burst. This matters in a process that hosts many
+    /// groups.
     pub fn shrink(&mut self) {
         const USUAL: usize = 8;
         if self.out.0.is_empty() && self.out.0.capacity() > 2 * USUAL {
@@ -134,7 +136,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.log.frontier()
     }
 
-    /// Returns the other servers, and who votes.
+    /// Returns this server's view of its peers and the membership.
     #[must_use]
     pub const fn group(&self) -> &Group<Q> {
         &self.group
@@ -146,7 +148,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.acceptor.promised()
     }
 
-    /// Returns the values that it has accepted for open slots, in order.
+    /// Returns the undecided slots for which this server has accepted a value, in order, with their
+    /// values.
     pub fn accepted(&self) -> impl Iterator<Item = (u64, &V)> {
         let accepted = self.acceptor.accepted().iter();
         accepted.map(|(slot, (_, value))| (*slot, value))
@@ -164,21 +167,22 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         matches!(self.role, Role::PreVoting { .. } | Role::Scouting(_))
     }
 
-    /// Returns whether this server leads, or has a session with a leader.
+    /// Returns whether this server leads or is connected to a leader.
     #[must_use]
     pub fn knows_leader(&self) -> bool {
         self.leads().is_some() || self.group.leader().is_some()
     }
 
-    /// Returns whether this server leads, and every slot is decided for which an earlier leader may
-    /// have had a value decided.
+    /// Returns whether this server leads and has completed every slot that an earlier leader may
+    /// have decided. Only then is its [`frontier`](Self::frontier) a safe read index.
     #[must_use]
     pub fn has_settled(&self) -> bool {
         let leader = self.role.leader();
         leader.is_some_and(|leader| leader.has_settled(&self.group, self.log.frontier()))
     }
 
-    /// Returns the values that this leader knows for `from` and later slots from earlier leaders.
+    /// Returns the values that this leader has inherited from earlier leaders, from the slot `from`
+    /// on. They are decided or will be proposed again. Empty unless this server leads.
     pub fn inherited(&self, from: u64) -> impl Iterator<Item = &V> {
         let leader = self.role.leader().into_iter();
         leader.flat_map(move |leader| leader.inherited(&self.group, &self.log, from))
@@ -194,14 +198,14 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.group.votes(self.members(), self.group.id)
     }
 
-    /// Returns whether this server has sessions with enough voters of the next slot to decide it.
+    /// Returns whether this server is connected to enough voters to decide the next slot.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         let members = self.members();
         self.group.voters_up(members) >= self.group.quorum(members)
     }
 
-    /// Returns whether a peer knows more decisions.
+    /// Returns whether a connected peer has reported more decided slots than this server has.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.group.ahead(self.log.frontier()).is_some()
@@ -219,8 +223,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             || self.last_frontier < self.log.frontier()
     }
 
-    /// Returns whether this server may lead: it sees a quorum, has a vote itself, and stores as
-    /// fast as others decide.
+    /// Returns whether this server is eligible to lead: it is a voter, is connected to a quorum,
+    /// and its disk keeps up with the group.
     fn is_quorate(&self) -> bool {
         // If all disks are as slow, another leader would do no better.
         let hangs = self.disk.hangs && self.acceptor.is_overtaken(self.log.frontier());
@@ -250,8 +254,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
-    /// Applies a record of an earlier incarnation, before anything else is called. Returns whether
-    /// all records and snapshots were there that it relies on.
+    /// Replays a stored record at startup, before any input is handled. Returns `false` if the
+    /// record depends on a record or snapshot that is missing.
     #[must_use]
     pub fn recover(&mut self, record: Record<V>) -> bool {
         let is_whole = self.acceptor.recover(&mut self.log, record);
@@ -259,20 +263,23 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         is_whole
     }
 
-    /// Sets the identity of this server's disk once that is durable. It must differ from those of all
-    /// other disks.
+    /// Sets the id of this server's disk, and announces it. The id must be nonzero, already
+    /// durable, and unique among all disks: peers use it to detect that a server has lost its
+    /// promises.
     pub fn set_disk_id(&mut self, disk: u64) {
         self.group.disk = disk;
         self.out.broadcast(Message::Disk(disk));
     }
 
-    /// Sets what the disk is like now.
+    /// Updates the latency and health of this server's disk.
     pub const fn set_disk(&mut self, disk: Disk) {
         self.disk = disk;
         self.acceptor.is_full = disk.is_full;
     }
 
-    /// Sets whether slots are used for the caller's values alone, as soon as the group has begun.
+    /// Sets whether to suppress housekeeping proposals, so that new slots carry only the caller's
+    /// values. Housekeeping means registering disk ids, and the no-ops that bring a membership
+    /// change into force. What a new group needs to [start](Quorums::has_begun) is still proposed.
     pub const fn reserve(&mut self, is_reserved: bool) {
         self.is_reserved = is_reserved;
     }
@@ -282,21 +289,26 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         &mut self.group.quorums
     }
 
-    /// Replaces the members of a group whose log does not determine them, and stops leading. The caller must
-    /// end all sessions with servers that have other members, and each quorum of these members must have a
-    /// server that knows everything which the earlier ones may have decided.
+    /// Replaces the membership directly, for groups that are reconfigured outside their log, and
+    /// steps down.
+    ///
+    /// For safety, the caller must disconnect from all servers that use a different membership, and
+    /// every quorum of `members` must include a server that knows all that the previous members may
+    /// have decided.
     pub fn set_members(&mut self, now: Instant, members: Members) {
         self.step_down(now);
         self.group.memberships = Memberships::new(members);
         (self.election.next_attempt, self.election.failed_ballots) = (now, 0);
     }
 
-    /// Called when the next `count` records are durable.
+    /// Reports that the next `count` records from [`Output::Store`] are durable, in order. This
+    /// releases the replies that waited for them.
     pub fn handle_stored(&mut self, count: usize) {
         { &mut self.acceptor }.handle_stored(&mut self.out, &self.log, count);
     }
 
-    /// Called when a session with a peer begins. Messages of earlier sessions may be lost.
+    /// Reports a new connection to `peer`. Unanswered requests are resent, since messages on
+    /// earlier connections may have been lost.
     pub fn handle_peer_up(&mut self, peer: u32) {
         self.group.peers[peer as usize] = Peer {
             up: true,
@@ -309,15 +321,15 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.send_requests(peer);
     }
 
-    /// Called when a session with a peer ends.
+    /// Reports that the connection to `peer` is lost.
     pub fn handle_peer_down(&mut self, peer: u32) {
         self.group.peers[peer as usize] = Peer::default();
         { &mut self.election.supported }.take_if(|(candidate, _)| *candidate == peer);
         self.learner.forget(peer);
     }
 
-    /// Called every 100 ms or so while the server [needs it](Self::needs_ticks): repeats requests that
-    /// are late, and tells others how far this server is.
+    /// Resends overdue requests, and reports this server's progress to its peers. Call it about
+    /// every 100 ms while [`needs_ticks`](Self::needs_ticks) is true.
     pub fn handle_tick(&mut self, now: Instant) {
         self.election.shorten_back_off(now, self.ballot_time());
         self.resend_late(now);
@@ -327,15 +339,15 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         if stalled {
             // Nothing changed.
         } else if self.leads().is_some() {
-            // It announces its own decisions, but not those of earlier leaders that it learned.
+            // `Decide` covers only this leader's proposals, not slots learned from earlier leaders.
             self.out.broadcast(status);
         } else if let Some(leader) = self.group.leader() {
             // The leader uses this to report how far each server is.
             self.out.send(leader, status);
         }
         self.learner.tick(now, self.pause.times(LEARN));
-        // A server that has a session with the leader receives every decision, unless a link broke
-        // or an earlier request got no answer.
+        // A server connected to the leader receives every decision, unless a link broke or an
+        // earlier request got no answer.
         if !self.knows_leader() || self.log.has_gap() || stalled && self.is_behind() {
             let peers = &self.group.peers;
             if let Some(peer) = { &mut self.learner }.next(peers.len(), |peer| peers[peer].up) {
@@ -386,7 +398,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 let frontier = self.log.frontier();
                 self.out.send(from, Message::Tip(frontier));
             }
-            // Its own acceptor refused a promise, because it has put slots into a snapshot meanwhile.
+            // This server's own acceptor refused to promise, because it has compacted those slots
+            // since.
             Message::Tip(_) if from == self.group.id => {
                 if let Role::Scouting(scout) = &mut self.role
                     && !scout.sent
@@ -474,8 +487,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         lower.any(|(_, peer)| peer.status.quorate && !peer.status.knows_leader)
     }
 
-    /// Becomes a candidate, steps down or waits, depending on which peers are up. Must be called
-    /// after every message, session and tick.
+    /// Starts an election, steps down or keeps waiting, depending on which peers are up. Must be
+    /// called after every message, connection change and tick.
     pub fn update_candidacy(&mut self, now: Instant) {
         let (quorate, is_led) = (self.is_quorate(), self.group.leader().is_some());
         match &self.role {
@@ -508,9 +521,9 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.handle_pre_vote_granted(now, self.group.id, number);
     }
 
-    /// Tries to become the leader although there may be one. Another server may be elected instead, so
-    /// a caller repeats this. The attempts have pauses that differ between servers: two of them could
-    /// otherwise depose each other for ever.
+    /// Starts an election without a pre-vote, even if there is a leader. Another server may win, so
+    /// call this repeatedly. Attempts are subject to a backoff that differs between servers, or two
+    /// of them could depose each other forever.
     #[cold]
     pub fn take_over(&mut self, now: Instant) {
         if !matches!(self.role, Role::Scouting(_))
@@ -523,7 +536,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
-    /// Returns the time that a ballot may need: it waits for two disks, one after the other.
+    /// Returns the time to allow for phase 1, which takes two disk writes in sequence: the
+    /// candidate's, then its peers'.
     fn ballot_time(&self) -> Duration {
         self.pause.max(self.disk.time.times(2))
     }
@@ -573,8 +587,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             && let Role::Scouting(scout) = core::mem::replace(&mut self.role, Role::Follower)
         {
             self.role = Role::Leading(Leader::new(scout, &self.log).into());
-            // Before any proposal: on a slow link these delay what follows, and a peer that knows no
-            // leader becomes a candidate.
+            // Announce leadership before proposing. On a slow link, proposals would delay the
+            // announcement, and a peer that knows no leader starts an election.
             self.announce();
             self.out.push(Output::Leading(ballot));
         }
@@ -608,10 +622,11 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.role = Role::Follower;
     }
 
-    /// Proposes values as far as the window allows, if this server leads, and announces its status.
-    /// `next` returns the values of the caller, and `waits` says whether it has any, or waits for
-    /// this leader to [settle](Self::has_settled). Must be called after every message, session and
-    /// tick.
+    /// On the leader, proposes values until the window of in-flight slots is full. On any server,
+    /// announces a changed status. Must be called after every message, connection change and tick.
+    ///
+    /// `next` yields the caller's next value. Set `waits` if the caller has values to propose, or
+    /// is waiting for [`has_settled`](Self::has_settled).
     pub fn propose(&mut self, now: Instant, waits: bool, mut next: impl FnMut() -> Option<V>) {
         self.register_disks();
         while let Some(leader) = self.role.leader_mut()
@@ -694,7 +709,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
 
     /// Learns from `peer` that a slot was decided.
     fn learn(&mut self, now: Instant, peer: u32, slot: u64, value: V) {
-        // It is learned by range later, if it exists at all.
+        // If so distant a slot really exists, catch-up will fetch it later.
         if slot.saturating_sub(self.log.frontier()) > MAX_DISTANCE {
             return;
         }
@@ -704,9 +719,9 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             Learned::New => {
                 self.election.failed_ballots = 0;
                 self.acceptor.close(&mut self.out, slot, &value);
-                // If another value was decided, a majority has promised a higher ballot. This server
-                // must then stop leading even if nobody tells it: what it proposed and the caller
-                // takes for proposed is lost.
+                // If another value was decided, a majority has promised a higher ballot. Step down
+                // without waiting for a rejection, so that the caller learns that its proposal is
+                // lost.
                 let leader = self.role.leader_mut();
                 if leader.is_some_and(|leader| leader.end(slot, &value)) {
                     self.step_down(now);
@@ -742,7 +757,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
-    /// Gives a peer more time to send what it was asked for: part of a snapshot arrived.
+    /// Reports that a snapshot chunk arrived from `peer`, which restarts the catch-up timeout.
     pub fn handle_snapshot_part(&mut self, now: Instant, peer: u32) {
         self.learner.extend(now, peer);
     }
@@ -768,8 +783,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
-    /// Resends the requests for slots that have been open for too long, in case an acceptor was too
-    /// far behind, and those for promises after this server has learned more.
+    /// Resends overdue requests. A leader resends proposals, which a lagging acceptor may have
+    /// refused. A candidate resends its phase 1 request once it has caught up further.
     fn resend_late(&mut self, now: Instant) {
         let (frontier, pause) = (self.log.frontier(), self.pause.times(RESEND));
         let late = match &mut self.role {
@@ -808,7 +823,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.log.forget_below(slot);
     }
 
-    /// Goes on from a snapshot of the slots below `slot`, according to which the members are these.
+    /// Continues from a snapshot that covers all slots below `slot`. `members` is the membership
+    /// stored in that snapshot. A leader or candidate steps down.
     pub fn restore(&mut self, now: Instant, slot: u64, members: Memberships) {
         if !matches!(self.role, Role::Follower) {
             self.step_down(now);

@@ -1,4 +1,5 @@
-//! The pauses between attempts to lead. The [crate](crate) explains the rules.
+//! Election state and the backoff between attempts. The [crate documentation](crate) explains who
+//! may campaign.
 
 use crate::attempt::doubled;
 use crate::ballot::Ballot;
@@ -10,10 +11,10 @@ use chatroom_machine::{Duration, Instant};
 pub(crate) struct Election {
     /// The highest round seen in any message.
     max_round: u64,
-    /// How many times this server has asked whether it may lead.
+    /// The number of pre-vote rounds that this server has started.
     pub(crate) pre_votes: u64,
     pub(crate) leaderless_since: Option<Instant>,
-    /// The earliest time of its next attempt to lead.
+    /// The earliest time for this server's next election attempt.
     pub(crate) next_attempt: Instant,
     /// The candidate that was last promised a ballot, and when.
     pub(crate) supported: Option<(u32, Instant)>,
@@ -24,7 +25,7 @@ pub(crate) struct Election {
 }
 
 impl Election {
-    /// Called for every ballot in a message.
+    /// Records a ballot seen in a message, so that this server's next ballot is higher.
     pub(crate) fn saw(&mut self, ballot: Ballot) {
         self.max_round = self.max_round.max(ballot.round);
     }
@@ -36,21 +37,21 @@ impl Election {
         Ballot { round, server }
     }
 
-    /// Returns whether a candidate other than `server` has this server's promise and may still be
-    /// waiting for the disks of others.
+    /// Returns whether a candidate other than `server` got this server's promise less than `time`
+    /// ago. That candidate may still be waiting for other acceptors' disks.
     pub(crate) fn supports_another(&self, now: Instant, server: u32, time: Duration) -> bool {
         let supports = |(candidate, at)| candidate != server && now.since(at) < time;
         self.supported.is_some_and(supports)
     }
 
-    /// Lets no pause last that was meant for a disk which is much faster by now.
+    /// Caps the remaining backoff, which may have been computed while the disk was much slower.
     pub(crate) fn shorten_back_off(&mut self, now: Instant, pause: Duration) {
         let longest = doubled(pause, self.failed_ballots).times(4);
         self.next_attempt = self.next_attempt.min(now + longest);
     }
 
-    /// Ends an attempt to lead. The pauses before the next one differ between servers: two of them could
-    /// otherwise depose each other again and again.
+    /// Schedules the next election attempt. The delay depends on the server's id, or two servers
+    /// could keep deposing each other.
     pub(crate) fn back_off(&mut self, now: Instant, pause: Duration, id: u32, servers: usize) {
         let pause = doubled(pause, self.failed_ballots);
         let share = Duration::from_micros(pause.as_micros() / servers as u64);

@@ -7,11 +7,11 @@ use alloc::vec::Vec;
 /// The state kept for one peer.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Peer {
-    /// Whether there is a session with it.
+    /// Whether the peer is connected.
     pub up: bool,
-    /// The status that it last sent in this session.
+    /// The status that the peer last sent on the current connection.
     pub status: Status,
-    /// The identity of its disk; 0 until it has been received.
+    /// The id of the peer's disk; 0 until it has been received.
     pub disk: u64,
 }
 
@@ -23,18 +23,19 @@ pub struct Group<Q> {
     pub(crate) disk: u64,
     pub(crate) quorums: Q,
     pub(crate) memberships: Memberships,
-    /// By id. The entry of this server is never up.
+    /// All servers, indexed by id. This server's own entry is never `up`.
     pub(crate) peers: Vec<Peer>,
 }
 
 impl<Q: Quorums> Group<Q> {
-    /// Returns the members of every slot that may be open, according to the log up to its frontier.
+    /// Returns the membership of the undecided slots, as determined by the decided prefix of the
+    /// log.
     #[must_use]
     pub const fn memberships(&self) -> &Memberships {
         &self.memberships
     }
 
-    /// Returns the servers by id. The entry of this one is never up.
+    /// Returns all servers, indexed by id. This server's own entry is never `up`.
     #[must_use]
     pub fn peers(&self) -> &[Peer] {
         &self.peers

@@ -1,6 +1,6 @@
-//! The leader. Its scout runs phase 1 once for all open slots, and it has a commander for each slot
-//! that is proposed but not decided yet. If other members come into force, the leader requests
-//! their promises before it proposes anything to them.
+//! The leader. In the terms of "Paxos Made Moderately Complex", a *scout* runs phase 1 once for all
+//! undecided slots, and a *commander* runs phase 2 for one slot. After a membership change, the
+//! leader collects promises from the new members before it proposes anything to them.
 
 use crate::attempt::Attempt;
 use crate::ballot::Ballot;
@@ -15,8 +15,8 @@ use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
 use core::ops::Range;
 
-/// The maximum number of slots in progress with values of the caller. What it wants decided
-/// meanwhile can share the next slot, so a busier leader puts more into each.
+/// The maximum number of slots in flight for the caller's values. The caller can batch what arrives
+/// meanwhile into the next slot, so batches grow with the load.
 const WINDOW: usize = 4;
 
 /// What a server does besides accepting and learning.
@@ -24,7 +24,8 @@ const WINDOW: usize = 4;
 pub(crate) enum Role<V> {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether a majority would promise it a ballot. The messages carry `number`.
+    /// Runs a pre-vote: asks whether a majority would promise a ballot. `number` matches replies to
+    /// this round.
     PreVoting {
         number: u64,
         votes: Votes,
@@ -40,11 +41,11 @@ pub(crate) struct Scout<V> {
     /// The first open slot.
     pub(crate) from: u64,
     /// Whether this server's own promise is durable and the peers were asked. Asking earlier could
-    /// let two incarnations of a server use one ballot.
+    /// let the server reuse the ballot after a crash.
     pub(crate) sent: bool,
     /// When the peers were last asked.
     pub(crate) asked: Attempt,
-    /// Whether it stands although there may be a leader.
+    /// Whether the election was forced, and so continues even if there is a leader.
     pub(crate) takes_over: bool,
     pub(crate) promises: Promises<V>,
 }
@@ -62,20 +63,20 @@ pub(crate) struct Promises<V> {
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Leader<V> {
     pub(crate) ballot: Ballot,
-    /// The frontier when it began to lead.
+    /// The first undecided slot when this server became the leader.
     first: u64,
     /// The next slot to propose.
     pub(crate) next: u64,
     /// The first slot for which no earlier leader can have had a value decided.
     first_new: u64,
     pub(crate) promises: Promises<V>,
-    /// When it last requested promises for a change of the members, if it still lacks some.
+    /// When promises were last requested from new members, while some are still missing.
     p1a_sent: Option<Attempt>,
     /// A change of the members that waits to be proposed.
     change: Option<Change>,
     /// No further change is proposed before all slots below this one are decided.
     change_barrier: u64,
-    /// In the order of their slots, all within [`ALPHA`] of the frontier.
+    /// The proposals in flight, in slot order, all within [`ALPHA`] of the first undecided slot.
     commanders: VecDeque<Commander<V>>,
 }
 
@@ -98,8 +99,9 @@ impl<V: Value> Role<V> {
         }
     }
 
-    /// Returns whether its ballot would have been in vain if it ended now: it has not won, or nothing was
-    /// decided of what it proposed. Promises may take so long that the next candidate is already on its way.
+    /// Returns whether stepping down now counts as a failed ballot for the backoff: the server has
+    /// not won, or none of its proposals was decided. The latter happens when promises are so slow
+    /// that the next candidate has already started.
     pub(crate) fn has_failed(&self, frontier: u64) -> bool {
         match self {
             Self::Follower | Self::PreVoting { .. } => false,
@@ -168,14 +170,14 @@ impl<V: Value> Leader<V> {
         group.is_quorum(group.memberships.at(slot), &self.promises.votes)
     }
 
-    /// Returns whether every slot is decided for which an earlier leader may have had a value
+    /// Returns whether this leader has completed every slot that an earlier leader may have
     /// decided.
     pub(crate) fn has_settled(&self, group: &Group<impl Quorums>, frontier: u64) -> bool {
         self.first_new <= frontier && self.has_promises(group, frontier)
     }
 
-    /// Returns the values that it knows for `from` and later slots, of earlier leaders. It does not
-    /// know them for slots in which voters that have not promised yet may report others.
+    /// Returns the values inherited from earlier leaders, from the slot `from` on. Stops at the
+    /// first slot without a quorum of promises, since its voters may still report other values.
     pub(crate) fn inherited<'a>(
         &'a self,
         group: &'a Group<impl Quorums>,
@@ -189,7 +191,8 @@ impl<V: Value> Leader<V> {
         })
     }
 
-    /// Returns whether slots are open, or are about to be.
+    /// Returns whether proposals or requests for promises are in flight, or slots must be filled to
+    /// complete a membership change.
     pub(crate) fn has_open_slots(&self, group: &Group<impl Quorums>) -> bool {
         let waits = !self.commanders.is_empty() || self.p1a_sent.is_some();
         waits || self.next < group.memberships.since()
@@ -219,7 +222,8 @@ impl<V: Value> Leader<V> {
         !is_idle && is_known && group.votes(group.memberships.at(self.next), group.id)
     }
 
-    /// Returns whether to request the promises that the next slot lacks: now and then.
+    /// Returns whether to send or resend the request for missing promises now, and records the
+    /// attempt if so.
     #[cold]
     pub(crate) fn asks(&mut self, now: Instant, pause: Duration) -> bool {
         match &mut self.p1a_sent {
@@ -230,9 +234,10 @@ impl<V: Value> Leader<V> {
         true
     }
 
-    /// Returns the value for the next slot, if there is one to propose now: `next` returns those of
-    /// the caller. Unless the slots are reserved for these, no-ops bring a change of the members
-    /// into force even if the caller has none.
+    /// Picks the value for the next slot. In order of priority, that is an inherited value, a
+    /// membership change, a value from the caller's `next`, or a no-op that helps bring a
+    /// membership change into force. `is_reserved` suppresses those no-ops once the group has
+    /// started.
     pub(crate) fn next_value(
         &mut self,
         group: &Group<impl Quorums>,
@@ -297,7 +302,8 @@ impl<V: Value> Leader<V> {
         decided
     }
 
-    /// Ends phase 2 of a decided slot. Returns whether another value than its own was decided.
+    /// Finishes phase 2 of a decided slot. Returns `true` if this leader had proposed a different
+    /// value.
     pub(crate) fn end(&mut self, slot: u64, decided: &V) -> bool {
         let at = self.commanders.iter().position(|it| it.slot == slot);
         let commander = at.and_then(|at| self.commanders.remove(at));
@@ -312,7 +318,8 @@ impl<V: Value> Leader<V> {
         open.chain(self.p1a_sent.map(|_| Message::P1a(ballot, from)))
     }
 
-    /// Returns whether requests are late, and notes that they are repeated now.
+    /// Returns whether any proposal is due for retransmission, and restarts the timers of those
+    /// that are.
     pub(crate) fn repeats(&mut self, now: Instant, pause: Duration) -> bool {
         let sent = self.commanders.iter_mut().map(|it| &mut it.sent);
         let late = sent.filter(|sent| sent.is_late(now, pause));

@@ -1,8 +1,8 @@
 //! The learner: requests decided slots that a server missed from peers, and sends them to others.
 //!
-//! The leader sends each decision to all. A server that finds a gap, or a peer that is ahead when
-//! their session begins, requests ranges of slots until it has all. Without a session with the
-//! leader it asks its peers in turn. Slots that were discarded come as a snapshot.
+//! The leader broadcasts each decision. A server that finds a gap, or connects to a peer that is
+//! ahead, requests ranges of slots until it has caught up. While it is not connected to a leader,
+//! it polls its peers round-robin. Compacted slots arrive as a snapshot.
 
 use crate::attempt::doubled;
 use crate::log::Log;
@@ -10,7 +10,7 @@ use crate::output::{Message, Outbox};
 use crate::value::Value;
 use chatroom_machine::{Duration, Instant};
 
-/// An answer to a server that is catching up ends once it has this many bytes. The server then
+/// The target size of one reply to a server that is catching up, in bytes. That server then
 /// requests more.
 pub const MAX_ANSWER: usize = 512 << 10;
 
@@ -34,7 +34,7 @@ impl Learner {
         self.asked.is_some_and(|(asked, _)| asked == peer)
     }
 
-    /// Notes that a peer is asked.
+    /// Records that a catch-up request was sent to `peer`.
     pub(crate) const fn ask(&mut self, now: Instant, peer: u32) {
         self.asked = Some((peer, now));
     }
@@ -53,12 +53,12 @@ impl Learner {
         }
     }
 
-    /// Called when the session with a peer ended.
+    /// Cancels the catch-up request to a peer that has disconnected.
     pub(crate) fn forget(&mut self, peer: u32) {
         self.asked.take_if(|(asked, _)| *asked == peer);
     }
 
-    /// Gives up a late answer.
+    /// Abandons the catch-up request if it has timed out. `pause` is the timeout before backoff.
     pub(crate) fn tick(&mut self, now: Instant, pause: Duration) {
         let pause = doubled(pause, self.failures);
         if self

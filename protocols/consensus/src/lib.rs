@@ -1,9 +1,14 @@
 //! Multi-Paxos without a network, a disk, clocks or clients: servers agree on one log of values.
 //!
-//! A [`Consensus`] is one server. It is told what happened (`handle_*`), and says what to do
-//! ([`poll`](Consensus::poll)): send messages over any transport that keeps their order, store records
-//! anywhere. `examples/channels.rs` replicates a log over channels in 60 lines; the crate
-//! `chatroom-paxos` builds replicated services on it, with sessions, reads and snapshots.
+//! A [`Consensus`] is one server. The caller feeds it events through the `handle_*` methods, and
+//! [polls](Consensus::poll) it for outputs: messages to send over any ordered transport, records to
+//! store, and decided values to apply. `examples/channels.rs` replicates a log over channels. The
+//! crate `chatroom-paxos` adds state machines, client sessions, reads and snapshots.
+//!
+//! # Terms
+//! A *slot* is a log index, a *ballot* corresponds to a Raft term, and *decided* means committed. A
+//! slot is *open* until it is decided. Slots may be decided out of order; a server's *frontier* is
+//! the first slot that it does not know to be decided.
 //!
 //! # Parts
 //! The roles are those of van Renesse and Altinbuken. Each part owns its state, and is handed what else
@@ -16,29 +21,30 @@
 //! - the *members* are determined by the log.
 //!
 //! # Election
-//! A server leads with the consent of a majority, for as long as it has sessions with one. Servers tell
-//! their peers whether they lead, whether they have sessions with a majority, and whether they know a
-//! leader. A leader that loses its majority, or whose disk hangs while others decide, steps down and
-//! announces it. A server becomes a candidate if it has a majority and knows no leader, unless a peer
-//! with a lower id is in the same state. It first asks whether a majority would promise it a ballot; a
-//! server that has a session with a leader does not agree. So a server that cannot see the leader does
-//! not depose one that works for others, as Ng et al. (2023) require, and candidates do not preempt
-//! each other.
+//! A server is elected by a majority, and leads for as long as it is connected to one. Servers tell
+//! their peers whether they lead, whether they are connected to a majority, and whether they know a
+//! leader. A leader steps down, and announces that, if it loses its majority or if its disk hangs
+//! while others decide.
 //!
-//! No candidate gives up because answers take long: consent and promises count however late they
-//! arrive, so slow links and disks only delay an election. A ballot ends if a higher one is promised,
-//! if its server loses the majority, or if it learns that it needs a snapshot.
+//! A server becomes a candidate if it is connected to a majority and knows no leader, unless a peer
+//! with a lower id is in the same state. It starts with a pre-vote, which servers connected to a
+//! leader do not grant. So a server that cannot reach the leader does not depose one that works for
+//! others, as Ng et al. (2023) require, and candidates do not preempt each other.
 //!
-//! A server that has promised a ballot supports no other candidate while the disks may still be
-//! busy with it. All other waits grow with the suspicion timeout, and double with every ballot
-//! that ends before it has decided anything.
+//! Elections do not time out: pre-votes and promises count however late they arrive, so slow links
+//! and disks only delay the result. A candidate gives up if a higher ballot is promised, if it
+//! loses its majority, or if it learns that it needs a snapshot.
+//!
+//! After promising a ballot, a server supports no other candidate for as long as other acceptors
+//! may need to store their promises. All other timeouts are multiples of [`Config::pause`]. The
+//! election backoff doubles with every ballot that ends before it has decided anything.
 //!
 //! # A new leader
-//! A server stores its ballot before it asks for promises: otherwise two of its incarnations could
-//! use one ballot for two values. For each open slot it adopts the value with the highest ballot
-//! that its majority reports, and it fills gaps with no-ops. An acceptor that knows a slot's
-//! decision replies with that. When a session begins, unanswered requests of both phases are sent
-//! again.
+//! A candidate stores its ballot before it asks for promises; otherwise it could use one ballot for
+//! two values across a restart. For each open slot, the new leader adopts the value with the
+//! highest ballot that its majority reports, and it fills gaps with no-ops. An acceptor that knows
+//! a slot's decision replies with the decision. After a reconnect, unanswered requests of both
+//! phases are resent.
 //!
 //! # Sources
 //! - Lamport, "The Part-Time Parliament", TOCS 1998, and "Paxos Made Simple", 2001: the protocol.

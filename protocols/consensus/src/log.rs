@@ -3,8 +3,8 @@
 use crate::value::Value;
 use alloc::collections::{BTreeMap, VecDeque};
 
-/// The maximum number of slots that are kept beyond a gap. Those further ahead are learned by range
-/// later.
+/// The maximum number of decided slots buffered beyond a gap. Further ones are dropped, and fetched
+/// later by catch-up.
 const MAX_AHEAD: usize = 4_096;
 
 /// Decided slots, except those that are only in a snapshot.

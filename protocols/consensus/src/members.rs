@@ -16,11 +16,12 @@
 //! with no-ops, and there is one change at a time. For each slot, only one disk of a server may use
 //! that server's ballots.
 //!
-//! This is safe if the log has all disks before any can be lost. So in a new group all members must
-//! promise and accept until it has; from then on, every majority includes a server that knows them.
+//! Detecting lost disks is safe only if the log records every member's disk id before a disk can be
+//! lost. So a new group requires all members to promise and accept until the ids are recorded. From
+//! then on, every majority includes a server that knows them.
 //!
-//! A server without a disk forgets its promises when it ends, so its next incarnation counts as a
-//! lost disk. It asks to be replaced once it has caught up, as in the recovery of Viewstamped
+//! A server without a disk forgets its promises when it exits, so a restart counts as a lost disk.
+//! Once it has caught up, the server asks for its vote back, as in the recovery of Viewstamped
 //! Replication (Liskov and Cowling 2012, section 4.3).
 
 use alloc::collections::BTreeMap;
@@ -36,15 +37,15 @@ pub const ALPHA: u64 = 32;
 
 /// Which votes count, and how many are enough.
 pub trait Quorums: Clone + Debug + Hash {
-    /// Returns whether these members can have values decided that a caller proposed. Until then only
-    /// their disks are registered.
+    /// Returns whether a group with these members has finished bootstrapping, and may decide the
+    /// caller's values. Until then, the leader only registers the members' disk ids.
     fn has_begun(&self, members: &Members) -> bool;
 
     /// Returns the number of votes that make a quorum of these members.
     fn size(&self, members: &Members) -> usize;
 
-    /// Returns whether a vote from `disk` is that of a member whose disk is `known`. 0 matches every
-    /// disk.
+    /// Returns whether a vote cast with the disk id `disk` counts for a member registered with the
+    /// disk id `known`. A `known` of 0 means not registered yet, and matches every disk.
     fn counts(&self, known: u64, disk: u64) -> bool {
         known == 0 || known == disk
     }
@@ -63,12 +64,13 @@ pub trait Quorums: Clone + Debug + Hash {
 /// The initial members that a new group needs to start deciding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum InitialQuorum {
-    /// All of them, until they have been up together once. From then on, every lost disk is
-    /// detected.
+    /// All initial members must be up together once. From then on, a majority suffices, and every
+    /// lost disk is detected.
     #[default]
     All,
-    /// Any majority of them, as the lab requires. The disk of a member that was never up is
-    /// unknown, so a lost disk may go undetected while all servers that know better are down.
+    /// Any majority of the initial members suffices, as the Paxos lab requires. The price is that a
+    /// lost disk may go undetected while all servers that know the member's previous disk id are
+    /// down.
     Majority,
 }
 
@@ -111,7 +113,7 @@ impl Members {
         self.0.iter().map(|(id, _)| *id)
     }
 
-    /// Returns the identity of a member's disk; 0 if it is not known yet.
+    /// Returns a member's disk id, which is 0 until it is registered, or `None` for a non-member.
     #[must_use]
     pub fn disk(&self, id: u32) -> Option<u64> {
         // Usually all servers are members.
@@ -127,7 +129,7 @@ impl Members {
         at.ok().map(|at| self.0[at].1)
     }
 
-    /// Returns whether there are none.
+    /// Returns whether there are no members.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -171,22 +173,22 @@ impl fmt::Display for Members {
     }
 }
 
-/// A new set of members. The change takes effect only if `after` is the first slot of the current
-/// members, so that it never undoes a change that its requester did not know about.
+/// A membership change. Like a compare-and-swap, it applies only if `after` identifies the current
+/// membership, so it never undoes a change that its requester did not know about.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Change {
-    /// The first slot of the members that it replaces.
+    /// The slot at which the membership being replaced took effect: [`Memberships::since`].
     pub after: u64,
     /// The new members.
     pub members: Members,
 }
 
-/// The members of every slot that may be open.
+/// The latest membership and the previous one, which between them cover all undecided slots.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Memberships {
     previous: Arc<Members>,
     latest: Arc<Members>,
-    /// The first slot of the latest members.
+    /// The slot at which the latest membership takes effect.
     since: u64,
 }
 
@@ -217,7 +219,7 @@ impl Memberships {
         &self.latest
     }
 
-    /// Returns the first slot of the latest members.
+    /// Returns the slot at which the latest membership takes effect.
     #[must_use]
     pub const fn since(&self) -> u64 {
         self.since

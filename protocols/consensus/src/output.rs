@@ -3,28 +3,30 @@
 use crate::ballot::Ballot;
 use alloc::collections::VecDeque;
 
-/// A message between servers. Its fields are in this order: the ballot, the slot, and what it says of
-/// them.
+/// A message between servers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message<V> {
-    /// The identity of the sender's disk, once that is durable. Sent when a session begins.
+    /// The id of the sender's disk. Sent once the id is durable, and on each new connection.
     Disk(u64),
-    /// The sender's status. Sent when a session begins and at every change. A change of the
-    /// frontier alone is reported only to the leader, periodically.
+    /// The sender's status. Sent on each new connection and at every change. If only the frontier
+    /// has changed, it is exchanged periodically between the leader and its followers.
     Status(Status),
-    /// Asks, with a number, whether the receiver would promise a ballot for this slot and later ones.
+    /// `PreVote(number, slot)` asks whether the receiver would promise a ballot for `slot` and
+    /// later slots. The reply echoes `number`.
     PreVote(u64, u64),
     /// The positive answer to [`PreVote`](Self::PreVote), with its number.
     PreVoteGranted(u64),
     /// Phase 1: requests a promise, and the values accepted for this slot and later ones.
     P1a(Ballot, u64),
-    /// Part of the answer: a value, after the ballot with which it was accepted.
+    /// `Pvalue(ballot, slot, accepted_ballot, value)` is part of the reply to the `P1a` for
+    /// `ballot`: the sender has accepted `value` for `slot` with `accepted_ballot`.
     Pvalue(Ballot, u64, Ballot, V),
-    /// The end of the answer: the promise.
+    /// Promises this ballot, and completes the reply to its `P1a`.
     P1b(Ballot),
-    /// Phase 2: proposes a value.
+    /// Phase 2: `P2a(ballot, slot, value)` proposes `value` for `slot`.
     P2a(Ballot, u64, V),
-    /// Confirms that so many slots were accepted, beginning with this one.
+    /// `P2b(ballot, slot, count)` acknowledges the proposals for `count` consecutive slots,
+    /// starting at `slot`.
     P2b(Ballot, u64, u64),
     /// Rejects a ballot because this higher one was promised.
     Nack(Ballot),
@@ -34,20 +36,23 @@ pub enum Message<V> {
     Chosen(u64, V),
     /// Requests the decided values of this slot and later ones.
     Learn(u64),
-    /// The sender's frontier. Ends the answer to [`Learn`](Self::Learn).
+    /// The first slot that the sender does not know to be decided. Completes the reply to
+    /// [`Learn`](Self::Learn), or rejects a request about slots that are compacted or too far
+    /// ahead.
     Tip(u64),
 }
 
 /// What a server tells its peers about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Status {
-    /// The ballot with which it leads, if it does.
+    /// The ballot with which the sender leads, if it does.
     pub leading: Option<Ballot>,
-    /// Whether it has a vote, and sessions with a majority, itself included.
+    /// Whether the sender is eligible to lead: it is a voter, is connected to a quorum, and has a
+    /// healthy disk.
     pub quorate: bool,
-    /// Whether it leads, or has a session with a leader that is quorate.
+    /// Whether the sender leads, or is connected to a leader that has a quorum.
     pub knows_leader: bool,
-    /// The first slot that it does not know to be decided.
+    /// The first slot that the sender does not know to be decided.
     pub frontier: u64,
 }
 
@@ -65,7 +70,8 @@ pub enum Record<V> {
     Learned(u64, V),
 }
 
-/// What a caller must do next, in this order.
+/// An action that the caller must perform, or a notification. Outputs must be handled in the order
+/// in which they are polled.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output<V> {
     /// Send a message to a server. Servers also send messages to themselves.
@@ -77,14 +83,15 @@ pub enum Output<V> {
     Store(Record<V>),
     /// Send a snapshot to a peer, which needs slots that the log no longer has.
     SendSnapshot(u32),
-    /// Apply a decided value. The slots come in order, each once in an incarnation.
+    /// Apply the decided value of this slot. Slots come in order, each once, and are replayed after
+    /// a restart.
     Decided(u64, V),
-    /// Nothing: this server became the leader, because a majority promised its ballot.
+    /// Notification: this server became the leader, because a majority promised its ballot.
     Leading(Ballot),
-    /// Nothing: this server no longer leads, or failed to become the leader.
+    /// Notification: this server no longer leads with this ballot, or lost the election.
     Deposed(Ballot),
-    /// Nothing: a peer reported a decision for this slot that contradicts what this server has
-    /// learned, so agreement is violated. The first value is kept.
+    /// Notification `Disagreement(slot, peer)`: `peer` reported a decision for `slot` that
+    /// contradicts what this server has learned, so agreement is violated. The first value is kept.
     Disagreement(u64, u32),
 }
 

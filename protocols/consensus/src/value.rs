@@ -17,7 +17,7 @@ pub trait Value: Clone + Debug + Default + Eq + Hash {
     fn size(&self) -> usize;
 }
 
-/// A value of bytes.
+/// A ready-made [`Value`] whose payload is opaque bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Bytes {
     /// Fills a gap.

@@ -1,8 +1,9 @@
-//! When a leader announces decisions for which no peer waits.
+//! Batches the leader's `Decide` messages when no follower is waiting for them.
 //!
-//! If a client of the leader sends one command after the other, each announcement would wake all peers, or keep
-//! them from the next proposal. So a few are sent together, at the latest before any other message than a
-//! proposal. To peers they look like the decisions of slots that were open at the same time.
+//! If a client of the leader sends one command at a time, announcing each decision at once would
+//! wake every follower, or delay its handling of the next proposal. So the leader buffers a few
+//! announcements, and flushes them before it sends any message other than a proposal. To followers
+//! this looks like ordinary pipelining.
 
 use crate::message::{Message, PaxosMessage};
 use crate::rules::Rules;
@@ -12,17 +13,19 @@ use chatroom_consensus::Ballot;
 use chatroom_machine::{Duration, Instant};
 use core::ops::Range;
 
-/// How long an announcement waits at most, and how soon its decision must have followed another one: a single
-/// command is announced at once.
+/// The maximum delay of an announcement. Only a decision that follows the previous one within this
+/// time is delayed, so an isolated command is announced at once.
 const HOLD: Duration = Duration::from_millis(4);
-/// So many wait at most. A successor must propose them again if the leader dies.
+/// The maximum number of buffered announcements. If the leader dies, its successor must propose
+/// these slots again.
 const MAX_HELD: u64 = 16;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Announcements {
-    /// Until when another decision counts as following the last one.
+    /// A decision before this time follows the previous one closely enough to be buffered.
     until: Instant,
-    /// The slots whose announcements wait, their ballot, and when the first has waited long enough.
+    /// The slots whose announcements are buffered. They were decided with `ballot`, and must be
+    /// announced by `due`.
     held: Range<u64>,
     ballot: Ballot,
     due: Instant,
@@ -33,14 +36,15 @@ impl Announcements {
         (!self.held.is_empty()).then_some(self.due)
     }
 
-    /// Sends what has waited.
+    /// Broadcasts all buffered announcements.
     pub(crate) fn release(&mut self, cx: &mut Cx<'_>) {
         for slot in &mut self.held {
             cx.broadcast(&Message::Paxos(PaxosMessage::Decide(self.ballot, slot)).encode());
         }
     }
 
-    /// Must be called before a message is sent to a peer.
+    /// Flushes the buffered announcements unless `message` is a proposal. Must be called before any
+    /// message is sent to a peer.
     pub(crate) fn precede(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) {
         if !matches!(message, Message::Paxos(PaxosMessage::P2a(..))) {
             self.release(cx);
@@ -58,7 +62,8 @@ impl Announcements {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Keeps a message for all peers if it is an announcement that may wait, and returns whether it is.
+    /// Buffers an outgoing broadcast if it is a `Decide` that may be delayed. Returns `true` if the
+    /// message was buffered, in which case the caller must not send it.
     pub(crate) fn holds(&mut self, cx: &mut Cx<'_>, message: &PaxosMessage) -> bool {
         let (&PaxosMessage::Decide(ballot, slot), true) = (message, S::REPLIES_FIRST) else {
             return false;

@@ -1,9 +1,10 @@
-//! Compares the states of the servers, which are alike as long as nobody forgets what it promised and
-//! the service is deterministic. A server whose state differs from that of most others ends.
+//! Detects replicas whose state has diverged. That happens only if an acceptor forgets a promise or
+//! the state machine is not deterministic. A server that diverges from the majority exits.
 //!
-//! The leader tells the sums of its log and of its state at some slot, and the others compare them
-//! when they have applied the log as far. One that differs answers no linearizable query until the
-//! leader has heard of it and decided who is wrong.
+//! The leader sends checksums of its log and its state at some slot. Each follower compares them
+//! with its own once it has applied the log up to that slot, and reports the result. After a
+//! mismatch, the follower serves no linearizable reads while the leader determines which side is in
+//! the minority.
 
 use crate::message::{Message, Sums};
 use crate::rules::Rules;
@@ -17,16 +18,16 @@ use chatroom_consensus::checksum::{Schedule, add};
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Audit {
-    /// What the leader told, until this server has applied as much.
+    /// The leader's id and checksums, kept until this server has applied the log equally far.
     pending: Option<(u32, Sums)>,
-    /// The last slot up to which it had the state of a leader.
+    /// The latest slot at which this server's checksums matched a leader's.
     agreed: u64,
-    /// The first slot at which its state differs from the leader's.
+    /// The first slot at which this server's checksums differed from the leader's.
     differs: Option<u64>,
     /// As the leader: whether each peer has the same state.
     verdicts: BTreeMap<u32, bool>,
     schedule: Schedule,
-    /// The last slot whose sums were told to all peers.
+    /// The latest slot whose checksums were sent to all peers.
     told: u64,
 }
 
@@ -36,7 +37,7 @@ impl Audit {
         self.differs.is_none()
     }
 
-    /// Forgets what a peer told, whose session ended.
+    /// Discards the checksums and the comparison result of a peer that has disconnected.
     pub(crate) fn forget(&mut self, peer: u32) {
         self.verdicts.remove(&peer);
         if self.pending.is_some_and(|(from, _)| from == peer) {
@@ -46,7 +47,7 @@ impl Audit {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Returns the sums of this server's state.
+    /// Returns the checksum of the applied log, and that of the state if `with_state` is set.
     fn sums(&mut self, with_state: bool) -> Sums {
         let state = with_state.then(|| {
             let snapshot = self.state.snapshot();
@@ -63,8 +64,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Returns whether it is worth to compare the state itself. It may have grown since it was last
-    /// written.
+    /// Returns whether the next comparison should also cover the state, which costs a
+    /// serialisation. Uses the current size, since the state may have grown after the last one.
     fn compares_state(&self) -> bool {
         let size = usize::try_from(self.state.machine.size().1).unwrap_or(usize::MAX);
         self.audit
@@ -72,7 +73,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             .is_due(size.max(self.snapshots.size()), self.state.bytes)
     }
 
-    /// Tells a peer the sums of this leader, or all peers if it has applied more since the last time.
+    /// On the leader, sends its checksums to the peer `to`. With `None`, sends them to all peers if
+    /// more slots were applied since the last time.
     pub(crate) fn send_sums(&mut self, cx: &mut Cx<'_>, to: Option<u32>) {
         let has_new = to.is_some() || self.audit.told != self.state.next;
         if self.consensus.leads().is_none() || !has_new {
@@ -94,7 +96,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Called when this server begins to lead: what earlier leaders heard does not count.
+    /// Starts a fresh comparison when this server becomes the leader. Results from before the
+    /// election are discarded.
     #[cold]
     pub(crate) fn audit_followers(&mut self, cx: &mut Cx<'_>) {
         (self.audit.verdicts, self.audit.pending) = (BTreeMap::new(), None);
@@ -102,8 +105,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.send_sums(cx, None);
     }
 
-    /// Handles the sums of the leader. They wait until this server has applied as much, and later
-    /// ones are ignored meanwhile: no query is answered from a state that was not compared.
+    /// Keeps the leader's checksums until this server has applied the log equally far. Newer ones
+    /// are ignored meanwhile, so that a lagging server cannot postpone the comparison forever and
+    /// serve reads from an unchecked state.
     #[cold]
     pub(crate) fn handle_sums(
         &mut self,
@@ -135,7 +139,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let comparable = own.log.from == theirs.log.from;
         let same = own.state == theirs.state && (!comparable || own.log == theirs.log);
         if theirs.log.from < own.log.from {
-            // It covers more, and has the same values from there on if the states are alike.
+            // Adopt the leader's log checksum, which covers more slots. If the states are equal,
+            // both servers extend it with the same values from here on.
             self.state.sum = theirs.log;
         }
         if same {
@@ -146,8 +151,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.send(cx, peer, &Message::Compared(slot, same));
     }
 
-    /// Handles a peer's verdict on the state of this leader. Once most members agree, or all that are
-    /// up have answered, those in the minority end.
+    /// Records whether a follower's checksums matched this leader's. Once one side has a majority,
+    /// or all connected members have answered, the servers in the minority exit.
     #[cold]
     pub(crate) fn handle_compared(&mut self, cx: &mut Cx<'_>, peer: u32, slot: u64, same: bool) {
         if self.consensus.leads().is_none() {
@@ -184,7 +189,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Ends this server because its state differs from that of most others.
+    /// Exits because this server's state has diverged from the majority's.
     #[cold]
     pub(crate) fn end_outvoted(&mut self, cx: &mut Cx<'_>, slot: u64) {
         let slot = self.audit.differs.unwrap_or(slot);
@@ -194,12 +199,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 }
 
-/// Returns whether a peer is up and knows these messages.
+/// Returns whether a peer is connected and its protocol version supports checksums.
 fn knows_sums(cx: &Cx<'_>, peer: u32) -> bool {
     cx.version_of(peer) >= 1
 }
 
-/// The release of this program, and a number that grows whenever a build of it writes states differently.
+/// Identifies how this build serialises states: the release, plus a number to increase whenever the
+/// format changes. State checksums are compared only between equal builds.
 const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "+1");
 
 fn outvoted(from: u64, to: u64) -> String {

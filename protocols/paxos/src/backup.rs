@@ -1,4 +1,5 @@
-//! Backups: a client reads a snapshot of one moment in parts, while the log is applied further.
+//! Backups: a client downloads a consistent point-in-time snapshot in chunks, while the server
+//! keeps applying commands.
 //!
 //! A client sends `backup` or `backup alone`, then `backup more` until the reply begins with `last`
 //! instead of `part`. What follows these words is the snapshot, as text. A server serves one backup
@@ -13,19 +14,21 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration, Instant};
 
-/// What the queries of a backup begin with. Those of a service have no newline.
+/// The prefix that marks a query as a backup request. It cannot clash with the state machine's
+/// queries, which contain no newline.
 pub(crate) const QUERY: &str = "\nbackup ";
-/// The size at which a part ends, in bytes.
+/// The target size of a chunk, in bytes.
 const PART: usize = 128 << 10;
-/// How long a backup is kept for a client that does not ask for its next part.
+/// How long the server keeps a backup while its client requests no further chunk.
 const PATIENCE: Duration = Duration::from_millis(30_000);
 
-/// A backup that a client is reading. A server has one at a time, since it keeps an old state in memory.
+/// A backup that a client is downloading. A server allows only one at a time, because each pins an
+/// old copy of the state in memory.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Backup<S> {
     client: Conn,
     machine: S,
-    /// Where the next part begins.
+    /// The state machine's cursor for the next chunk.
     from: Vec<u8>,
     asked: Instant,
 }
@@ -44,13 +47,13 @@ pub(crate) fn parse(arguments: &str) -> Result<Request<'static, [u8]>, String> {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Forgets a backup whose client is gone or silent.
+    /// Drops the backup if its client has disconnected or timed out.
     pub(crate) fn tick_backup(&mut self, cx: &Cx<'_>) {
         { &mut self.backup }
             .take_if(|it| !cx.is_open(it.client) || cx.now().since(it.asked) >= PATIENCE);
     }
 
-    /// Answers a query of a backup, and returns the length of the answer.
+    /// Answers a `backup` request, and returns the length of the reply in bytes.
     pub(crate) fn answer_backup(&mut self, cx: &mut Cx<'_>, client: Conn, query: &str) -> usize {
         self.tick_backup(cx);
         let is_own = self.backup.as_ref().map(|it| it.client == client);
@@ -73,8 +76,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         answer.map_or(0, |answer| answer.len())
     }
 
-    /// Keeps the current state. A server that is `alone` can't learn whether what it accepted last was
-    /// decided. The others may have acknowledged it, so it counts, up to the first slot that is missing.
+    /// Clones the current state for a backup, and returns the first reply.
+    ///
+    /// With `alone`, the server has no quorum from which to learn whether the values that it
+    /// accepted last were decided. Other servers may have acknowledged them to clients, so the
+    /// backup includes them, up to the first missing slot.
     fn begin_backup(&mut self, cx: &Cx<'_>, client: Conn, alone: bool) -> String {
         let mut state = self.state.clone();
         let (mut undecided, mut skipped) = (0, 0);

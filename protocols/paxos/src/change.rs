@@ -1,6 +1,6 @@
-//! Membership changes: adding, removing or replacing a member, as requested by operators or by
-//! servers that forgot everything. The resulting set of members is determined and proposed again
-//! until the log satisfies the request.
+//! Membership changes: adding, removing or replacing a voter. Operators request them, and so does
+//! an in-memory server that has lost its state in a restart. The requesting server computes the new
+//! membership and keeps proposing it until the log satisfies the request.
 
 use crate::event::PaxosEvent;
 use crate::message::Message;
@@ -19,13 +19,13 @@ use chatroom_machine::{Conn, Duration, Instant};
 /// How long a change may take before its client is told that there is no quorum.
 const TIMEOUT: Duration = Duration::from_millis(2_000);
 
-/// How long too few members must have a vote before that is reported.
+/// How long a lack of voters must last before [`PaxosEvent::VotesLost`] is emitted.
 const VOTES_LOST: Duration = Duration::from_millis(2_000);
 
-/// What events have said about members and votes.
+/// The membership events already emitted, so that none is repeated.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Reported {
-    /// The first slot of the members that were last reported.
+    /// The slot at which the last reported membership takes effect.
     members: u64,
     /// Whether it was reported that this server has no vote.
     no_vote: bool,
@@ -40,19 +40,20 @@ pub enum MembershipRequest {
     Add(u32),
     /// `remove ID`: the server is no longer a member.
     Remove(u32),
-    /// `replace ID`: the server votes with its current disk, and no longer with the previous one.
+    /// `replace ID`: gives a member its vote back after it lost its disk. Votes count from its
+    /// current disk, and no longer from the previous one.
     Replace(u32),
 }
 
 /// A change in progress.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct PendingChange {
-    /// The client that requested it; `None` if this server did.
+    /// The client that requested the change; `None` if this server requested it itself.
     client: Option<Conn>,
     request: MembershipRequest,
     since: Instant,
-    /// When the leader was last asked, and the first slot of the members that the request was based
-    /// on.
+    /// When the change was last sent to the leader, and the starting slot of the membership on
+    /// which it was based.
     sent: Option<(Instant, u64)>,
 }
 
@@ -116,7 +117,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Begins a change. The caller ensures that this server knows all previous ones.
+    /// Starts a membership change. The caller must have completed a linearizable read, so that this
+    /// server knows all previous changes.
     pub(crate) fn begin_change(
         &mut self,
         cx: &mut Cx<'_>,
@@ -168,8 +170,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Replies to the client if the change in progress is in force, has failed or is late.
-    /// Otherwise has it proposed.
+    /// Drives the pending membership change: replies to the client if the change has taken effect,
+    /// failed or timed out, and otherwise sends or resends it to the leader.
     #[cold]
     pub(crate) fn advance_change(&mut self, cx: &mut Cx<'_>) {
         let Some(pending) = &self.pending_change else {
@@ -222,7 +224,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Proposes a server's change of the members, or forwards it to the leader.
     pub(crate) fn handle_change(&mut self, cx: &mut Cx<'_>, peer: u32, hops: u8, value: Value) {
         if self.consensus.leads().is_some() {
-            // In a value that every peer takes.
+            // The change must fit into the largest value that every peer accepts.
             let fits = value.bytes().len() <= self.max_value_len;
             if let Some(change) = value.change().filter(|_| fits) {
                 self.consensus.propose_change(change);
@@ -286,7 +288,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let servers = up.into_iter().filter(|id| !group.votes(members, *id));
         let servers = servers.collect();
         let (since, reported) = self.reported.votes_lost.get_or_insert((cx.now(), false));
-        // A peer may be about to tell that the members have changed.
+        // Wait before warning: this server may be about to learn of a membership change.
         if !*reported && cx.now().since(*since) >= self.times.patience(VOTES_LOST) {
             *reported = true;
             let durable = !self.rejoins;

@@ -1,4 +1,4 @@
-//! The lab's replicated chat room: words in the order of the log.
+//! The state machine of the Paxos lab: a chat room of one-word messages, in log order.
 
 use crate::numbers::push_number_text;
 use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
@@ -17,7 +17,8 @@ const MAX_SIZE: usize = 48 << 20;
 /// The overhead of a message in a snapshot: two numbers, their spaces and a comma.
 const OVERHEAD: usize = 43;
 
-/// The words of all messages, joined by commas, and the ids of the messages: at most 48 MiB.
+/// The state machine of the Paxos lab: a chat room of one-word messages, deduplicated by message
+/// id. It holds at most 48 MiB.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct ChatRoom {
     text: String,
@@ -26,13 +27,13 @@ pub struct ChatRoom {
 }
 
 impl ChatRoom {
-    /// Returns the words, joined by commas.
+    /// Returns all messages in log order, joined by commas.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Returns the number of words.
+    /// Returns the number of messages, each of which is one word.
     #[must_use]
     pub fn words(&self) -> u64 {
         self.positions.len() as u64

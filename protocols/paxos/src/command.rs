@@ -17,14 +17,14 @@ use chatroom_machine::{Conn, Instant, Role};
 /// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Command<'a> {
-    /// A request to the state machine. A command that is no text is a newline, and two letters for each
-    /// byte.
+    /// A request to the state machine. A binary command is encoded as a newline followed by two
+    /// characters for each byte.
     Service(Request<'a>),
     /// Lists the servers that are up.
     Alive,
     /// Returns the status of this server.
     Status,
-    /// Returns the error for an invalid line.
+    /// An invalid request, with the error to send once the client's earlier requests are answered.
     Refused(String),
     /// Changes the members.
     Change(MembershipRequest),
@@ -36,7 +36,8 @@ pub enum Command<'a> {
     CrashAt(CrashPoint),
 }
 
-/// Returns a request as a [`Command::Service`], which has text since programs are written against that.
+/// Wraps a request in a [`Command::Service`]. That variant holds a string in the released API, so a
+/// binary command is encoded as text.
 fn for_service(request: Request<'_, [u8]>) -> Command<'_> {
     let is_text = |bytes: &[u8]| !bytes.starts_with(b"\n");
     let command = match request {
@@ -98,7 +99,8 @@ impl Command<'_> {
         }
     }
 
-    /// Returns whether [`Paxos::perform`] treats it as a query.
+    /// Returns whether the command is answered through the read queue, without a log entry of its
+    /// own.
     pub(crate) const fn is_query(&self) -> bool {
         match self {
             Self::Service(Request::Read(..))
@@ -112,7 +114,7 @@ impl Command<'_> {
         }
     }
 
-    /// Returns whether it is answered only once a majority has confirmed or decided something.
+    /// Returns whether answering the command takes a round trip to a majority.
     pub(crate) const fn needs_quorum(&self) -> bool {
         match self {
             Self::Service(Request::Command(_) | Request::Read(Consistency::Linearizable, _))
@@ -127,7 +129,8 @@ impl Command<'_> {
         }
     }
 
-    /// Returns the size that is counted while it waits: its text, and 128 bytes of overhead.
+    /// Returns the bytes that the command counts against queue limits: its payload plus 128 bytes
+    /// of overhead.
     pub(crate) fn size(&self) -> usize {
         let text = match self {
             Self::Service(Request::Command(command)) => command.len(),
@@ -144,15 +147,15 @@ impl Command<'_> {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// The consistency of answers that do not depend on the log. If commands never time out, these
-    /// answers do not wait for them.
+    /// The consistency level of `status`, `alive` and parse errors. They normally wait for the
+    /// client's earlier commands, but not if those never time out and so could block them forever.
     const STATUS_CONSISTENCY: Consistency = match S::COMMAND_TIMEOUT {
         Some(_) => Consistency::ReadYourWrites,
         None => Consistency::Local,
     };
 
-    /// Executes a client's command. A query that cannot be answered yet delays the client's
-    /// later commands. The time in which it must be decided begins at `since`.
+    /// Executes a client's command, whose timeout runs from `since`. A query that cannot be
+    /// answered yet delays the client's later commands.
     pub(crate) fn perform(
         &mut self,
         cx: &mut Cx<'_>,
@@ -195,7 +198,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Returns a command as text, if there may be a server that knows only that.
+    /// Encodes a command so that every server can read it: as escaped text if a server may run a
+    /// release without binary commands. Fails if that text is too long, or if the command needs a
+    /// feature that a server is not known to support.
     pub(crate) fn for_all_peers<'a>(
         &self,
         command: &'a [u8],
@@ -231,14 +236,15 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 }
 
-/// A protocol step after which a server ends, the next time it gets there.
+/// A protocol step at which the lab's test scripts can make a server crash, the next time the
+/// server reaches it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CrashPoint {
-    /// The answer to a P1a.
+    /// Crash after answering a phase 1 request (P1a) with a promise.
     AfterP1b,
-    /// The answer to a P2a.
+    /// Crash after acknowledging a phase 2 request (P2a).
     AfterP2b,
-    /// Sending a message, which only these servers receive.
+    /// Crash partway through a broadcast, which reaches only the servers with these ids.
     Sending(Step, BTreeSet<u32>),
 }
 
@@ -253,10 +259,10 @@ pub enum Step {
     Decision,
 }
 
-/// Parses a line without white space at its ends, or a frame whose words are encoded.
+/// Parses a client's request: a trimmed line, or a decoded frame.
 ///
 /// # Errors
-/// What is wrong with it: one line, suitable for an `error` reply.
+/// A one-line description of what is wrong, suitable for an `error` reply.
 pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Command<'_>, String> {
     let service = || S::parse_bytes(line, max_len).map(for_service);
     // Most lines are for the service. The words below begin with one of a few letters, which is

@@ -1,5 +1,5 @@
-//! Crashes at certain protocol steps, as the lab's commands request: they cut the output of the
-//! protocol short.
+//! Crash points for the Paxos lab. Commands such as `crashAfterP1b` arm a crash at a protocol step;
+//! when the server reaches that step, it drops its remaining outputs and exits.
 
 use crate::command::{CrashPoint, Step};
 use crate::message::{Message, PaxosMessage};
@@ -15,19 +15,19 @@ use chatroom_consensus::Output;
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Crashes {
     points: Vec<CrashPoint>,
-    /// Whether it has reached one, and ends once everything is done that follows from it.
+    /// Whether a crash point was reached. The server exits after handling the current outputs.
     is_due: bool,
-    /// Whether the server ends as soon as its output is sent. Until then it handles nothing.
+    /// Whether the server is flushing its connections in order to exit. It ignores all input.
     pub(crate) exiting: bool,
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Notes at which step to crash. The next message may have overtaken this command: then it is
-    /// accepted, but not decided yet.
+    /// Arms a crash point. The proposal meant to trigger `AfterP1b` may have overtaken this
+    /// command, so the server exits at once if it has accepted a command that is still undecided.
     pub(crate) fn arm(&mut self, cx: &mut Cx<'_>, point: CrashPoint) {
         let is_over = point == CrashPoint::AfterP1b;
         self.crashes.points.push(point);
-        // Its next proposal is for its client's command.
+        // Suppress housekeeping proposals, so that the next proposal carries a client's command.
         self.consensus.reserve(true);
         if is_over
             && self
@@ -39,7 +39,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Ends the server as soon as its output is sent. Until then it handles nothing.
+    /// Exits once the queued output is sent, and ignores all input until then.
     #[cold]
     fn exit(&mut self, cx: &mut Cx<'_>) {
         self.announcements.release(cx);
@@ -47,15 +47,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         cx.shut_down();
     }
 
-    /// Ends the server if it has reached a step at which it is to crash.
+    /// Exits if a crash point was reached.
     pub(crate) fn exit_if_due(&mut self, cx: &mut Cx<'_>) {
         if self.crashes.is_due && !self.crashes.exiting {
             self.exit(cx);
         }
     }
 
-    /// Ends the server instead of accepting a client's command if it is to crash between the two
-    /// phases. With a stable leader phase 1 is long over: the promise covers all later slots.
+    /// Exits instead of accepting a proposed client command if `AfterP1b` is armed. A stable leader
+    /// does not repeat phase 1, so this is the only point left between the two phases. Returns
+    /// whether the server is exiting.
     pub(crate) fn crashes_before(&mut self, cx: &mut Cx<'_>, message: &PaxosMessage) -> bool {
         if let PaxosMessage::P2a(ballot, slot, value) = message
             && self.crashes.points.contains(&CrashPoint::AfterP1b)
@@ -68,7 +69,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.crashes.exiting
     }
 
-    /// Notes that a message is sent to a server, after which this one may have to end.
+    /// Marks a crash as due if sending `message` reaches an armed `AfterP1b` or `AfterP2b`.
     #[cold]
     fn crash_after(&mut self, to: u32, message: &PaxosMessage) {
         let reaches = |point| self.crashes.points.contains(&point);
@@ -82,8 +83,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         };
     }
 
-    /// Returns whether the server ends instead of carrying out an output. If it is to crash at this step, and
-    /// a message to all serves a command of its own clients, only the given peers get that.
+    /// Checks an output against the armed crash points, and returns `true` if the server exits
+    /// instead of handling it. A broadcast on behalf of this server's own clients that triggers a
+    /// crash is first sent to the peers that the crash point lists.
     pub(crate) fn crashes_at(&mut self, cx: &mut Cx<'_>, output: &Output<Value>) -> bool {
         if self.crashes.points.is_empty() || self.crashes.exiting {
             return self.crashes.exiting;
@@ -102,7 +104,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.crashes.exiting
     }
 
-    /// Returns who receives the last message of this server, if it is this one.
+    /// If broadcasting `message` triggers a crash point, returns the servers that still receive it.
     #[cold]
     fn last_receivers(&mut self, message: &PaxosMessage) -> Option<BTreeSet<u32>> {
         let (step, value) = if let PaxosMessage::P1a(..) = message {
@@ -123,16 +125,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             CrashPoint::Sending(at, ids) if serves && *at == step => Some(ids.clone()),
             CrashPoint::Sending(..) | CrashPoint::AfterP1b | CrashPoint::AfterP2b => None,
         });
-        // A leader confirms to itself, and must announce the decision before it ends: the command may
-        // be another server's.
+        // A leader sends its P2b to itself. It must announce the decision before it exits, because
+        // the command may come from another server's client.
         let is_over = step == Step::Decision && points.contains(&CrashPoint::AfterP2b);
         self.crashes.is_due |= is_over && value.is_some_and(Value::has_command);
         receivers
     }
 
-    /// Returns whether this server must become the leader, or the leader again, to reach the step at
-    /// which it is to crash. Until then it keeps its clients' commands to itself. A server without a
-    /// vote cannot lead.
+    /// Returns whether this server must win an election, even if it leads already, to reach an
+    /// armed crash point. Until then it does not forward its clients' commands. A non-voter cannot
+    /// lead, so it never has to.
     pub(crate) fn must_lead_to_crash(&self) -> bool {
         let leads = self.consensus.leads().is_some();
         let mut points = self.crashes.points.iter();
@@ -144,7 +146,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         must_lead && self.consensus.has_vote()
     }
 
-    /// Tries to become the leader if a client's command waits for that.
+    /// Starts an election if a client's command is pending and an armed crash point requires one.
     pub(crate) fn lead_to_crash(&mut self, cx: &Cx<'_>) {
         if !self.requests.is_empty() && self.must_lead_to_crash() {
             self.consensus.take_over(cx.now());

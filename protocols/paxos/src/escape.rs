@@ -1,8 +1,9 @@
-//! Words of any bytes in commands and snapshots.
+//! Encodes arbitrary bytes as space-separated words in commands and snapshots.
 //!
-//! A word is text in which `%XX` stands for a byte, as in a URL. Or it is a newline, the number of its
-//! bytes, a space, and the bytes themselves. Clients that send lines and earlier releases know only the
-//! first. Texts have no newlines, so one always begins a word of the second kind.
+//! A word has one of two forms. An *escaped* word is text in which `%XX` stands for a byte, as in a
+//! URL. A *length-prefixed* word is a newline, the length in decimal, a space, and the raw bytes.
+//! Line-based clients and earlier releases understand only escaped words. Escaped text contains no
+//! newline, so a newline always starts a length-prefixed word.
 
 use crate::numbers::{number, push_number};
 use alloc::borrow::Cow;
@@ -24,14 +25,15 @@ pub(crate) fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&bytes[..end], &bytes[end + 1..]))
 }
 
-/// A single hyphen as a word of bytes. A bare `-` may have a special meaning.
+/// A literal hyphen as a length-prefixed word. A bare `-` means "no value" in `cas`.
 pub(crate) const HYPHEN: &[u8] = b"\n1 -";
 
-/// A word of up to so many bytes gets no length unless it needs one. So no word with its space takes more than
-/// a quarter more room than as text, and the snapshot of a full store fits into a record.
+/// Words of up to this many bytes get a length prefix only if they would need escaping. This keeps
+/// every word at most 25 % larger than its escaped form, so that the snapshot of a full store fits
+/// into one storage record.
 const SHORT: usize = 16;
 
-/// Appends a word, without `%XX`.
+/// Appends a word either verbatim or length-prefixed, never with `%XX` escapes.
 pub(crate) fn push_word(word: &[u8], out: &mut Vec<u8>) {
     let is_text = is_plain(word) || word.len() <= SHORT && count_escaped(word) == word.len();
     if !is_text {
@@ -41,7 +43,8 @@ pub(crate) fn push_word(word: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(word);
 }
 
-/// Parses what follows the newline that begins a word of bytes. Returns the word, and what is behind it.
+/// Parses a length-prefixed word after its leading newline. Returns the word and the remaining
+/// input.
 fn split_bytes(mut rest: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = usize::try_from(number(&mut rest)?).ok()?;
     rest.split_at_checked(length)
@@ -78,7 +81,7 @@ pub(crate) fn last_word(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     rest.is_empty().then_some(word.into())
 }
 
-/// Returns a command or a snapshot as text, as people and earlier releases read it.
+/// Converts a command or snapshot to escaped text, which people and earlier releases can read.
 pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
     let split = |bytes: &'_ [u8]| bytes.iter().position(|byte| *byte == b'\n');
     let mut next = split(bytes);

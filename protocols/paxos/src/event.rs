@@ -13,12 +13,12 @@ use core::fmt;
 pub enum PaxosEvent {
     /// This server became the leader: a majority promised its ballot.
     Leading {
-        /// Its ballot.
+        /// The ballot with which this server now leads.
         ballot: Ballot,
     },
     /// This server no longer leads, or failed to become the leader.
     Deposed {
-        /// Its ballot.
+        /// The ballot that this server has given up.
         ballot: Ballot,
     },
     /// This server learned a decision. Only emitted with
@@ -31,9 +31,9 @@ pub enum PaxosEvent {
     },
     /// This server stores a snapshot of its state.
     Snapshot {
-        /// The first slot that it does not cover.
+        /// The first slot that the snapshot does not cover.
         slot: u64,
-        /// Its size in bytes.
+        /// The size of the snapshot in bytes.
         bytes: u64,
     },
     /// This server was so far behind that it installed a peer's snapshot.
@@ -43,7 +43,7 @@ pub enum PaxosEvent {
     },
     /// The log has a new set of members.
     Members {
-        /// The first slot on which they vote.
+        /// The first slot on which the new members vote.
         since: u64,
         /// The members.
         members: Arc<Members>,
@@ -52,15 +52,15 @@ pub enum PaxosEvent {
     NoVote {
         /// The id of this server.
         server: u32,
-        /// Whether that id is a member's, which then has another disk.
+        /// Whether the server is a member, but registered with a disk other than its current one.
         member: bool,
     },
-    /// Enough members are up to decide, but too few of them have a vote, and no leader could give
-    /// them one.
+    /// A majority of the members is up, but too many of them have lost their state, and with it
+    /// their votes. Without a quorum, no membership change can restore those votes.
     VotesLost {
-        /// The members that are up and have another disk than the one with their votes.
+        /// The members that are up but no longer have the disk with which they were registered.
         servers: Vec<u32>,
-        /// Whether they store their votes.
+        /// Whether the servers keep their state on disk rather than only in memory.
         durable: bool,
     },
     /// A peer reported a decision that contradicts what this server has learned: agreement is

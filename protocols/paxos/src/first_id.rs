@@ -1,12 +1,14 @@
-//! Gives each history of a group its own range of ids.
+//! Gives each new log its own range of session ids, lease ids and revisions.
 //!
-//! After a restore or the loss of all state, a log starts again at position 0, while clients still hold
-//! sessions, leases and revisions of the earlier one. So the value with a log's first command begins with
-//! `#NUMBER `, from which the service [counts its ids](StateMachine::set_first_id); snapshots begin alike.
-//! A slot of its own would not do: a failover can turn it into a no-op and still decide the next.
+//! After a restore from backup or the loss of all state, the log restarts at position 0, while
+//! clients still hold ids from the previous log. To keep the two apart, the value that carries a
+//! log's first command has the prefix `#NUMBER `, and the state machine [counts its
+//! ids](StateMachine::set_first_id) from that number. Snapshots have the same prefix. The number
+//! cannot have a slot of its own: a failover could turn that slot into a no-op and still decide the
+//! next one.
 //!
-//! A log that began without the number never gets one, so it stays readable by earlier releases. They
-//! refuse a value or snapshot with the number, rather than compute other ids.
+//! A log that began without the prefix never gets one, so earlier releases can still read it. They
+//! reject a value or snapshot that has the prefix, rather than compute different ids.
 
 use crate::Paxos;
 use crate::numbers::{number, push_number};
@@ -17,14 +19,15 @@ use chatroom_consensus::checksum;
 use chatroom_machine::Instant;
 use core::ops::Range;
 
-/// The first version of the protocol that knows first ids.
+/// The first protocol version that supports the `#NUMBER ` prefix.
 pub(crate) const VERSION: u32 = 3;
-/// Above the ids of earlier releases, and low enough for clients that parse numbers as doubles.
+/// The range of first ids: above the ids of earlier releases, and low enough for clients that parse
+/// numbers as doubles.
 const RANGE: Range<u64> = 1 << 48..5 << 48;
 /// The maximum length of an encoded first id, in bytes.
 pub(crate) const MAX_LEN: usize = 18;
 
-/// Returns the prefix of a value or snapshot.
+/// Returns the `#NUMBER ` prefix for a value or snapshot, or nothing for `None`.
 pub(crate) fn encode(first_id: Option<u64>) -> Vec<u8> {
     let mut prefix = Vec::new();
     if let Some(first_id) = first_id {
@@ -50,12 +53,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Returns the first id for the values that this leader proposes now, if they need one.
     pub(crate) fn choose_first_id(&self, now: Instant) -> Option<u64> {
-        // Without an incarnation, a server announces no version, and nothing tells its histories apart.
+        // A server without an incarnation number announces no protocol version, and has nothing
+        // from which to derive a unique range.
         if !self.may_set_first_id() || self.proposals.are_empty() || self.incarnation == 0 {
             return None;
         }
         let (group, members) = (self.consensus.group(), self.state.memberships.latest());
-        // A server that was never seen does not count as outdated: ids would be reused for its sake.
+        // Assume that a server that never connected is up to date. Otherwise one absent server
+        // would make the group reuse ids.
         let is_outdated =
             |id: u32| self.versions[id as usize].is_some_and(|version| version < VERSION);
         let mut readers = members.ids().chain(group.up().map(|(id, _)| id));
@@ -65,8 +70,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if readers.any(is_outdated) || began_without {
             return None;
         }
-        // A new history has new disks, whose identities are their servers' incarnations. A hash of them
-        // differs even if clocks were set back.
+        // A new log starts on new disks, whose ids are their servers' incarnation numbers. A hash
+        // of them differs even if clocks were set back.
         let disks = members.ids().map(|id| group.disk_of(id));
         let inputs = disks.chain([self.requests.epoch, now.as_micros()]);
         let hash = inputs.fold(0, |hash, input| checksum::add(hash, &input.to_le_bytes()));

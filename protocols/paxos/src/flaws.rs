@@ -1,4 +1,8 @@
-//! All defects, planted around the parts that they break: they change what goes in and what comes out.
+//! Hooks that inject the bugs listed in [`Defect`], so that tests can show that the checkers find
+//! them.
+//!
+//! The hooks tamper with the inputs and outputs of the correct code. Each does nothing unless its
+//! bug is enabled, and no rule of the protocol is defined here.
 
 use crate::journal;
 use crate::message::{Message, PaxosMessage};
@@ -13,7 +17,7 @@ use chatroom_consensus::{ALPHA, Ballot, InitialQuorum, Members, Output, PAUSE, Q
 use chatroom_core::Times;
 use chatroom_machine::{Conn, Duration, Instant};
 
-/// Which votes count, and how many are enough.
+/// Delegates to the real quorum rules in `initial`, unless an injected bug overrides them.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Electorate<R> {
     pub(crate) rules: R,
@@ -41,8 +45,8 @@ impl<R: Rules> Quorums for Electorate<R> {
     }
 }
 
-/// Returns the distance in slots between a change of the members and the first slot where it is in
-/// force.
+/// Injects [`Defect::ChangedAtOnce`]: shortens `window`, the number of slots before a membership
+/// change takes effect, to 1.
 pub(crate) fn window(rules: &impl Rules) -> u64 {
     match rules.breaks(Defect::ChangedAtOnce) {
         true => 1,
@@ -50,7 +54,7 @@ pub(crate) fn window(rules: &impl Rules) -> u64 {
     }
 }
 
-/// Returns how long servers wait for each other.
+/// Injects [`Defect::Impatient`]: replaces the configured election `pause` with a fixed one.
 pub(crate) fn pause(rules: &impl Rules, times: &Times) -> Duration {
     match rules.breaks(Defect::Impatient) {
         true => PAUSE,
@@ -58,7 +62,7 @@ pub(crate) fn pause(rules: &impl Rules, times: &Times) -> Duration {
     }
 }
 
-/// Returns a record as it is recovered.
+/// Injects [`Defect::PromiseForgotten`]: erases the ballot from a record read during recovery.
 pub(crate) fn recovered(rules: &impl Rules, record: PaxosRecord) -> PaxosRecord {
     match record {
         _ if !rules.breaks(Defect::PromiseForgotten) => record,
@@ -70,7 +74,8 @@ pub(crate) fn recovered(rules: &impl Rules, record: PaxosRecord) -> PaxosRecord 
     }
 }
 
-/// Called before the commands from `first` on are checked for whether they are repeated.
+/// Injects [`Defect::AppliedTwice`]: rewinds the deduplication state to just before the command
+/// `first`, so that duplicates look new.
 pub(crate) fn rewind<'a>(
     rules: &impl Rules,
     streams: &mut Streams,
@@ -84,9 +89,10 @@ pub(crate) fn rewind<'a>(
     }
 }
 
-/// Around the protocol that decides slots.
+/// Bugs in the consensus protocol.
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Returns what goes into it when a message arrives.
+    /// Injects the bugs that tamper with an incoming message. Returns the message to pass to the
+    /// consensus module, or `None` if a bug has consumed it.
     pub(crate) fn falsify(
         &mut self,
         cx: &mut Cx<'_>,
@@ -127,7 +133,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         (!self.accepts_stale(cx, peer, &message)).then_some(message)
     }
 
-    /// Returns whether something else was done instead of what comes out of it.
+    /// Injects the bugs that tamper with an output of the consensus module. Returns `true` if a bug
+    /// has consumed the output, so that the caller must skip it.
     pub(crate) fn spoils(&mut self, cx: &mut Cx<'_>, output: &Output<Value>) -> bool {
         if let Output::Broadcast(message) = output {
             self.decide_at_once(cx.now(), message);
@@ -141,7 +148,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         matches!(output, Output::Send(to, message) if *to != self.id && self.loses(message))
     }
 
-    /// Answers a message whose ballot is too low as if it were not, if that is the defect.
+    /// Injects [`Defect::StalePromised`] and [`Defect::StaleAccepted`]: grants a request whose
+    /// ballot is below the promised one. Returns whether it did.
     fn accepts_stale(&mut self, cx: &mut Cx<'_>, peer: u32, message: &PaxosMessage) -> bool {
         let (promised, mut answers) = (self.consensus.promised(), Vec::new());
         if let PaxosMessage::P1a(ballot, from) = *message
@@ -173,14 +181,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         accepts
     }
 
-    /// Returns whether a message gets lost.
+    /// Returns whether an injected bug drops this outgoing message.
     fn loses(&self, message: &PaxosMessage) -> bool {
         matches!(message, PaxosMessage::Pvalue(..)) && self.rules.breaks(Defect::AcceptedHidden)
             || matches!(message, PaxosMessage::P2a(..)) && self.rules.breaks(Defect::NotResent)
             || matches!(message, PaxosMessage::Learn(..)) && self.rules.breaks(Defect::NeverLearns)
     }
 
-    /// Called when a message is sent to all peers.
+    /// Injects [`Defect::DecidedAtOnce`]: forges every server's acknowledgement of a proposal.
     fn decide_at_once(&mut self, now: Instant, message: &PaxosMessage) {
         if let PaxosMessage::P2a(ballot, slot, _) = *message
             && self.rules.breaks(Defect::DecidedAtOnce)
@@ -193,7 +201,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Returns whether a record is reported as durable before it is.
+    /// Returns whether an injected bug reports this record as durable before it is.
     fn reports_early(&self, record: &PaxosRecord) -> bool {
         self.rules.breaks(match record {
             PaxosRecord::Promised(ballot) if ballot.server == self.id => Defect::BallotReused,
@@ -203,14 +211,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         })
     }
 
-    /// Ends an attempt to lead at the next tick.
+    /// Injects [`Defect::Impatient`]: abandons an election on the first tick.
     pub(crate) fn give_up(&mut self, now: Instant) {
         if self.consensus.is_candidate() && self.rules.breaks(Defect::Impatient) {
             self.consensus.step_down(now);
         }
     }
 
-    /// Called before anything is proposed.
+    /// Injects [`Defect::NewMembersUnasked`]: forges promises from the latest members.
     pub(crate) fn before_proposals(&mut self, now: Instant) {
         if let Some(ballot) = self.consensus.leads()
             && self.rules.breaks(Defect::NewMembersUnasked)
@@ -224,9 +232,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 }
 
-/// Around commands, reads and snapshots.
+/// Bugs in commands, reads and snapshots.
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Called when a client's command arrives.
+    /// Injects [`Defect::AckEarly`]: acknowledges a client's command as soon as it arrives.
     pub(crate) fn answer_early(&self, cx: &mut Cx<'_>, client: Conn, command: &[u8]) {
         if self.rules.breaks(Defect::AckEarly) {
             let (index, server) = (self.state.index, self.id);
@@ -241,7 +249,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.rules.breaks(Defect::NeverRetries)
     }
 
-    /// Returns the consistency that a query gets.
+    /// Injects [`Defect::ReadLocally`]: downgrades the `wanted` consistency to a local read.
     pub(crate) fn consistency(&self, wanted: Consistency) -> Consistency {
         match self.rules.breaks(Defect::ReadLocally) {
             true => Consistency::Local,
@@ -249,7 +257,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Answers reads instead of asking peers whether this server leads, if that is the defect.
+    /// Injects [`Defect::ReadUnconfirmed`] and [`Defect::LeaseTrusted`]: completes a read index
+    /// round without asking the peers. Returns `true` if `message` must then not be sent.
     pub(crate) fn confirms_itself(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) -> bool {
         let confirms = matches!(message, Message::Confirm(..))
             && (self.rules.breaks(Defect::ReadUnconfirmed)
@@ -260,7 +269,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         confirms
     }
 
-    /// Returns whether the copy of a record that a snapshot does not replace is stored.
+    /// Returns whether an injected bug drops this record, which must survive log compaction.
     pub(crate) fn keeps(&self, record: &PaxosRecord) -> bool {
         match record {
             PaxosRecord::Promised(_) => !self.rules.breaks(Defect::PromiseTruncated),
@@ -271,14 +280,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Called when a snapshot that replaces the records below `first` begins to be stored.
+    /// Injects [`Defect::TruncatedEarly`]: discards the records below `first` before the snapshot
+    /// that replaces them is durable.
     pub(crate) fn truncate_early(&mut self, cx: &mut Cx<'_>, first: u64) {
         if self.rules.breaks(Defect::TruncatedEarly) {
             self.truncate(cx, first);
         }
     }
 
-    /// Returns a state as it comes out of a snapshot.
+    /// Injects [`Defect::StreamsNotKept`]: erases the deduplication state after a snapshot is
+    /// restored.
     pub(crate) fn restored(&self, mut state: State<S>) -> State<S> {
         if self.rules.breaks(Defect::StreamsNotKept) {
             state

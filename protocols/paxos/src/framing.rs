@@ -70,8 +70,8 @@ impl Framing {
     }
 }
 
-/// Returns the command that a client's frame contains, in which a word written `LENGTH-BYTES` is encoded
-/// by [`push_word`], or is [`HYPHEN`].
+/// Converts a client's frame to a command line. Each `LENGTH-BYTES` word is re-encoded with
+/// [`push_word`]; a literal `-` becomes [`HYPHEN`].
 pub(crate) fn decode(mut frame: &[u8]) -> Result<Vec<u8>, String> {
     let mut line = Vec::with_capacity(frame.len());
     loop {

@@ -1,4 +1,4 @@
-//! What this server has stored of the log, and what still waits for its disk.
+//! The write-ahead log: appends records, and tracks which of them are not durable yet.
 
 use crate::record::{PaxosRecord, Record};
 use crate::{Cx, LOG};
@@ -7,21 +7,21 @@ use alloc::vec::Vec;
 use chatroom_consensus::Disk;
 use chatroom_machine::Instant;
 
-/// How much may wait for this server's disk, in bytes, beside snapshots. Beyond that it accepts
-/// and learns nothing, and does not lead, until half of it is durable.
+/// The maximum backlog of unsynced records in bytes, not counting snapshots. Above it, the server
+/// stops accepting, learning and leading until the backlog is down to half of this limit.
 const UNSAVED_MAX: usize = 32 << 20;
 
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Journal {
-    /// The numbers of the records of the consensus that are not durable yet.
+    /// The sequence numbers of the consensus module's records that are not durable yet.
     unsaved: VecDeque<u64>,
-    /// Whether the disk had records.
+    /// Whether recovery has read at least one record.
     pub(crate) has_records: bool,
-    /// Slots below this one are stored as decided.
+    /// The commit index last written to the log: all slots below it are decided.
     pub(crate) recorded: u64,
-    /// When that was last stored.
+    /// When `recorded` was last brought up to date.
     recorded_at: Instant,
-    /// Whether too much waits for the disk.
+    /// Whether the backlog has exceeded [`UNSAVED_MAX`] and not yet drained to half of it.
     is_full: bool,
 }
 
@@ -45,21 +45,22 @@ impl Journal {
         }
     }
 
-    /// Stores a record for which the consensus waits.
+    /// Appends a record whose durability must be reported back to the consensus module.
     pub(crate) fn push(&mut self, cx: &mut Cx<'_>, record: PaxosRecord) {
         self.unsaved.push_back(store(cx, &Record::Paxos(record)));
     }
 
-    /// Called when all records below `next` are durable. Returns how many of those that were
-    /// [pushed](Self::push) that adds.
+    /// Marks all records numbered below `next` as durable. Returns how many of the consensus
+    /// module's [records](Self::push) have newly become durable.
     pub(crate) fn take_stored(&mut self, next: u64) -> usize {
         let count = self.unsaved.partition_point(|number| *number < next);
         self.unsaved.drain(..count);
         count
     }
 
-    /// Stores that the slots below `frontier` are decided, so that a restarted server need not learn them
-    /// again. Nothing waits for this record, so it takes at most a tenth of a slow disk's time.
+    /// Records that the slots below `frontier` are decided, so that a restarted server need not
+    /// learn them again. This is only an optimisation, so it is rate-limited to a tenth of the
+    /// disk's time.
     pub(crate) fn record_decisions(&mut self, cx: &mut Cx<'_>, frontier: u64) {
         if cx.now().since(self.recorded_at) < cx.storing_time().times(10) {
             return;
@@ -71,7 +72,7 @@ impl Journal {
         }
     }
 
-    /// Returns what is known of the disk.
+    /// Returns the disk's current latency and health, for the consensus module.
     pub(crate) fn check_disk(&mut self, cx: &Cx<'_>) -> Disk {
         let max = match self.is_full {
             true => UNSAVED_MAX / 2,

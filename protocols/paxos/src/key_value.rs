@@ -25,37 +25,40 @@ use history::{History, NO_REVISION};
 use leases::{Leases, held_size};
 use update::Update;
 
-/// The maximum size of the store, in bytes of text. Beyond it the store is full, on all servers at the
-/// same slot.
+/// The maximum size of the store, in bytes after escaping. Writes beyond it fail, deterministically
+/// on all servers.
 const MAX_SIZE: usize = 40 << 20;
-/// The size at which the answer to `scan` or `watch` ends, in bytes.
+/// The target size of one page of a `scan` or `watch` reply, in bytes.
 const PAGE: usize = 64 << 10;
 /// The part of an error that lists the valid commands.
 const EXPECTED: &str = "expected put K V, get K, cas K OLD NEW, delete K, scan PREFIX, cad K OLD, txn STEPS, \
                         lease MS, hold LEASE K V, renew LEASE, revoke LEASE, revision or watch REVISION PREFIX";
-/// By how many bytes a step of a restoration may be longer than other commands, so that every pair fits.
+/// How many bytes a `restore` command may exceed the usual command limit by, so that even the
+/// largest pair of a backup fits.
 const RESTORE_SLACK: usize = 96;
 
-/// Values by key, both arbitrary bytes: at most 40 MiB in escaped form.
+/// A key-value store. Keys and values are arbitrary bytes, up to 40 MiB in total after escaping.
 ///
 /// A key is a word. In keys and values, `%XX` stands for any byte; a value may contain spaces.
 /// Clients that send frames write both unescaped, after their lengths. `cas` replaces a value if it
 /// equals OLD, where `-` means that there is none, and `%2d` is the value `-`.
 ///
-/// It also has transactions, keys that end with a lease, and revisions from which clients watch:
-/// docs/REPLICATED.md lists the commands.
+/// The store also has transactions, leases whose keys are deleted on expiry, and watches that start
+/// from a revision. docs/REPLICATED.md lists the commands.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct KeyValue {
     pairs: Pairs,
-    /// The size of all pairs in a snapshot that is text, in bytes.
+    /// The size of all pairs after escaping, in bytes.
     size: usize,
-    /// Whether a command was applied that earlier releases don't know. Until then there are only pairs.
+    /// Whether a transaction, lease, revision or restore command was ever applied. Until then, the
+    /// state consists only of pairs, and earlier releases can read its snapshots.
     is_upgraded: bool,
     history: History,
     leases: Leases,
-    /// The number of the restoration that is in progress.
+    /// The id of the restore from backup that is in progress, if any.
     restoration: Option<u64>,
-    /// See [`StateMachine::set_first_id`]. It is 0 in histories that earlier releases began.
+    /// The number from which lease ids and revisions count; 0 if an earlier release began the log.
+    /// See [`StateMachine::set_first_id`].
     first_id: u64,
 }
 
@@ -96,7 +99,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Returns its words, in which `None` stands for a missing value.
+    /// Returns the command's arguments. `None` is an unused position or an absent expected value.
     const fn words(&self) -> [Option<&Cow<'a, [u8]>>; 3] {
         match self {
             Self::Put(key, value) => [Some(key), Some(value), None],
@@ -105,7 +108,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Returns whether a word has `%XX`, so that it was copied.
+    /// Returns whether any argument contained a `%XX` escape, which made the parser copy it.
     fn has_escapes(&self) -> bool {
         let mut words = self.words().into_iter().flatten();
         words.any(|word| matches!(word, Cow::Owned(_)))
@@ -136,12 +139,12 @@ fn last_key(rest: &[u8]) -> Option<Cow<'_, [u8]>> {
     last_word(rest).filter(|_| is_word)
 }
 
-/// Returns the size of a pair in a snapshot that is text, including a space after each part.
+/// Returns the size of a pair in bytes after escaping, including a space after key and value.
 fn size(key: &[u8], value: &[u8]) -> usize {
     escaped_len(key) + escaped_len(value) + 2
 }
 
-/// Returns a key behind a number, in a form that sorts as the numbers do.
+/// Prefixes `key` with `number` as 16 hexadecimal digits, so that the results sort by number.
 fn numbered(number: u64, key: &[u8]) -> Vec<u8> {
     let digit = |at: u32| b"0123456789abcdef"[(number >> (4 * at) & 15) as usize];
     (0..16)
@@ -181,14 +184,14 @@ impl KeyValue {
         self.size + self.leases.size
     }
 
-    /// Returns how much of that a key uses.
+    /// Returns how many bytes a key, its value and its lease attachment count against [`MAX_SIZE`].
     fn used_by(&self, key: &[u8]) -> usize {
         let held = self.leases.holder(key).map_or(0, |_| held_size(key));
         self.get(key).map_or(0, |value| size(key, value)) + held
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Outcome {
-        // Most puts fit whatever they replace, and search the store once.
+        // Most puts fit even in the worst case, which saves looking up the old value.
         let at_most = "%XX".len() * (key.len() + value.len()) + 2;
         if self.used() + at_most > MAX_SIZE
             && self.used() + size(key, value) - self.used_by(key) > MAX_SIZE
@@ -199,7 +202,7 @@ impl KeyValue {
         Ok("ok".into())
     }
 
-    /// Writes a pair for which there is room.
+    /// Writes a pair. The caller must have checked that the store has room.
     fn set(&mut self, key: &[u8], value: &[u8], lease: Option<u64>) {
         match self.pairs.replace(key, value, escaped_len) {
             Some(before) => self.size = self.size - before + escaped_len(value),
@@ -234,8 +237,9 @@ impl KeyValue {
         }
     }
 
-    /// Returns `pairs COUNT of ALL K V K V …`: the pairs after the key `after` whose keys begin
-    /// with `prefix`, as many as fit. Costs what it returns: the others are not visited.
+    /// Returns one page of a scan as `pairs COUNT of ALL K V K V …`: the pairs whose keys start
+    /// with `prefix` and sort after `after`. Pairs outside the page are counted without being
+    /// visited.
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>) -> String {
         let from = match after {
             // The next possible key.
@@ -298,7 +302,8 @@ impl StateMachine for KeyValue {
         found.map_or(ErrorCode::Rejected, |(_, code)| *code)
     }
 
-    /// A client that may only read needs the revision to watch.
+    /// `revision` goes through the log, but read-only clients may send it: they need it to start a
+    /// watch.
     fn needed_role(command: &[u8]) -> Role {
         match command.strip_prefix(update::MARK) {
             Some(b"revision ") => Role::Read,
@@ -344,13 +349,13 @@ impl StateMachine for KeyValue {
     fn parse_bytes(line: &[u8], max_len: usize) -> Result<Request<'_, [u8]>, String> {
         let change = Change::parse(line);
         let mut command = match &change {
-            // A line has %XX where the log has bytes.
+            // Replace the client's %XX escapes with raw bytes for the log.
             Some(change) if change.has_escapes() => Some(change.encode().into()),
             Some(_) => Some(Cow::Borrowed(line)),
             None => update::from_line(line).transpose()?.map(Cow::Owned),
         };
         if change.is_some() && command.as_ref().is_some_and(|it| it.len() > max_len) {
-            // The length of a word can take more room than its few escapes.
+            // A length prefix can be longer than the few escapes that it replaces.
             let text = to_text(line).into_owned().into_bytes();
             command = command
                 .filter(|_| text.len() > max_len)

@@ -1,22 +1,23 @@
 //! Multi-Paxos as a protocol on a [`Node`]: servers agree on one log of commands, and each applies
-//! it to a [`StateMachine`]. This is the lab's replicated [`ChatRoom`], a chat in total order
-//! ([`OrderedChat`]), or a key-value store ([`KeyValue`]) whose clients may have [`Sessions`].
+//! it to a [`StateMachine`]. The crate provides three state machines: the Paxos lab's [`ChatRoom`],
+//! a totally ordered chat ([`OrderedChat`]), and a key-value store ([`KeyValue`]). Wrapping one in
+//! [`Sessions`] deduplicates client retries.
 //!
-//! The crate `chatroom-consensus` decides the slots of the log. Around it, a *replica* sends its
-//! clients' commands to the leader, with retries, and applies what was decided. It answers
-//! linearizable reads from its state once it has applied the log as far as the leader requires.
+//! The crate `chatroom-consensus` decides the value of each *slot*, or log position. This crate
+//! adds the replica around it, which forwards its clients' commands to the leader, retries them,
+//! and applies decided slots. Linearizable reads use a read index, as in Raft.
 //!
-//! # The way of a command
-//! | down | file | up again |
-//! | --- | --- | --- |
-//! | a client's line is parsed | `command`; `framing` | the client gets its reply |
-//! | it waits at its server, and is sent to the leader | `requests` | it no longer waits |
-//! | it joins a batch | `proposals`; `state` | the service applies it, once |
-//! | the batch is proposed | `replica` | it is decided |
-//! | servers accept and store it | `chatroom-consensus`, `journal` | a majority has confirmed it |
+//! # The path of a command
+//! 1. `command` and `framing` parse the client's request.
+//! 2. `requests` keeps the command pending, and forwards it to the leader.
+//! 3. On the leader, `proposals` adds it to a batch, which `replica` proposes for a slot.
+//! 4. Acceptors store the batch through `journal`. It is decided once a majority has done so.
+//! 5. On every server, `state` skips duplicates and applies the command.
+//! 6. The client's server removes the command from `requests`, and replies.
 //!
-//! `replica` shows each input and output of the consensus to `crash` and `flaws`, which change nothing unless
-//! the lab has armed a crash or a test has planted a defect.
+//! `replica` passes each input and output of the consensus module through `crash` and
+//! `injected_bugs`. They change nothing unless a lab script has armed a crash point or a test has
+//! injected a bug.
 //!
 //! # Guarantees
 //! No two servers ever learn different values for one slot. A command is applied once on every
@@ -127,29 +128,30 @@ use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 
 /// One server of a replicated chat room.
 pub type PaxosServer = Node<Paxos<ChatRoom>>;
-/// The configuration of such a server.
+/// The configuration of a Paxos server.
 pub type Config = chatroom_core::Config<Options>;
-/// The events of such a server, for people, metrics and checkers.
+/// The events that a Paxos server emits for logs, metrics and checkers.
 pub type NodeEvent = chatroom_core::NodeEvent<PaxosEvent>;
 
-/// The newest snapshot of the state. Recovered before [`LOG`], so that the server knows which
-/// records the snapshot covers.
+/// The storage volume for the newest snapshot. It is recovered before [`LOG`], so that the server
+/// knows which records the snapshot covers.
 pub const SNAPSHOT: VolumeId = VolumeId(0);
-/// All other state that a server must not lose.
+/// The storage volume for the write-ahead log: promises, accepted values and decisions.
 pub const LOG: VolumeId = VolumeId(1);
-/// The sum of the log up to the newest snapshot, with which servers compare their states, and the
-/// [index of the service's past](StateMachine::past_index).
+/// The storage volume for the newest snapshot's metadata: the checksum of the log up to that
+/// snapshot, used to detect divergence, and the state machine's [history
+/// index](StateMachine::past_index).
 pub const SUM: VolumeId = VolumeId(2);
 /// The interval of the timer while any work is pending.
 const TICK: Duration = Duration::from_millis(100);
-/// How many times longer a client waits while there is a leader.
+/// The factor by which client timeouts grow while a leader is known.
 const WITH_LEADER: u64 = 16;
 /// The minimum space for a command, in bytes: enough for `session`, for example.
 const SHORTEST: usize = 16;
 /// Additional space in a line for white space around its command.
 const SLACK: usize = 64;
 
-/// The first version in which commands may have any bytes, and the store has leases and revisions.
+/// The first protocol version that supports binary commands, leases and revisions.
 const BYTES_KNOWN: u32 = 2;
 
 /// Returns the maximum length of a command, in bytes.
@@ -169,27 +171,27 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     framing: Framing,
     rules: R,
     times: Times,
-    /// The maximum size of a value, unless it is a single command, that of what any message carries, and
-    /// that of a command.
+    /// Size limits in bytes. `max_value_len` bounds a batch of several commands, `max_body_len` the
+    /// payload of any peer message, and `max_command_len` a single command.
     max_value_len: usize,
     max_body_len: usize,
     max_command_len: usize,
     /// The protocol version with which each server was last seen, also if it is down now.
     versions: Vec<Option<u32>>,
-    /// The minimum number of bytes between two snapshots.
+    /// The minimum number of log bytes applied between two snapshots.
     interval: usize,
     /// The initial members, in force until the log changes them.
     first: Members,
     reported: Reported,
-    /// Whether the server forgets everything when it ends, and then requests its vote back by
-    /// itself.
+    /// Whether the server keeps its state only in memory, and therefore asks for its vote back
+    /// automatically after a restart.
     rejoins: bool,
     /// The membership change in progress.
     pending_change: Option<PendingChange>,
     /// Decides the slots of the log.
     consensus: Consensus<Value, Electorate<R>>,
     journal: Journal,
-    /// What it is to propose.
+    /// The batches of commands that this server has yet to propose as the leader.
     proposals: Proposals,
     announcements: Announcements,
     refusal: Refusal,
@@ -201,7 +203,7 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     timers: Timers,
     backup: Option<Backup<S>>,
     ticks_at: Option<Instant>,
-    /// When further answers are given to clients that wait for their turn.
+    /// When to resume answering reads, if the last pass used up its byte budget.
     turns_at: Option<Instant>,
     crashes: Crashes,
 }
@@ -227,9 +229,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.consensus.leads()
     }
 
-    /// Returns how long a client waits before it is told that there is no quorum, if `limit` suits the
-    /// default times: long enough to notice that a silent leader is dead. While there is a leader, the
-    /// disks or links are just slow.
+    /// Returns how long a request may wait before it fails with "no quorum".
+    ///
+    /// `limit` is the timeout under the default settings. It grows with the failure detector's
+    /// timeout, so that a silent leader is detected first. It is multiplied while a leader is
+    /// known, because a delay then only means slow disks or links.
     pub(crate) fn client_patience(&self, limit: Duration) -> Duration {
         let suspicion = self.times.suspicion.as_micros();
         let longer = suspicion.saturating_sub(SUSPICION.as_micros());
@@ -240,7 +244,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Returns whether all servers take commands of any bytes.
+    /// Returns whether every server is known to support binary commands.
     pub(crate) fn all_know_bytes(&self) -> bool {
         self.versions
             .iter()
@@ -488,7 +492,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         let Some(message) = message::parse(body, cx.servers() as usize, is_newer)? else {
             return Ok(Receipt::Kept);
         };
-        // This server may have to send it on in a longer message.
+        // Leave room for a longer header, since this server may have to forward the payload.
         if message.body().len() > self.max_body_len {
             return Err(CloseReason::TooLong);
         }
@@ -537,7 +541,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         if self.announcements.due().is_some_and(|at| at <= cx.now()) {
             self.announcements.release(cx);
         }
-        // It may be the turn of further answers instead, which `flush` gives.
+        // The timeout may instead be for the backlog of reads, which `flush` answers.
         if self.ticks_at.take_if(|at| *at <= cx.now()).is_some() && !self.crashes.exiting {
             self.tick(cx);
         }

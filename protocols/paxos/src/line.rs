@@ -1,5 +1,5 @@
-//! How a message or a record is written: a word and its fields, with a space between them. `core`'s
-//! formatter would take several times as long, for which a single command waits.
+//! Encodes a message or record as a keyword and space-separated fields. `core::fmt` is several
+//! times slower, which would add to the latency of every command.
 
 use crate::numbers::push_number;
 use crate::value::OVERHEAD;

@@ -9,48 +9,51 @@ use alloc::vec::Vec;
 use chatroom_consensus::{Ballot, Status};
 use chatroom_core::CloseReason;
 
-/// A message of the protocol that decides slots.
+/// A message of the consensus module.
 pub(crate) type PaxosMessage = chatroom_consensus::Message<Value>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message<'a> {
-    /// A message of the protocol that decides slots.
+    /// A message of the consensus module.
     Paxos(PaxosMessage),
-    /// Part of the answer if the requested slots were dropped: the slot below which a snapshot covers
-    /// all, its length in bytes, an offset, and the bytes there.
+    /// A chunk of a snapshot, for a peer that needs compacted slots. The snapshot covers all slots
+    /// below `slot` and has `length` bytes in total; `bytes` start at `offset`.
     Piece(u64, u64, u64, &'a [u8]),
-    /// Requests more of the snapshot of a slot, starting at an offset.
+    /// Requests the snapshot taken at `slot`, from the byte `offset` on.
     Fetch(u64, u64),
-    /// Asks the leader to have commands decided, each an [`Entry`](crate::Entry). May be forwarded so
-    /// many times.
+    /// Asks the leader to propose commands. Holds the remaining number of forwarding hops, and the
+    /// commands, each an encoded [`Entry`](crate::Entry).
     Request(u8, &'a [u8]),
-    /// Asks the leader to change the members. May be forwarded so many times.
+    /// Asks the leader to propose a membership change. Holds the remaining number of forwarding
+    /// hops, and the change.
     Change(u8, Value),
-    /// Asks the leader how far a server must have applied the log to answer the reads it has
-    /// received. May be forwarded so many times.
+    /// Asks the leader for a read index. Holds the remaining number of forwarding hops, and the
+    /// request's id.
     Read(u8, Question),
-    /// The answer to [`Read`](Self::Read): all slots below this one.
+    /// The leader's read index: the requester may serve its reads once it has applied all slots
+    /// below this one.
     ReadAt(Question, u64),
-    /// Asks whether the receiver has promised no ballot above this one. The answer repeats the
-    /// number.
+    /// Checks leadership for a read index: asks the receiver to confirm that it has promised no
+    /// higher ballot. The reply echoes the round number.
     Confirm(Ballot, u64),
     /// The positive answer to [`Confirm`](Self::Confirm).
     Confirmed(Ballot, u64),
-    /// The sums of the leader, and its release. Like the next two, known from version 1 on.
+    /// The leader's checksums and release. Like the next two messages, it requires protocol version
+    /// 1.
     Sums(Sums, &'a str),
-    /// Whether the sender had the same sums at this slot.
+    /// A follower's report of whether its checksums matched the leader's at this slot.
     Compared(u64, bool),
     /// The state of the receiver differs from that of most servers at this slot.
     Outvoted(u64),
 }
 
-/// The server that asks, its epoch, and the number of the question.
+/// Identifies a read index request: the requesting server, its epoch, and a sequence number.
 pub(crate) type Question = (u32, u64, u64);
 
-/// The field of something that is absent.
+/// The encoding of an absent optional field.
 const NONE: &[u8] = b"-";
 
-/// Encodes a message of the protocol that decides slots.
+/// Encodes a message of the consensus module.
 fn encode_paxos(message: &PaxosMessage) -> Vec<u8> {
     use Field::{Ballot, Bytes, Number};
     match *message {
@@ -88,7 +91,7 @@ fn encode_paxos(message: &PaxosMessage) -> Vec<u8> {
     }
 }
 
-/// Returns the reason to close a link on which this field is not what was expected.
+/// Returns the reason for closing a link whose peer sent this invalid field.
 #[cold]
 fn fault(field: &[u8]) -> CloseReason {
     match core::str::from_utf8(field) {
@@ -145,7 +148,7 @@ impl<'a> Fields<'a> {
         whole_number(field).ok_or_else(|| fault(field))
     }
 
-    /// Returns a server of the grid.
+    /// Checks that `server` is the id of a configured server.
     fn server(&self, server: u32) -> Result<u32, CloseReason> {
         match (server as usize) < self.servers {
             true => Ok(server),
@@ -164,7 +167,7 @@ impl<'a> Fields<'a> {
         Ok(Ballot { round, server })
     }
 
-    /// Returns the ballot that a message is about.
+    /// Reads a ballot, and checks that its owner is a configured server.
     fn ballot(&mut self) -> Result<Ballot, CloseReason> {
         let ballot = self.any_ballot()?;
         self.server(ballot.server)?;
@@ -195,9 +198,9 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Parses a message in a grid of `servers` servers. If the sender `is_newer` than this program,
-/// returns `None` for a kind that is unknown here, and skips fields behind the known ones: a later
-/// release sends nothing to this one that it must not ignore.
+/// Parses a message in a cluster of `servers` servers. If the sender runs a newer protocol version
+/// (`is_newer`), an unknown message type yields `None` and extra trailing fields are skipped. This
+/// is safe because newer releases send older ones only additions that may be ignored.
 ///
 /// # Errors
 /// The reason to close the link.
@@ -248,7 +251,7 @@ pub(crate) fn parse(
     Ok(Some(message))
 }
 
-/// Parses a message of the protocol that decides slots; returns `None` for another one.
+/// Parses a message of the consensus module; returns `None` if `word` names no such message.
 fn parse_paxos(word: &[u8], fields: &mut Fields<'_>) -> Result<Option<PaxosMessage>, CloseReason> {
     Ok(Some(match word {
         b"disk" => PaxosMessage::Disk(fields.read()?),
@@ -312,7 +315,8 @@ impl Message<'_> {
         }
     }
 
-    /// Returns the value, the commands or the part of a snapshot that it carries.
+    /// Returns the message's payload: a value, commands or a snapshot chunk. Empty for other
+    /// messages.
     pub(crate) fn body(&self) -> &[u8] {
         if let Self::Paxos(
             PaxosMessage::Pvalue(_, _, _, value)
@@ -330,23 +334,23 @@ impl Message<'_> {
     }
 }
 
-/// The sum of the values of consecutive slots.
+/// A running checksum over the values of consecutive slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct LogSum {
-    /// The first slot. Not 0 if the state came without a sum: from a peer's snapshot, or from an
-    /// earlier release.
+    /// The first slot covered. It is not 0 if the state was restored without a checksum, from the
+    /// snapshot of a peer or of an earlier release.
     pub(crate) from: u64,
     pub(crate) sum: u64,
 }
 
-/// The sums of what a server applied, up to a slot.
+/// The checksums of a server's log and state at one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Sums {
     /// The first slot that is not applied.
     pub(crate) slot: u64,
     pub(crate) log: LogSum,
-    /// The sum of the state, which only servers of one release can compare, because they write it
-    /// alike.
+    /// The checksum of the serialised state, if it was computed. It is comparable only within one
+    /// release, since the serialisation may change.
     pub(crate) state: Option<u64>,
 }
 

@@ -62,12 +62,13 @@ pub(crate) fn push_number_text(text: &mut String, number: u64) {
     text.extend(digits[first..].iter().copied().map(char::from));
 }
 
-/// Returns the digits of a number and a space, and where they begin. `core`'s formatter is several times
-/// slower, which is noticeable because every command has five numbers.
+/// Formats a number and a space at the end of a buffer, and returns the buffer and the offset of
+/// the first digit. `core::fmt` is several times slower, and every command has five numbers.
 fn digits(mut number: u64) -> ([u8; 21], usize) {
     let mut digits = [b' '; 21];
     let mut first = digits.len() - 1;
-    // Each division waits for the one before it, so the long numbers of epochs are split into few parts.
+    // Each division depends on the previous one, so take four digits at a time from long numbers
+    // such as epochs.
     while number >= 10_000 {
         let part = (number % 10_000) as u16;
         (number, first) = (number / 10_000, first - 4);

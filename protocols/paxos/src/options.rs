@@ -13,8 +13,9 @@ const INTERVAL: usize = 4 << 20;
 pub struct Options<R = Sound> {
     /// How replies are delimited.
     pub framing: Framing,
-    /// How many bytes of commands are applied before a snapshot of the state replaces them. If the
-    /// previous snapshot is larger than this, its size applies instead.
+    /// How many bytes of commands are applied before a snapshot compacts the log; 4 MiB by default.
+    /// If the previous snapshot is larger, its size applies instead. A lower value keeps the log
+    /// shorter, but writes the whole state more often.
     pub snapshot: usize,
     /// The ids of the initial members; empty for all servers. Must be the same on all servers of a
     /// new group. Later the log determines the members.
@@ -22,7 +23,7 @@ pub struct Options<R = Sound> {
     /// The initial members that a new group needs to start deciding. A group that
     /// [is ephemeral](chatroom_core::Config::ephemeral) always waits for all members.
     pub initial_quorum: InitialQuorum,
-    /// The rules: [`Sound`], except in tests.
+    /// Selects a bug to inject in tests. Production servers use [`Sound`], which injects none.
     pub rules: R,
 }
 

@@ -1,4 +1,4 @@
-//! The chat in total order: one log of texts, which is the same on all servers.
+//! The totally ordered chat: all servers deliver the same messages in the same order.
 
 use crate::numbers::push_number_text;
 use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
@@ -12,20 +12,23 @@ use core::hash::{Hash, Hasher};
 /// The maximum size of the log, in bytes. Beyond it the log is full, on all servers at the same
 /// slot.
 const MAX_SIZE: usize = 48 << 20;
-/// How many texts `watch COUNT` repeats at most, and how many bytes of them.
+/// The most history that `watch COUNT` replays: a number of messages, and their size in bytes.
 const MAX_PAST: (usize, usize) = (10_000, 4 << 20);
 
-/// All texts, joined by commas: at most 48 MiB.
+/// The state machine of a totally ordered chat. It keeps all messages, joined by commas, up to 48
+/// MiB.
 #[derive(Clone, Debug, Default)]
 pub struct OrderedChat {
     text: String,
-    /// The number of texts from each server, by id, up to the last one that sent any.
+    /// The number of messages from each server, indexed by id. Trailing zeros are omitted.
     counts: Vec<u64>,
-    /// The sender and the length of the last texts. They are kept beside a snapshot, as its index.
+    /// The sender and length of each recent message. This index is stored beside a snapshot, not in
+    /// it.
     latest: VecDeque<(u32, usize)>,
 }
 
-/// Servers with the same texts are alike, wherever their last snapshots were.
+/// Leaves out `latest`, which can differ between servers with the same messages, depending on the
+/// snapshots that they restored.
 impl Hash for OrderedChat {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (&self.text, &self.counts).hash(state);
@@ -59,7 +62,7 @@ fn count_of(query: &str) -> Option<usize> {
     digits.parse().ok().filter(|_| is_number)
 }
 
-/// A command is the text of a broadcast.
+/// A command is the payload of a broadcast.
 impl StateMachine for OrderedChat {
     const WORD: &'static str = "order";
     const FULL: &'static str = "the log is full: its limit is 48 MiB";
@@ -110,7 +113,8 @@ impl StateMachine for OrderedChat {
         Reply::Delivered
     }
 
-    /// Texts from a snapshot of an earlier release, which has no index, are announced as gaps.
+    /// Replays recent messages for `watch COUNT`. Messages restored from an earlier release's
+    /// snapshot have no index, and are reported as gaps.
     fn past(&self, query: &str) -> Option<Vec<String>> {
         let wanted = count_of(query)?.min(MAX_PAST.0);
         let (mut lines, mut before, mut end) = (Vec::new(), self.counts.clone(), self.text.len());
@@ -135,7 +139,7 @@ impl StateMachine for OrderedChat {
         Some(lines)
     }
 
-    /// The sender and the length of each of the last texts, newest first.
+    /// Encodes the sender and length of each recent message, newest first.
     fn past_index(&self) -> String {
         let mut index = String::new();
         for &(server, length) in self.latest.iter().rev() {

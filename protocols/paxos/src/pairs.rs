@@ -29,9 +29,10 @@ enum Node {
 
 #[derive(Clone, Debug)]
 struct Child {
-    /// No key in it is less, and each key before it is.
+    /// The separator key: keys in this subtree are at least `from`, and those in earlier siblings
+    /// are less.
     from: Arc<[u8]>,
-    /// The number of pairs in it: at least one.
+    /// The number of pairs in this subtree, which is at least one.
     count: usize,
     node: Arc<Node>,
 }
@@ -78,7 +79,7 @@ fn overwrite(stored: &mut Arc<[u8]>, value: &[u8]) {
 }
 
 impl Node {
-    /// Adds a pair, or returns what `read` makes of the value that it replaces.
+    /// Inserts a pair. If the key exists, overwrites the value and returns `Err(read(old_value))`.
     fn insert<T>(
         &mut self,
         key: &[u8],
@@ -214,7 +215,7 @@ impl Pairs {
         self.replace(key, value, |_| ()).is_none()
     }
 
-    /// Adds a pair. Returns what `read` makes of the value that it replaces, if there is one.
+    /// Inserts a pair. If the key exists, overwrites the value and returns `Some(read(old_value))`.
     pub(crate) fn replace<T>(
         &mut self,
         key: &[u8],
@@ -309,7 +310,7 @@ std::thread_local! {
     pub(crate) static STEPS: core::cell::Cell<usize> = const { core::cell::Cell::new(0) };
 }
 
-/// Counts a step in tests, which so measure what a call costs without a clock.
+/// Counts a unit of work, so that tests can measure the cost of a call without a clock.
 fn count_step() {
     #[cfg(test)]
     STEPS.set(STEPS.get() + 1);

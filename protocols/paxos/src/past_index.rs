@@ -1,8 +1,9 @@
-//! Stores and transfers the [index of a service's past](StateMachine::past_index) with each snapshot.
+//! Stores and transfers the state machine's [history index](StateMachine::past_index) along with
+//! each snapshot. The index lets a server replay past messages to watchers.
 //!
-//! The index is no part of the snapshot, for two reasons. Earlier releases must still read snapshots. And
-//! servers compare theirs, while one that began from a snapshot without an index has a shorter index than
-//! its peers for a while.
+//! The index is kept outside the snapshot for two reasons. Earlier releases must still be able to
+//! read snapshots. Also, servers compare checksums of their snapshots, but their indexes may
+//! differ: a server that started from a snapshot without an index has a shorter one for a while.
 //!
 //! - On disk, the index follows the log's checksum in the [`SUM`](crate::SUM) record, where earlier releases
 //!   ignore it. Volumes become durable in any order, so that record is stored before the snapshot, and has
@@ -16,12 +17,13 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The first version of the protocol that takes an index in a transfer.
+/// The first protocol version that accepts a history index in a snapshot transfer.
 pub(crate) const VERSION: u32 = 3;
-/// What ends an entry of a record. Earlier releases need the space behind the checksum.
+/// Separates the entries of a record. Earlier releases need the space after the checksum.
 const SEPARATOR: &str = " \n";
 
-/// Returns what precedes a snapshot in a transfer to a peer of this version.
+/// Encodes the history index that precedes a snapshot in a transfer. Returns nothing if the index
+/// is empty or the peer's `version` is too old.
 pub(crate) fn prefix(index: &str, version: u32) -> Vec<u8> {
     if index.is_empty() || version < VERSION {
         return Vec::new();
@@ -53,7 +55,8 @@ impl SumRecord {
         Self(format!("{sum} {index}"))
     }
 
-    /// Completes a state that was just restored from its snapshot. Returns the entry that belongs to it.
+    /// Restores the log checksum and history index of a state just loaded from its snapshot.
+    /// Returns the entry of `record` that matches the snapshot, if there is one.
     pub(crate) fn recover<S: StateMachine>(record: &[u8], state: &mut State<S>) -> Option<Self> {
         let slot = format!("{} ", state.next);
         let mut entries = str::from_utf8(record).ok()?.split(SEPARATOR);

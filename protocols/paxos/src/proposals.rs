@@ -1,7 +1,8 @@
-//! What a leader has been asked to have decided, until it is proposed.
+//! The leader's queue of commands to propose, grouped into batches.
 //!
-//! The commands of one read reach the leader in one message, and share a slot. Four slots may be
-//! open; commands that arrive meanwhile share the next.
+//! Commands that a server reads from its sockets together reach the leader in one message, and
+//! share a slot. Up to four slots are in flight; commands that arrive meanwhile are batched into
+//! the next.
 
 use crate::requests::MAX_PENDING;
 use crate::state::Streams;
@@ -11,15 +12,15 @@ use alloc::collections::VecDeque;
 /// The queue of a leader; empty on other servers.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Proposals {
-    /// The progress of each server's commands once everything proposed or queued is decided.
+    /// The deduplication state as it will be once all proposed and queued commands are applied.
     pub(crate) streams: Streams,
-    /// As many batches as the pending commands of all servers can fill.
+    /// The batches to propose, bounded by what the pending commands of all servers can fill.
     queue: VecDeque<Batch>,
 }
 
 impl Proposals {
-    /// Creates an empty queue. These values are decided, or will be proposed again, and `streams` is
-    /// the progress before them.
+    /// Creates the empty queue of a new leader. `streams` is the deduplication state of the applied
+    /// log, and `values` are the later values inherited from earlier leaders.
     pub(crate) fn after<'a>(mut streams: Streams, values: impl Iterator<Item = &'a Value>) -> Self {
         for entry in values.flat_map(Value::commands) {
             streams.admit(&entry);
@@ -45,13 +46,14 @@ impl Proposals {
     /// whose predecessor is neither. `end` is the number of the last command if each
     /// is known to follow the one before it directly.
     pub(crate) fn push(&mut self, commands: &[u8], end: Option<u64>, max_value_len: usize) {
-        // Two batches in a row are more than one full value.
+        // Any two consecutive batches together exceed `max_value_len`, hence the factor 2.
         let max_batches = self.streams.len() * (2 * MAX_PENDING / max_value_len + 1);
         let mut entries = Entries::of(commands);
         let mut next = entries.next();
         while let Some(first) = next {
             if self.queue.len() >= max_batches {
-                // Commands that their servers gave up are still here. Servers send the others again.
+                // The queue is full because it still holds commands that have timed out. Dropping
+                // new ones is safe, since their servers resend them.
                 return;
             }
             if !self.streams.admit(&first) {

@@ -1,9 +1,12 @@
 //! Queries that are answered from the state, without a log entry. Linearizable ones use the read
 //! index of Ongaro's thesis (2014, section 6.4), and rely on no clock.
 //!
-//! A server asks the leader how far it must have applied the log. The leader notes its frontier,
-//! and answers once a majority has confirmed that it promised no later ballot. All requests that
-//! arrive during such a round share the next one.
+//! A server asks the leader how far it must apply the log before it answers. The leader notes its
+//! first undecided slot, and replies with it once a majority has confirmed that they promised no
+//! higher ballot. Requests that arrive during such a round share the next one.
+//!
+//! A query is *due* once the log is applied far enough. Due queries are answered round-robin
+//! between clients, in passes with a byte budget, so that large replies cannot starve other work.
 
 use crate::change::MembershipRequest;
 use crate::message::{Message, PaxosMessage, Question};
@@ -22,64 +25,66 @@ use chatroom_machine::{Conn, Duration, Instant};
 /// The limit for queries and the commands that wait behind them, in bytes. Beyond it, the
 /// server stops reading from its clients.
 const MAX_HELD: usize = 4 << 20;
-/// The limit for queries that are due while any of them waits only for its turn. Beyond it, the server
-/// stops reading from its clients.
+/// The maximum number of queries that are ready to answer but deferred by the byte budget. Above
+/// it, the server stops reading from its clients.
 const MAX_DUE: usize = 32 << 10;
-/// The size at which a turn of answers ends, in bytes.
+/// How many bytes of replies one pass writes before the server turns to other input.
 const TURN: usize = 128 << 10;
-/// How long a query waits for [news](StateMachine::has_no_news). Then its client learns that the server is
-/// still there, and has a quorum.
+/// How long a watch [waits for a change](StateMachine::has_no_news). The empty reply after this
+/// time tells the client that the server is alive and has a quorum.
 const NEWS: Duration = Duration::from_millis(1_000);
-/// The reply to a query that is late.
+/// The error for a query that has timed out.
 const NO_QUORUM: &str = "no quorum: try again later, or use another server";
-/// The reply to a command that became late before it was sent to the leader.
+/// The error for a command that timed out before it was sent to the leader.
 const NOT_SENT: &str = "no quorum: the command has no effect. Send it again later, or to another \
                         server";
 
 /// The pending queries of this server's clients, and the commands that wait behind them.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Reads {
-    /// In the order of arrival.
+    /// The queries that wait for a read index or for the log to be applied, in order of arrival.
     queue: VecDeque<Read>,
-    /// The number of the last request to the leader, and when it was sent.
+    /// The sequence number of the last read index request, and when it was sent.
     pub(crate) sent: (u64, Attempt),
-    /// The number of the last request that was answered.
+    /// The sequence number of the last read index request that the leader answered.
     answered: u64,
     /// The clients that wait for an answer.
     blocked: BTreeMap<Conn, Blocked>,
-    /// The number of queries that are due.
+    /// The number of unanswered queries for which the log is applied far enough.
     due: usize,
-    /// Whether any of them waits only for its turn.
+    /// Whether the last pass used up its byte budget and left queries unanswered.
     pub(crate) is_behind: bool,
-    /// The client that was last answered in turn.
+    /// The client served last; the next round-robin pass starts after it.
     last: Option<Conn>,
-    /// The size of the answers in this turn, in bytes.
+    /// The bytes of replies written in the current pass.
     written: usize,
-    /// The size of the queries and of the commands behind them, in bytes. Queries that are due do not
-    /// count: a client that reads no answers would keep the server from reading from others. It is not
-    /// read from itself meanwhile.
+    /// The size of the queued queries and the commands behind them, in bytes. Queries that are
+    /// ready to answer are excluded, or one client that reads no replies could block input from all
+    /// others. Backpressure on that client's own connection bounds those.
     size: usize,
-    /// When this server was last told that the group decides: by the answer to a request, or by the
-    /// decision of a command of a client.
+    /// When this server last saw the group make progress: a read index arrived, or a command of one
+    /// of its clients was decided.
     pub(crate) progress: Instant,
-    /// As the leader: how it confirms that it still leads.
+    /// The leader's side of the read index protocol.
     pub(crate) rounds: Rounds,
 }
 
 /// A client that waits for an answer.
 #[derive(Clone, Debug, Default, Hash)]
 struct Blocked {
-    /// The number of its queries in the queue.
+    /// The number of this client's unanswered queries.
     queries: usize,
-    /// Those that are due, but wait for their turn, for news, or until the client has read earlier answers.
+    /// Queries for which the log is applied far enough. They wait for the next pass, for a watched
+    /// change, or for the client to read earlier replies.
     due: VecDeque<Read>,
-    /// Whether more queries may follow these at once, because none of them has an effect.
+    /// Whether further queries may be pipelined behind the pending ones. They may not behind a
+    /// membership change.
     is_open: bool,
     /// The commands behind the queries, which take effect after them.
     held: VecDeque<Held>,
 }
 
-/// A command that waits for an answer to its client, and when it arrived.
+/// A command held back until its client's earlier queries are answered, and its arrival time.
 #[derive(Clone, Debug, Hash)]
 struct Held(Command<'static>, Instant);
 
@@ -87,9 +92,10 @@ struct Held(Command<'static>, Instant);
 struct Read {
     client: Conn,
     query: Query,
-    /// The number of the last command that the client sent before it.
+    /// The sequence number of the client's last command before this query, which must complete
+    /// first; 0 if none was pending.
     after: u64,
-    /// The number of the request to the leader that covers it.
+    /// The sequence number of the read index request that covers this query.
     number: u64,
     /// This server must have applied all slots below this one. `None` until the leader has
     /// answered.
@@ -114,7 +120,8 @@ pub enum Query {
 }
 
 impl Query {
-    /// Returns the size that is counted while it waits, in bytes, as [`Command::size`] does.
+    /// Returns the bytes that the query counts against queue limits: its text plus a fixed
+    /// overhead.
     fn size(&self) -> usize {
         let text = match self {
             Self::Service(text) | Self::Refused(text) => text.len(),
@@ -138,9 +145,9 @@ pub(crate) struct Rounds {
 
 #[derive(Clone, Debug, Hash)]
 struct Round {
-    /// The leader's frontier at the beginning.
+    /// The read index: the leader's first undecided slot when the round began.
     slot: u64,
-    /// The voters of that slot, without whom no later leader can have a value decided.
+    /// The voters of `slot`. A newer leader cannot decide anything without a majority of them.
     members: Arc<Members>,
     confirmed: Votes,
     requests: BTreeMap<u32, (u32, u64, u64)>,
@@ -158,7 +165,8 @@ impl Reads {
 }
 
 impl Read {
-    /// Returns whether it waits for news. This may change its size.
+    /// Returns whether this query is a long poll that should keep waiting for a change. The state
+    /// machine may rewrite the query, which changes its size.
     fn awaits_news(&mut self, now: Instant, machine: &impl StateMachine) -> bool {
         match &mut self.query {
             Query::Service(query) => machine.has_no_news(query) && now.since(self.since) < NEWS,
@@ -179,7 +187,7 @@ impl Rounds {
         self.open.is_none() && !self.waiting.is_empty()
     }
 
-    /// Returns the request of the round in progress.
+    /// Returns the `Confirm` message of the round in progress, for resending.
     pub(crate) fn confirm_request(&self, ballot: Ballot) -> Option<Message<'static>> {
         let number = self.number;
         self.open
@@ -189,7 +197,8 @@ impl Rounds {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Answers a query, now or in its turn.
+    /// Answers a query at once if its consistency level and the order of replies allow it, and
+    /// queues it otherwise.
     pub(crate) fn handle_query(
         &mut self,
         cx: &mut Cx<'_>,
@@ -225,8 +234,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Holds back a command if its client waits for an answer. Otherwise returns it, and also if it
-    /// is a query directly behind others: these can share a request to the leader.
+    /// Holds back a command while its client has unanswered queries, or returns it if it can run
+    /// now. A query directly behind other queries can run, so that they share a read index request.
     pub(crate) fn hold_if_blocked<'a>(
         &mut self,
         cx: &Cx<'_>,
@@ -244,8 +253,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         None
     }
 
-    /// Asks the leader about the queries that arrived since the last request, unless that is
-    /// still unanswered.
+    /// Requests a read index for the queries that arrived since the last request. Only one request
+    /// is in flight at a time.
     fn request_read_index(&mut self, cx: &mut Cx<'_>) {
         let (sent, answered) = (self.reads.sent.0, self.reads.answered);
         let newest = self
@@ -286,8 +295,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Begins a round if any server waits for one and the leader has settled. Until then, it may
-    /// not know everything that an earlier leader had decided.
+    /// Starts a round of leadership confirmation if a read index request is waiting. A new leader
+    /// first completes the slots that it inherited; until then it may not know all earlier
+    /// decisions.
     pub(crate) fn begin_round(&mut self, cx: &mut Cx<'_>) {
         let Some(ballot) = self.consensus.leads() else {
             return;
@@ -318,8 +328,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.send(cx, self.id, &message);
     }
 
-    /// Asks a peer again to confirm that this server leads. A confirmation does not count that
-    /// arrived before the identity of the peer's disk.
+    /// Resends the current `Confirm` to a peer. An earlier confirmation may not have counted, if it
+    /// arrived before the peer's disk id.
     pub(crate) fn confirm_again(&mut self, cx: &mut Cx<'_>, peer: u32) {
         let ballot = self.consensus.leads();
         if let Some(message) = ballot.and_then(|ballot| self.reads.rounds.confirm_request(ballot)) {
@@ -391,13 +401,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         for read in open.take_while(|read| read.number <= number) {
             read.slot = Some(slot);
         }
-        // They are answered by `flush`. A server that is a quorum by itself gets here while it answers
-        // another query, and one call within the other for each client would exhaust the stack.
+        // Leave answering to `flush`. A single-member group gets here while it answers another
+        // query, and recursing once for each client would overflow the stack.
         self.request_read_index(cx);
     }
 
-    /// Answers queries in order, as far as the log was applied, and executes the commands behind
-    /// them. Long answers are given in turns: one to each client, with input of others in between.
+    /// Answers the queries for which the log is applied far enough, in order, and runs the commands
+    /// held behind them. Past the byte budget, clients are served round-robin, and the server
+    /// handles other input between passes.
     pub(crate) fn answer_reads(&mut self, cx: &mut Cx<'_>) {
         self.reads.written = 0;
         while let Some(read) = self.reads.queue.front() {
@@ -425,8 +436,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.reads.is_behind = is_due && self.answer_in_turn(cx);
     }
 
-    /// Answers queries that are due, beginning after the client that was last answered. Returns
-    /// whether this server could answer more.
+    /// Makes one round-robin pass over the clients with queries ready to answer. Returns `true` if
+    /// the pass stopped because its byte budget ran out.
     fn answer_in_turn(&mut self, cx: &mut Cx<'_>) -> bool {
         self.reads.written = 0;
         let waits = |(_, blocked): &(&Conn, &Blocked)| !blocked.due.is_empty();
@@ -503,7 +514,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Replies to a query that is no longer in the queue, nor counted in its size, with its answer or an error.
+    /// Answers a query, or fails it with `error`. After the client's last query, runs its held
+    /// commands. The caller must have dequeued the query and subtracted its size.
     fn end_read(&mut self, cx: &mut Cx<'_>, read: &Read, error: Option<&str>) {
         let mut held = VecDeque::new();
         if let Some(blocked) = self.reads.blocked.get_mut(&read.client) {
@@ -531,9 +543,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.run_held(cx, client, blocked.held);
     }
 
-    /// Executes the commands of a client that were held back, up to the next one that must wait for
-    /// an answer. Those that are late already are refused: if each waited for its own time, a
-    /// client could wait forever without a quorum.
+    /// Runs a client's held commands until one blocks again. Commands that timed out while held are
+    /// rejected: if each got a fresh timeout, a client's wait without a quorum would have no bound.
     fn run_held(&mut self, cx: &mut Cx<'_>, client: Conn, mut held: VecDeque<Held>) {
         while let Some(Held(command, arrived)) = held.pop_front() {
             if let Some(blocked) = self.reads.blocked.get_mut(&client)
@@ -544,7 +555,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 return;
             }
             self.reads.size -= command.size();
-            // While the group decides, a long sequence of commands may take longer.
+            // Progress restarts the timeout, so that a long pipeline does not fail in a healthy
+            // group.
             let since = arrived.max(self.reads.progress);
             match self.is_late(cx, since) && command.needs_quorum() {
                 true if matches!(command, Command::Service(Request::Command(_))) => {
@@ -579,7 +591,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         });
     }
 
-    /// Repeats late requests, or gives up their queries.
+    /// Resends an overdue read index request, and fails the queries that have timed out.
     pub(crate) fn tick_reads(&mut self, cx: &mut Cx<'_>) {
         self.forget_closed(cx);
         let (now, retry) = (cx.now(), self.times.patience(RETRY));
@@ -587,7 +599,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             self.reads.sent.1.repeat(now);
             self.resend_read_request(cx);
         }
-        // Commands that some queries waited for may have been given up just now.
+        // Commands that some queries waited for may just have timed out.
         self.answer_reads(cx);
         // A query that was held back may be older than those before it.
         let queue = core::mem::take(&mut self.reads.queue);
@@ -599,7 +611,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let late: VecDeque<Read> = late;
         for read in late {
             self.reads.size -= read.query.size();
-            // The others only wait for their turn: to try an invalid line again would not help.
+            // Other queries need no quorum and were queued only to keep replies in order, so they
+            // get their normal answer.
             let needs_log = matches!(read.query, Query::Service(_) | Query::Change(_));
             self.end_read(cx, &read, needs_log.then_some(NO_QUORUM));
         }

@@ -11,13 +11,13 @@ use core::str::FromStr;
 pub(crate) enum Record {
     /// The identity of this disk, assigned when it was first used.
     Disk(u64),
-    /// The epoch of this incarnation. Later incarnations use higher ones.
+    /// The epoch of one run of the server process. Each restart stores a higher one.
     Epoch(u64),
-    /// A record of the protocol that decides slots.
+    /// A record of the consensus module.
     Paxos(PaxosRecord),
 }
 
-/// A record of the protocol that decides slots.
+/// A record of the consensus module.
 pub(crate) type PaxosRecord = chatroom_consensus::Record<Value>;
 
 impl Record {

@@ -1,9 +1,9 @@
-//! The replica: carries out what the protocol that decides slots asks for, and applies the log to the
-//! state.
+//! The replica: handles the outputs of the consensus module, and applies decided slots to the state
+//! machine.
 //!
-//! The store answers a single command before it announces the decision. The lab's chat room
-//! announces first, like atomic commit: their `get` is local, and would miss what another server
-//! has just acknowledged.
+//! For lower latency, the key-value store replies to a lone command before it announces the
+//! decision to its peers. The lab's chat room announces first: its `get` is a local read, which
+//! could otherwise miss a message that another server has just acknowledged.
 
 use crate::event::PaxosEvent;
 use crate::message::{Message, PaxosMessage};
@@ -16,13 +16,13 @@ use crate::value::Value;
 use crate::{Cx, Paxos, flaws};
 use chatroom_consensus::Output;
 
-/// The reason to refuse files from which a decided slot is missing.
+/// The startup error for a data directory that lacks a decided slot.
 const MISSING: &str = "files are missing, because the log refers to a snapshot or to records that \
                        are not there: bring all files back, or start with an empty directory, then \
                        send `replace ID` to another server";
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Does what the protocol that decides slots asks for, and what follows from that.
+    /// Handles the outputs of the consensus module until none is left.
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>) {
         while let Some(output) = self.consensus.poll() {
             self.carry_out(cx, output);
@@ -77,17 +77,18 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if to == self.id {
             return self.receive(cx, to, message);
         }
-        // The end of an answer whose beginning is still being written.
+        // `Tip` ends a catch-up reply, so it must not overtake a snapshot still being serialised.
         if matches!(message, PaxosMessage::Tip(_)) && self.snapshots.are_awaited_by(to) {
             return;
         }
-        // A server that receives a snapshot goes on with that.
+        // During a snapshot transfer, request the next chunks instead of slots.
         let fetch = matches!(message, PaxosMessage::Learn(..)).then(|| self.next_fetch());
         let message = fetch.flatten().unwrap_or(Message::Paxos(message));
         self.send(cx, to, &message);
     }
 
-    /// Handles a message of the protocol that decides slots.
+    /// Passes a message to the consensus module, and resends pending requests if the route to the
+    /// leader has changed.
     pub(crate) fn receive(&mut self, cx: &mut Cx<'_>, peer: u32, message: PaxosMessage) {
         if self.crashes_before(cx, &message) {
             return;
@@ -105,7 +106,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Applies a record of an earlier incarnation.
+    /// Replays one record of the write-ahead log at startup.
     pub(crate) fn recover(&mut self, number: u64, bytes: &[u8]) {
         let is_first = !core::mem::replace(&mut self.journal.has_records, true);
         if is_first && number > 0 && !self.snapshots.exist() {
@@ -157,14 +158,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.consensus.handle_tick(cx.now());
         self.run(cx);
         self.send_sums(cx, None);
-        // The record must not survive a snapshot that it relies on: the values accepted here for the
-        // slots of a peer's snapshot may not be the decided ones.
+        // Record the commit index only once the snapshot is durable. If a crash lost a snapshot
+        // from a peer, recovery would mistake the values accepted here for the decided ones.
         if self.snapshots.are_durable() {
             self.journal.record_decisions(cx, self.consensus.frontier());
         }
     }
 
-    /// Returns the value of a slot, as far as this server knows.
+    /// Returns the decided value of a slot, or else the value that this server has accepted for it.
     pub(crate) fn value_of(&self, slot: u64) -> Option<&Value> {
         let decided = self.consensus.log().get(slot);
         let accepted = || { self.consensus.accepted() }.find(|(open, _)| *open == slot);

@@ -1,6 +1,7 @@
 //! The status of a server: the answer to `status`, the source of metrics, and whether it is ready.
 //!
-//! A new group fills its first 32 slots with no-ops, and so does each change of the members.
+//! Slot counts include no-ops: a membership change takes effect after 32 slots, which an idle
+//! leader fills with no-ops. A new group starts with such a change.
 
 use crate::Paxos;
 use crate::rules::Rules;
@@ -20,23 +21,23 @@ pub struct Report {
     pub role: &'static str,
     /// The current leader, which may be this server.
     pub leader: Option<u32>,
-    /// The highest ballot that it has promised.
+    /// The highest ballot that this server has promised.
     pub ballot: Ballot,
     /// The ids of the servers that vote.
     pub members: Vec<u32>,
-    /// Whether it has sessions with a majority of them, itself included.
+    /// Whether this server and the peers connected to it form a quorum.
     pub quorum: bool,
-    /// The first slot that it does not know to be decided.
+    /// The first slot that this server does not know to be decided.
     pub decided: u64,
-    /// The first slot that it has not applied.
+    /// The first slot that this server has not applied.
     pub applied: u64,
-    /// The first slot that it keeps. Earlier ones are only in a snapshot.
+    /// The first slot still in the log. Earlier ones were compacted into a snapshot.
     pub first: u64,
-    /// The size of the slots that it keeps, in bytes.
+    /// The size of the values still in the log, in bytes.
     pub log_bytes: u64,
-    /// The size of its newest snapshot, in bytes.
+    /// The size of the newest snapshot, in bytes.
     pub snapshot_bytes: u64,
-    /// The number of its clients' commands that wait to be decided.
+    /// The number of undecided commands from this server's clients.
     pub waiting: u64,
     /// How many slots each server is behind, by id, or `None` if that is not known. The leader
     /// knows it for all peers that are up, other servers only for the leader.
@@ -174,8 +175,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Returns why this server is not ready; `None` if it knows a leader and the members of every
-    /// decided slot, and votes as one of them or need not.
+    /// Returns why this server is not ready, or `None` if it is. A ready server knows a leader,
+    /// lags by at most [`ALPHA`] slots, and, if it is a member, has its current disk registered.
     pub(crate) fn lacks(&self) -> Option<String> {
         let (id, next, group) = (self.id, self.frontier(), self.consensus.group());
         let members = group.memberships().at(next);
@@ -194,7 +195,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         match members.disk(id) {
             None => None,
-            // Before that, an empty disk would not be noticed.
+            // Until the disk id is in the log, losing the disk would go undetected.
             Some(0) => Some("its vote is not registered yet".into()),
             Some(disk) if disk == self.disk => None,
             Some(_) if self.rejoins => Some("no vote yet".into()),

@@ -27,8 +27,8 @@ use core::ops::Range;
 /// How long a command may wait for its decision before all pending ones are sent to the leader
 /// again. The pause doubles until one of them is decided.
 pub(crate) const RETRY: Duration = Duration::from_millis(300);
-/// For every so many bytes of pending commands, the pause before they are sent again is longer by
-/// [`RETRY`]. Otherwise a slow link would carry little else than repeated commands.
+/// The retry interval grows by [`RETRY`] for each multiple of this many bytes of pending commands.
+/// Otherwise retransmissions would saturate a slow link.
 const RETRY_SIZE: usize = 1 << 20;
 /// The limit for the pending commands of a server's clients, in bytes. Beyond it, the server stops
 /// reading from its clients until half of these commands are decided: to stop and resume for every
@@ -36,32 +36,32 @@ const RETRY_SIZE: usize = 1 << 20;
 pub(crate) const MAX_PENDING: usize = 4 << 20;
 /// The overhead that is counted for each command, in bytes.
 pub(crate) const OVERHEAD: usize = 128;
-/// Commands that are no longer pending are removed once they have this many bytes.
+/// The command buffer is compacted only once completed commands occupy this many bytes.
 const UNUSED_MAX: usize = 64 << 10;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
-    /// Distinguishes this incarnation's commands from those of earlier ones.
+    /// Increases with every restart, to tell this run's commands from those of earlier runs.
     pub(crate) epoch: u64,
-    /// The number of the record with the epoch, until it is durable. Otherwise two incarnations
-    /// could use one epoch.
+    /// The number of the log record that holds `epoch`, until that record is durable. No command is
+    /// sent before then, or a restart could reuse the epoch.
     pub(crate) storing: Option<u64>,
     /// The number of the last command.
     last: u64,
     /// The number of the last command that was sent to the current leader.
     last_sent: u64,
-    /// In ascending order of their numbers.
+    /// The pending commands, in ascending order of their sequence numbers.
     pending: VecDeque<Pending>,
-    /// Their bytes, encoded.
+    /// The encoded payloads of the pending commands.
     commands: Commands,
     /// The size of the pending commands, in bytes.
     size: usize,
-    /// The number of each client's last pending command, except for the client that sent the last
-    /// one of all. So a client that sends many in a row does not change this.
+    /// The sequence number of each client's last pending command. The client at the back of
+    /// `pending` is left out, so that a burst from one client needs no map updates.
     latest: BTreeMap<Conn, u64>,
     /// When all pending commands were last sent.
     last_resend: Attempt,
-    /// Whether the limit was reached, and more than half of it is still in use.
+    /// Whether `size` has reached [`MAX_PENDING`] and not yet dropped to half of it.
     full: bool,
 }
 
@@ -69,15 +69,14 @@ pub(crate) struct Requests {
 struct Pending {
     number: u64,
     client: Conn,
-    /// Where it begins in [`Requests::commands`], and its length in bytes.
+    /// The offset of the command's payload in [`Requests::commands`].
     at: u64,
     length: usize,
     since: Instant,
 }
 
-/// The pending commands, one after the other and each encoded as the entry after the previous one, so
-/// that a batch is a copy. With an allocation for each, a busy server would spend more time on these than
-/// on the commands.
+/// One buffer for all pending commands, already in the batch encoding, so that building a batch is
+/// a single copy. An allocation for each command would cost a busy server more than executing it.
 #[derive(Clone, Debug, Default)]
 struct Commands {
     bytes: Vec<u8>,
@@ -98,8 +97,8 @@ impl Commands {
         &self.bytes[begin..end]
     }
 
-    /// Forgets everything before an offset, or everything if there is none. Does so only once that
-    /// is at least half of all, because the rest is copied.
+    /// Frees the bytes before `offset`, or all bytes for `None`. Compaction moves the remaining
+    /// bytes, so it waits until at least half of the buffer is unused.
     fn forget_below(&mut self, offset: Option<u64>) {
         let Some(offset) = offset else {
             self.bytes.clear();
@@ -121,8 +120,8 @@ impl Pending {
     }
 }
 
-/// Commands that are no longer pending do not count, nor do offsets. Otherwise the explorer would take
-/// equal states for different ones.
+/// Ignores completed commands and buffer offsets, so that the model checker recognises equivalent
+/// states.
 impl Hash for Requests {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.epoch, self.storing, self.last, self.last_sent).hash(state);
@@ -312,7 +311,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Queues commands to propose.
+    /// On the leader, queues encoded commands for proposal. `end` is the last sequence number, if
+    /// the commands are known to be consecutive.
     fn queue_entries(&mut self, entries: &[u8], end: Option<u64>) {
         flaws::rewind(&self.rules, &mut self.proposals.streams, || {
             Entries::of(entries).next()
@@ -333,7 +333,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             Some(leader) if leader != peer && hops > 0 => {
                 self.send(cx, leader, &Message::Request(0, entries));
             }
-            // The server sends them again later.
+            // Drop the commands; the server that sent them will retry.
             Some(_) | None => {}
         }
     }
@@ -349,7 +349,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.resend_read_request(cx);
     }
 
-    /// Resends late commands, or gives them up.
+    /// Fails the commands that have timed out, and resends the others if they are overdue.
     pub(crate) fn tick_requests(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now();
         let latest = self.state.streams.epoch(self.id);
@@ -387,7 +387,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Ends the commands that took effect as part of an installed snapshot, which has no replies.
+    /// Completes the pending commands that a peer's snapshot already includes. Their results are
+    /// unknown, so their clients get an `Uncertain` error.
     pub(crate) fn end_skipped(&mut self, cx: &mut Cx<'_>) {
         let last = self.state.streams.last(self.id, self.requests.epoch);
         while let Some(number) = self.requests.pending.front().map(|it| it.number)

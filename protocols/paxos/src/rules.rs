@@ -1,5 +1,5 @@
-//! Defects that tests inject to verify that the checkers detect them. Production servers use
-//! [`Sound`], for which the compiler removes all of this.
+//! Bugs that tests inject to verify that the checkers detect them. Production servers use
+//! [`Sound`], for which the compiler removes all hooks.
 
 chatroom_core::defects! {
     /// A promise is sent before it is stored.
@@ -42,13 +42,13 @@ chatroom_core::defects! {
     Impatient "impatient",
     /// A P2a is not resent to a server that comes back.
     NotResent "not-resent",
-    /// A snapshot leaves out the progress of each server's commands.
+    /// A snapshot leaves out the state that deduplicates each server's commands.
     StreamsNotKept "streams-not-kept",
     /// Records are discarded before the snapshot that replaces them is durable.
     TruncatedEarly "truncated-early",
     /// The promise is discarded with the records that a snapshot replaces.
     PromiseTruncated "promise-truncated",
-    /// Accepted values that are not known to be decided are discarded with these records.
+    /// Log compaction discards accepted values that are not known to be decided.
     UndecidedTruncated "undecided-truncated",
     /// An acceptor gives a promise to a server that lacks slots which the acceptor has only in a
     /// snapshot.
@@ -57,11 +57,12 @@ chatroom_core::defects! {
     ReadLocally "read-locally",
     /// A leader answers a read without checking that it still leads.
     ReadUnconfirmed "read-unconfirmed",
-    /// A leader answers a read without asking anybody while it has sessions with a majority.
+    /// A leader serves reads without confirming its leadership while it is connected to a majority.
     LeaseTrusted "lease-trusted",
     /// A server that lost its disk still votes.
     LostDiskVotes "lost-disk-votes",
-    /// Servers neither compare their states nor remember how old their peers' files are.
+    /// Divergence checks and rollback detection are off, so a server restored from an old disk
+    /// image goes unnoticed.
     CopyUnnoticed "copy-unnoticed",
     /// A membership change takes effect at once, although slots are in progress.
     ChangedAtOnce "changed-at-once",

@@ -12,13 +12,13 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
 
-/// The maximum number of sessions. Opening another one ends the least recently used, which is the
+/// The maximum number of sessions. Opening another one evicts the least recently used, which is the
 /// same on all servers because the log determines it.
 const MAX_SESSIONS: usize = 1_024;
-/// What the error about a session that has ended begins with.
+/// The prefix of the error message for an unknown or evicted session.
 const NO_SESSION: &str = "no session ";
 
-/// A service whose clients may have sessions.
+/// Wraps a state machine with client sessions, so that a retried command takes effect only once.
 ///
 /// `session` opens one, and the reply is `session ID`. `@ID NUMBER COMMAND` is a command in that
 /// session. Numbers increase; a command that repeats the last number gets the same reply again.
@@ -36,7 +36,7 @@ struct Session {
     /// The number of the last command, and its reply.
     number: u64,
     reply: String,
-    /// The position in the log of the command that last used it.
+    /// The log position of the session's latest command, for eviction.
     last_used: u64,
 }
 
@@ -90,7 +90,7 @@ impl<S: StateMachine> Sessions<S> {
             let Reply::Client(line) = reply else {
                 return reply;
             };
-            // The client is meant to send such a command again.
+            // Do not cache a transient error: the client will retry with the same number.
             if line.strip_prefix("error ").map(S::error_code) == Some(ErrorCode::Unavailable) {
                 return Reply::Client(line);
             }
@@ -100,7 +100,7 @@ impl<S: StateMachine> Sessions<S> {
     }
 }
 
-/// Returns the part of a command that is for the service.
+/// Strips the session header from a command.
 fn for_service(command: &[u8]) -> &[u8] {
     match command.split_first() {
         Some((b'=', rest)) => rest,

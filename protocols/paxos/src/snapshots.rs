@@ -1,11 +1,10 @@
-//! Snapshots of the state, which keep the log short in memory and on disk, and their transfer to
-//! servers that need slots which no peer keeps any more. A large one is written in parts, while the log is
-//! applied further, so that it delays nobody.
+//! Log compaction by snapshots, and snapshot transfer to servers that need compacted slots. A large
+//! snapshot is serialised in chunks from a clone of the state, so that commands are not delayed.
 //!
-//! A snapshot is due once as many bytes were applied as the last one has, and at least 4 MiB. With
-//! it, the promise, the epoch and the values accepted in open slots are stored again; once all that
-//! is durable, older records are discarded. A server can't lead while it lacks slots that a peer
-//! has only in a snapshot.
+//! A snapshot is due once the log bytes applied since the last one reach that snapshot's size, and
+//! at least 4 MiB by default. The promise, the epoch and the accepted values of undecided slots are
+//! then appended to the log again. Once they and the snapshot are durable, older records are
+//! discarded. A server cannot lead while it lacks slots that a peer has compacted.
 
 use crate::escape::to_text;
 use crate::event::PaxosEvent;
@@ -25,16 +24,16 @@ use alloc::vec::Vec;
 use chatroom_consensus::MAX_ANSWER;
 use chatroom_machine::{Duration, Instant, RECORD_MAX, VolumeId};
 
-/// The time between two parts of a snapshot.
+/// The delay between serialising two chunks of a snapshot.
 const PAUSE: Duration = Duration::from_millis(1);
-/// How many parts are written while as many bytes are applied as make the next snapshot due.
+/// The size of a chunk is the snapshot interval, in bytes, divided by this number.
 const PARTS: usize = 16;
 
 /// The newest snapshot, and those that are being written, stored or received.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Snapshots<S> {
     newest: Option<Snapshot>,
-    /// The index of the service's past that belongs to the newest snapshot.
+    /// The state machine's history index at the newest snapshot.
     past_index: String,
     /// The last record of the volume [`SUM`].
     sums: SumRecord,
@@ -46,52 +45,54 @@ pub(crate) struct Snapshots<S> {
     writing: Option<Writing<S>>,
     saving: Option<Saving>,
     incoming: Option<Incoming>,
-    /// The peers that asked for one before it was written.
+    /// The peers that wait for a snapshot that is still being serialised.
     waiting: BTreeSet<u32>,
 }
 
 #[derive(Clone, Debug, Hash)]
 struct Snapshot {
-    /// The first slot that it does not cover.
+    /// The first slot that the snapshot does not cover.
     slot: u64,
-    /// Its size in bytes; approximate if it was not written.
+    /// The snapshot's size in bytes; an estimate if it was not serialised.
     size: usize,
-    /// `None` if records are not stored anywhere and no peer has needed it yet. Writing it would
-    /// copy the whole state for nothing.
+    /// The serialised snapshot. A server without a disk leaves it `None` until a peer needs it, to
+    /// avoid copying the whole state.
     bytes: Option<Arc<Vec<u8>>>,
 }
 
-/// A snapshot of which only a part is written.
+/// A snapshot that is being serialised, one chunk at a time.
 #[derive(Clone, Debug, Hash)]
 struct Writing<S> {
     draft: Draft,
-    /// The service's state at that slot.
+    /// A clone of the state machine at the snapshot's slot.
     machine: S,
-    /// When the next part is written.
+    /// When to serialise the next chunk.
     at: Instant,
 }
 
 #[derive(Clone, Debug, Hash)]
 struct Draft {
-    /// The first slot that it does not cover, and the record of the sum up to there.
+    /// The first slot that the snapshot does not cover.
     slot: u64,
     sum: String,
     past_index: String,
     bytes: Vec<u8>,
-    /// Where to continue.
+    /// The state machine's cursor for the next chunk.
     from: Vec<u8>,
 }
 
 /// A snapshot that is not known to be durable yet.
 #[derive(Clone, Debug, Hash)]
 struct Saving {
-    /// The number of its record, once there is one, and the record of its sum, until it is durable.
+    /// The snapshot's record number, once its write has started, and its checksum record. `None`
+    /// once the snapshot is durable.
     snapshot: Option<(Option<u64>, SumRecord)>,
-    /// The number of the record with its index, and its bytes, which are stored once that is durable.
+    /// The record number of the history index, and the snapshot to write once that record is
+    /// durable.
     held: Option<(u64, Arc<Vec<u8>>)>,
-    /// The number of the last log record that replaces earlier ones, until it is durable.
+    /// The number of the last log record rewritten to survive compaction, until it is durable.
     last: Option<u64>,
-    /// The number of the first such record.
+    /// The number of the first rewritten log record. Compaction discards all records before it.
     first: u64,
 }
 
@@ -135,28 +136,28 @@ impl<S> Snapshots<S> {
         self.newest.as_ref().map_or(0, |newest| newest.size)
     }
 
-    /// Returns whether a peer asked for one that is still being written.
+    /// Returns whether `peer` waits for a snapshot that is still being serialised.
     pub(crate) fn are_awaited_by(&self, peer: u32) -> bool {
         self.waiting.contains(&peer)
     }
 
-    /// Returns when the next part is to be written.
+    /// Returns when to serialise the next chunk, if a snapshot is in progress.
     pub(crate) fn next_part(&self) -> Option<Instant> {
         self.writing.as_ref().map(|writing| writing.at)
     }
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Returns the request for the next part of the incoming snapshot.
+    /// Returns the request for the next chunks of the incoming snapshot.
     pub(crate) fn next_fetch(&self) -> Option<Message<'static>> {
         let incoming = self.snapshots.incoming.as_ref()?;
         let (slot, at) = (incoming.slot, incoming.bytes.len() as u64);
         Some(Message::Fetch(slot, at))
     }
 
-    /// Writes the next part of a snapshot, if there is one to write. Begins one once as many bytes were
-    /// applied as the last one has, so that the cost of snapshots is proportional to what is written
-    /// anyway.
+    /// Serialises the next chunk of the snapshot in progress, or starts a snapshot if one is due.
+    /// The log must first grow by at least the last snapshot's size, which keeps the cost of
+    /// snapshots proportional to that of the log.
     pub(crate) fn take_snapshot(&mut self, cx: &mut Cx<'_>) {
         let end = self.interval / PARTS;
         if let Some(Writing { draft, machine, at }) = &mut self.snapshots.writing {
@@ -187,12 +188,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Writes the first part of a snapshot of the current state.
+    /// Starts a snapshot of the current state, and serialises its first chunk.
     #[cold]
     fn begin(&mut self, cx: &mut Cx<'_>) {
         self.snapshots.since = 0;
         let mut draft = self.draft(self.state.write_head());
-        // Only pages that are written to take memory.
+        // Reserving is cheap: untouched pages take no memory.
         let size = usize::try_from(self.state.machine.size().1).unwrap_or(0);
         draft.bytes.reserve(size.min(RECORD_MAX));
         let Draft { from, bytes, .. } = &mut draft;
@@ -217,7 +218,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Stores a snapshot that was written whole, and sends it to the peers that wait for it.
+    /// Stores a fully serialised snapshot, and sends it to the peers that wait for it.
     #[cold]
     fn finish(&mut self, cx: &mut Cx<'_>, draft: Draft) {
         let Draft {
@@ -249,7 +250,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let previous = self.snapshots.previous;
         self.replace_snapshot(cx, slot, bytes.len(), Some(bytes));
         if cx.is_ephemeral() {
-            // It was written for one peer, and the others may need the slots before it.
+            // This snapshot was taken for one peer. Keep the log before it for the others.
             self.snapshots.previous = previous;
         }
         for peer in core::mem::take(&mut self.snapshots.waiting) {
@@ -258,7 +259,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Records that there is a snapshot.
+    /// Makes the snapshot at `slot` the newest one, and emits an event.
     #[cold]
     fn replace_snapshot(
         &mut self,
@@ -276,8 +277,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.snapshots.previous = before.map_or(0, |before| before.slot);
     }
 
-    /// Stores copies of all records that must be kept beside a snapshot of the current state. Once that is
-    /// durable too, all earlier records may be discarded.
+    /// Appends to the log again all records that a snapshot of the current state does not cover.
+    /// Once they and the snapshot are durable, all earlier records may be discarded.
     #[cold]
     fn keep_records(&mut self, cx: &mut Cx<'_>) {
         let slot = self.state.next;
@@ -335,7 +336,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.consensus.forget_below(self.snapshots.previous);
     }
 
-    /// Restores the snapshot of an earlier incarnation.
+    /// Restores the stored snapshot at startup.
     pub(crate) fn recover_snapshot(&mut self, bytes: &[u8]) {
         let servers = self.consensus.group().peers().len();
         let Some(state) = State::restore(bytes, servers, &self.first) else {
@@ -356,14 +357,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.state = self.restored(state);
     }
 
-    /// Restores what an earlier incarnation stored beside that snapshot.
+    /// Restores the log checksum and history index that were stored beside the snapshot.
     pub(crate) fn recover_sum(&mut self, record: &[u8]) {
         self.snapshots.sums = SumRecord::recover(record, &mut self.state).unwrap_or_default();
         self.snapshots.past_index = self.state.machine.past_index();
     }
 
-    /// Sends a peer part of the newest snapshot, once that is written. Starts at offset `at` if this is the
-    /// snapshot that the peer is receiving, and at 0 otherwise.
+    /// Sends a peer the next chunks of the newest snapshot, serialising it first if needed. Resumes
+    /// at the offset `at` if the snapshot's slot is `wanted`, and starts from 0 otherwise.
     #[cold]
     pub(crate) fn send_snapshot(&mut self, cx: &mut Cx<'_>, peer: u32, wanted: u64, at: u64) {
         let Some(newest) = &self.snapshots.newest else {
@@ -388,7 +389,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 Some(offset) => &bytes[offset..],
                 None => &prefix[at..],
             };
-            // Earlier releases take only whole characters.
+            // Earlier releases require each chunk to end on a UTF-8 character boundary.
             let cuts = |to: &usize| rest.get(*to).is_some_and(|byte| byte & 0xc0 == 0x80);
             let most = rest.len().min(self.max_value_len);
             let to = (most.saturating_sub(3).max(1)..=most).rfind(|to| !cuts(to));
@@ -415,7 +416,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             // No peer promises anything to a server that lacks a snapshot: let another one lead.
             self.consensus.step_down(cx.now());
         }
-        // Another peer may have another index for the same slot. The pieces of the two don't fit together.
+        // Peers may have different history indexes for one slot, and their chunks must not be
+        // mixed.
         let differs = |known: &mut Incoming| known.slot == slot && known.length != length;
         self.snapshots.incoming.take_if(differs);
         // A repeated answer must not discard what has arrived of the same snapshot.
@@ -444,7 +446,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Replaces the state with that of a peer, if that is ahead.
+    /// Installs a snapshot received from a peer, if it is valid and newer than the local state.
     fn install(&mut self, cx: &mut Cx<'_>, mut bytes: Vec<u8>) {
         let Some((index, snapshot)) = past_index::split(&bytes) else {
             return;

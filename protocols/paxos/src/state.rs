@@ -1,4 +1,5 @@
-//! The replicated state: that of the service, and the progress of each server's commands.
+//! The replicated state: the state machine, the membership, and the table that deduplicates
+//! commands.
 
 use crate::first_id;
 use crate::message::LogSum;
@@ -12,7 +13,8 @@ use alloc::vec::Vec;
 use chatroom_consensus::{Members, Memberships};
 use core::fmt::Write;
 
-/// The progress of each server's commands: one entry per server, so it never grows.
+/// The table that deduplicates commands: for each server, the epoch and sequence number of its last
+/// applied command. Its size is fixed.
 ///
 /// A server numbers its clients' commands. They take effect in that order, once each, however often
 /// they are sent again and to whichever leader. A command out of order is skipped, and sent again
@@ -29,7 +31,7 @@ pub(crate) struct Stream {
 }
 
 impl Streams {
-    /// Returns the progress before the first command of a grid of this many servers.
+    /// Creates the table for `servers` servers, none of which has had a command applied.
     #[must_use]
     pub fn new(servers: usize) -> Self {
         Self(vec![Stream::default(); servers])
@@ -39,7 +41,8 @@ impl Streams {
         self.0.len()
     }
 
-    /// Returns whether a command takes effect now, and records that it did.
+    /// Returns whether `entry` should be applied, and if so records it as applied. Duplicates,
+    /// commands out of order and commands from an older epoch are rejected.
     pub fn admit<C: ?Sized>(&mut self, entry: &Entry<'_, C>) -> bool {
         let Some(stream) = self.0.get_mut(entry.server as usize) else {
             return false;
@@ -79,9 +82,9 @@ pub(crate) struct State<S> {
     pub(crate) next: u64,
     /// The number of commands in the slots below `next`, whether they took effect or not.
     pub(crate) index: u64,
-    /// The size of the values that this incarnation applied, in bytes.
+    /// The bytes of values applied since this state was created or restored.
     pub(crate) bytes: u64,
-    /// The sum of the values below `next`.
+    /// The running checksum of the values below `next`.
     pub(crate) sum: LogSum,
     pub(crate) streams: Streams,
     pub(crate) memberships: Memberships,
@@ -158,7 +161,7 @@ impl<S: StateMachine> State<S> {
         bytes
     }
 
-    /// Returns the record of the sum that belongs to a snapshot of this state.
+    /// Encodes the log checksum as `SLOT FROM SUM`, to be stored beside a snapshot of this state.
     pub(crate) fn write_sum(&self) -> String {
         format!("{} {} {}", self.next, self.sum.from, self.sum.sum)
     }
@@ -176,8 +179,8 @@ impl<S: StateMachine> State<S> {
         }
     }
 
-    /// Restores a snapshot, or returns `None` if it is not one of a grid with at most `servers`
-    /// servers. `first` are the members if they never changed.
+    /// Restores a snapshot. Returns `None` if it is invalid or comes from a cluster of more than
+    /// `servers` servers. `first` is the initial membership, which snapshots omit.
     pub(crate) fn restore(mut bytes: &[u8], servers: usize, first: &Members) -> Option<Self> {
         let state = Self::restore_head(&mut bytes, servers, first)?;
         let mut machine = S::restore_bytes(bytes)?;
@@ -187,7 +190,7 @@ impl<S: StateMachine> State<S> {
         Some(Self { machine, ..state })
     }
 
-    /// Restores everything but the service's own state, which is the rest.
+    /// Parses a snapshot's header, and leaves the state machine's own data in `bytes`.
     pub(crate) fn restore_head(bytes: &mut &[u8], servers: usize, first: &Members) -> Option<Self> {
         let first_id = first_id::take(bytes);
         let memberships = Memberships::read(bytes, first)?;

@@ -70,9 +70,9 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// quorum. `None` means no limit.
     const COMMAND_TIMEOUT: Option<Duration> = Some(Duration::from_millis(2_000));
 
-    /// Whether the reply to a single command is sent before its decision is announced to the other
-    /// servers, which is faster. Its client then more often finds the command missing in a
-    /// [local](Consistency::Local) query at another server.
+    /// Whether the leader replies to a lone command before it announces the decision to its peers.
+    /// This lowers latency, but makes it more likely that a [local](Consistency::Local) read on
+    /// another server misses the acknowledged command.
     const REPLIES_FIRST: bool = false;
 
     /// Whether clients may let a server crash at a certain [step](crate::CrashPoint) of the protocol,
@@ -90,23 +90,27 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// the [code](Self::error_code) [`Full`](ErrorCode::Full), and other errors [`Rejected`](ErrorCode::Rejected).
     const FULL: &'static str = "";
 
-    /// Whether clients may read a [snapshot](Self::write_snapshot) with the command `backup`.
+    /// Whether clients may download a [snapshot](Self::write_snapshot) with the command `backup`.
     const BACKUPS: bool = false;
 
-    /// Whether `watch` with arguments is a line for the service. Without any it never is.
+    /// Whether `watch` with arguments is passed to [`parse`](Self::parse). The server always
+    /// handles a bare `watch` itself.
     const WATCH_ARGUMENTS: bool = false;
 
-    /// Whether the service has an [index of its past](Self::past_index), which peers then send with a snapshot.
+    /// Whether the service implements [`past_index`](Self::past_index). Servers then send that
+    /// index along with each snapshot.
     const INDEXES_PAST: bool = false;
 
     /// Whether the service hands out ids that clients keep, and so needs a [first id](Self::set_first_id).
     const ISSUES_IDS: bool = false;
 
-    /// Sets the number from which ids count, which is below 2<sup>61</sup>. Clients can outlive a group's
-    /// history, so each history has its own range of ids, and refuses those of the others.
+    /// Sets the number, below 2<sup>61</sup>, from which the service counts the ids that it issues.
+    /// Clients may still hold ids from before a restore or a loss of all state, so each new log
+    /// gets its own range, in which those stale ids are unknown.
     ///
-    /// It is called before the first command. Snapshots need not contain the number: it is set again
-    /// after each [restore](Self::restore), which must not lower any counter.
+    /// This method is called before the first command, and again after each
+    /// [`restore`](Self::restore), so snapshots need not contain the number. It must never lower a
+    /// counter.
     fn set_first_id(&mut self, first_id: u64) {
         let _ = first_id;
     }
@@ -139,8 +143,9 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// What is wrong with the line and what was expected: one line.
     fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String>;
 
-    /// Parses a client's line or frame into a command of any bytes. A word of a frame is text with `%XX`,
-    /// or a newline, the number of its bytes, a space, and the bytes themselves.
+    /// Parses a client's line or frame into a binary command. Each word of a frame arrives in one
+    /// of two forms: as text with `%XX` escapes, or as a newline, the length in decimal, a space,
+    /// and the raw bytes.
     ///
     /// # Errors
     /// As [`parse`](Self::parse), which this calls by default.
@@ -166,23 +171,28 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// Answers a query.
     fn read(&self, query: &str) -> Answer;
 
-    /// Returns whether the answer to a query would say that nothing has happened. The query then waits, for
-    /// a second at most, and this is asked again: so it may replace it by one that is less work.
+    /// Supports long polling: returns `true` if the answer to `query` would only say that nothing
+    /// has changed. The server then delays the answer for up to a second, and keeps calling this
+    /// method. The method may rewrite `query` into an equivalent one that is cheaper to check.
     fn has_no_news(&self, query: &mut String) -> bool {
         let _ = query;
         false
     }
 
-    /// Returns the lines that clients that watch have received, if a query asks for them instead of an
-    /// [answer](Self::read). Its client watches from then on.
+    /// If `query` asks to replay history, returns the past lines that watchers were sent. The
+    /// server sends them instead of calling [`read`](Self::read), and subscribes the client to new
+    /// ones. Returns `None` for any other query.
     fn past(&self, query: &str) -> Option<Vec<String>> {
         let _ = query;
         None
     }
 
-    /// Returns what [`past`](Self::past) needs and a [snapshot](Self::snapshot) lacks: text without newlines,
-    /// of at most 1 MiB. It is kept beside each snapshot, and is not compared between servers, so it must not
-    /// affect commands. Two indexes of one state may differ only if their lengths do.
+    /// Returns the history index: any data that [`past`](Self::past) needs and a
+    /// [snapshot](Self::snapshot) lacks, as at most 1 MiB of text without newlines.
+    ///
+    /// The index is stored beside each snapshot and is not compared between servers, so it must not
+    /// affect commands. Different indexes for the same state must differ in length, which is how a
+    /// snapshot transfer tells them apart.
     fn past_index(&self) -> String {
         String::new()
     }
@@ -193,31 +203,32 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         let _ = index;
     }
 
-    /// Returns whether this command would be the first that earlier releases don't know. It is refused until
-    /// all members have this one.
+    /// Returns whether `command` would be the first in the log that earlier releases cannot apply.
+    /// The server rejects such a command until all members have been upgraded.
     fn needs_upgrade(&self, command: &[u8]) -> bool {
         let _ = command;
         false
     }
 
-    /// Returns the timers that are running, each with a number and its duration. A new one has a higher
-    /// number than all before it, and the order is that of the numbers.
+    /// Returns the running timers as pairs of id and duration, in ascending order of id. A new
+    /// timer must have a higher id than all earlier ones.
     ///
-    /// Once a timer has run for that long, [its command](Self::timer_command) is applied: never earlier,
-    /// and perhaps again, or after the timer is gone.
+    /// Once a timer's duration has passed, the leader proposes [its command](Self::timer_command).
+    /// That command is never applied early, but it may be applied twice or after the timer was
+    /// cancelled.
     fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
         core::iter::empty()
     }
 
-    /// Returns the command that ends a [timer](Self::timers).
+    /// Returns the command to propose when the [timer](Self::timers) with this id expires.
     #[must_use]
     fn timer_command(timer: u64) -> Vec<u8> {
         let _ = timer;
         Vec::new()
     }
 
-    /// Returns the first contiguous piece of the shared bytes of an [`Answer`]: see
-    /// [`Protocol::shared`](chatroom_core::Protocol::shared).
+    /// Returns the bytes `from..to` that an [`Answer`] refers to, or their first contiguous chunk.
+    /// They are sent without a copy: see [`Protocol::shared`](chatroom_core::Protocol::shared).
     fn shared(&self, from: u64, to: u64) -> &[u8] {
         let _ = (from, to);
         &[]
@@ -227,14 +238,16 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// server panics if a snapshot exceeds [`RECORD_MAX`](chatroom_machine::RECORD_MAX).
     fn snapshot(&self, text: &mut String);
 
-    /// Appends the next part of a snapshot to `out`, until that has `end` bytes or a little more. `from` is
-    /// empty at first, and says where to continue. Returns whether nothing is left.
+    /// Appends the next chunk of a snapshot to `out`, until `out` has `end` bytes or slightly more.
+    /// `from` is a cursor for the implementation's own use, and is empty on the first call. Returns
+    /// whether the snapshot is complete.
     ///
-    /// By default all of the [snapshot](Self::snapshot) is one part. The parts of others are written from a
-    /// clone, while commands are applied to the original, so cloning must not copy all of the state.
+    /// By default, the whole [snapshot](Self::snapshot) is one chunk. If there are several, the
+    /// server writes them from a clone while it applies commands to the original, so cloning must
+    /// be cheap.
     fn write_snapshot(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
         let _ = (from, end);
-        // Only text comes before it.
+        // `out` holds only headers so far, which are valid UTF-8.
         let mut text = String::from_utf8(core::mem::take(out)).unwrap_or_default();
         self.snapshot(&mut text);
         *out = text.into_bytes();
@@ -245,22 +258,25 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// invalid.
     fn restore(snapshot: &str) -> Option<Self>;
 
-    /// Restores all parts of a [snapshot](Self::write_snapshot), or its text.
+    /// Restores the concatenated chunks of [`write_snapshot`](Self::write_snapshot), or their
+    /// escaped text form. Returns `None` if the snapshot is invalid.
     #[must_use]
     fn restore_bytes(snapshot: &[u8]) -> Option<Self> {
         Self::restore(core::str::from_utf8(snapshot).ok()?)
     }
 
-    /// Restores about `size` bytes of a snapshot from the offset `at`, which is 0 for a new state. Returns the
-    /// next offset, the length of the snapshot at its end, or `None` if it is invalid.
+    /// Restores a snapshot incrementally: reads about `size` bytes from the offset `at`, which is 0
+    /// on the first call. Returns the offset for the next call, which equals `snapshot.len()` when
+    /// done, or `None` if the snapshot is invalid.
     fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
         let _ = (at, size);
         *self = Self::restore_bytes(snapshot)?;
         Some(snapshot.len())
     }
 
-    /// Returns how many commands of each server, by id, clients that watch have missed because this
-    /// state, from a snapshot, replaces `before`. Only for services with [`Reply::Delivered`].
+    /// Returns how many commands watchers miss when this state, from a peer's snapshot, replaces
+    /// `before`, as pairs of originating server and count. Only services that use
+    /// [`Reply::Delivered`] need it.
     fn missed(&self, before: &Self) -> Vec<(u32, u64)> {
         let _ = before;
         Vec::new()
@@ -273,7 +289,7 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     }
 }
 
-/// A client's request to a service, whose commands are text, or any bytes if that is the type `C`.
+/// A client's request to a service. `C` is `str` for text commands, and `[u8]` for binary ones.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub enum Request<'a, C: ToOwned<Owned: fmt::Debug> + ?Sized = str> {
     /// A command to apply, by way of the log.
@@ -326,7 +342,7 @@ impl<'a> From<Request<'a>> for Request<'a, [u8]> {
 pub enum Consistency {
     /// Whatever the server has applied. The answer is immediate.
     Local,
-    /// In addition, every earlier command of the same client.
+    /// Whatever the server has applied once all earlier commands of the same client have completed.
     ReadYourWrites,
     /// Every command, of any client, that was answered before the query arrived.
     Linearizable,
@@ -335,9 +351,9 @@ pub enum Consistency {
 /// The origin of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The number of commands before it in the log.
+    /// The number of commands before this one in the log.
     pub index: u64,
-    /// The server whose client sent it.
+    /// The id of the server that received the command from a client.
     pub server: u32,
 }
 
@@ -350,9 +366,12 @@ pub enum Reply {
     Client(Cow<'static, str>),
     /// A reply to every client of every server.
     AllClients(String),
-    /// `delivered SENDER COMMAND`, to every client that watches, on every server, or `gap SENDER
-    /// COUNT` for the commands in a snapshot that a server installed. Costs nothing if there are none. This is the command as it is in the log, so it does not suit a service in
-    /// [`Sessions`](crate::Sessions), which add to it.
+    /// Makes every server send `delivered SENDER COMMAND` to its watchers, at no cost if it has
+    /// none. A server that skips commands by installing a snapshot sends `gap SENDER COUNT`
+    /// instead.
+    ///
+    /// `COMMAND` is the raw log entry, so this does not suit a service wrapped in
+    /// [`Sessions`](crate::Sessions), which adds a header.
     Delivered,
 }
 
@@ -363,7 +382,7 @@ pub struct Answer {
     pub head: String,
     /// Where the [shared](StateMachine::shared) bytes begin.
     pub from: u64,
-    /// Where they end.
+    /// The offset just past the last shared byte.
     pub to: u64,
 }
 

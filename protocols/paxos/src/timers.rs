@@ -1,5 +1,6 @@
-//! The [timers](StateMachine::timers) of a service. Every server measures them on its own clock, from when
-//! it first sees them, so a new leader neither ends one early nor begins it anew.
+//! Runs the state machine's [timers](StateMachine::timers). Every server measures each timer on its
+//! own clock, from when it first sees the timer, so a failover neither fires a timer early nor
+//! restarts it.
 
 use crate::rules::Rules;
 use crate::state_machine::StateMachine;
@@ -10,7 +11,7 @@ use chatroom_machine::{Conn, Instant};
 
 /// The client of the commands that a server sends by itself. No connection has this handle.
 const NOBODY: Conn = Conn::new(u32::MAX, u32::MAX);
-/// How many timers a tick ends at most. The others wait for the next one.
+/// The maximum number of timers that fire in one tick. The rest wait for a later tick.
 const MAX_AT_ONCE: usize = 2_048;
 
 /// When each timer is due.

@@ -1,5 +1,5 @@
-//! The values of log slots: commands, each with its position in the stream of the server that sent
-//! it.
+//! The encoding of log values: batches of commands, each tagged with its originating server, epoch
+//! and sequence number.
 
 use crate::escape::to_text;
 use crate::first_id;
@@ -38,19 +38,20 @@ impl Hash for Value {
     }
 }
 
-/// A command in the log: text, or any bytes if that is the type `C`.
+/// A command in the log, with the fields that deduplicate it. `C` is `str` for text commands, and
+/// `[u8]` for binary ones.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Entry<'a, C: ?Sized = str> {
-    /// The server whose client sent it.
+    /// The id of the server that received the command from a client.
     pub server: u32,
-    /// The epoch of that server's incarnation. Later incarnations have higher epochs.
+    /// The epoch of `server`, which increases with each of its restarts.
     pub epoch: u64,
-    /// Its number among the commands of that incarnation, starting at 1.
+    /// The command's sequence number within the epoch, starting at 1.
     pub number: u64,
-    /// The number of the previous command that its server still wants decided. This command must
-    /// not take effect before that one.
+    /// The sequence number of the previous command still pending on `server`, or 0. This command
+    /// must not take effect before that one.
     pub after: u64,
-    /// The command. A text is one line.
+    /// The command's payload. A text command contains no newline.
     pub command: &'a C,
 }
 
@@ -135,8 +136,8 @@ impl Batch {
         self.last = Some(entry.position());
     }
 
-    /// Appends encoded entries that directly followed the last entry of this batch in another one.
-    /// `last` is the last of them.
+    /// Appends already encoded entries, of which `last` is the final one. Their encoding is
+    /// relative, so they must have directly followed this batch's last entry in their source.
     pub(crate) fn extend(&mut self, entries: &[u8], last: &Entry<'_, [u8]>) {
         self.bytes.extend_from_slice(entries);
         self.last = Some(last.position());
@@ -225,7 +226,8 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// Formats as one line, which [`parse`](Value::parse) takes: what is no text there is written `%XX`.
+/// Formats the value as one line that [`parse`](Value::parse) accepts. Binary data is escaped as
+/// `%XX`.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Ok(text) = core::str::from_utf8(&self.0)
@@ -251,7 +253,7 @@ impl Default for Value {
 }
 
 impl chatroom_consensus::Value for Value {
-    /// Encodes it as `+AFTER MEMBERS`.
+    /// Encodes a membership change as `+AFTER MEMBERS`.
     fn of(change: &Change) -> Self {
         let text = format!("+{} {}", change.after, change.members);
         Self(text.into_bytes().into())
@@ -271,7 +273,7 @@ impl Value {
         Self(batch.bytes().into())
     }
 
-    /// Returns a batch that sets the [first id](first_id), if it has the log's first command.
+    /// Creates a value from a batch, prefixed with the [first id](first_id) if one is given.
     pub(crate) fn with_first_id(first_id: Option<u64>, batch: &Batch) -> Self {
         if first_id.is_none() {
             return Self::batch(batch);
@@ -337,7 +339,7 @@ impl Value {
         !matches!(self.0.first(), Some(b'-' | b'+'))
     }
 
-    /// Returns the commands that are text, in order: all of them, unless the service takes any bytes.
+    /// Returns the commands in order as strings, skipping any that are not valid UTF-8.
     pub fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         self.commands().filter_map(Entry::text)
     }

@@ -1,4 +1,4 @@
-//! What transactions, and the commands for leases, revisions and restorations do to the store.
+//! Applies transactions and the lease, revision and restore commands to the store.
 
 use super::history::History;
 use super::leases::{Leases, MAX_HELD, MAX_LEASES, held_size};
@@ -10,7 +10,8 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
-/// What errors begin with that have a code of their own.
+/// This and the next two constants are prefixes of error messages, from which the error code is
+/// derived.
 pub(super) const NO_LEASE: &str = "no lease ";
 pub(super) const NO_ROOM: &str = "no room for ";
 pub(super) const RESTORING: &str =
@@ -110,8 +111,8 @@ impl KeyValue {
         Ok(())
     }
 
-    /// Begins to restore a backup, instead of one that was not finished. Until its end the store serves
-    /// nobody else, so no client sees a part of it.
+    /// Starts restoring a backup, and discards any unfinished restore. The store rejects all other
+    /// requests until the restore is complete, so no client sees partial data.
     fn begin_restoration(&mut self, number: u64) -> Outcome {
         let (keys, leases) = (self.pairs.len(), self.leases.all.len());
         if self.restoration.is_none() && keys + leases > 0 {
@@ -119,7 +120,7 @@ impl KeyValue {
                 "the store has {keys} keys and {leases} leases: expected a new group, which has none"
             ));
         }
-        // Numbers are never used twice.
+        // Keep the counters, so that revisions and lease ids are never reused.
         let (revision, last) = (self.history.revision, self.leases.last);
         (self.history, self.leases) = (History::default(), Leases::default());
         (self.history.revision, self.leases.last) = (revision, last);

@@ -1,5 +1,5 @@
-//! The revisions of the store, and its latest changes, for clients that watch. They are part of the
-//! replicated state, so a client can go on at any server where another one stopped.
+//! The store's revision counter and recent changes, which serve watches. Both are replicated state,
+//! so a client can resume a watch on any server.
 
 use super::{PAGE, numbered, size, split_numbered};
 use crate::escape::escape;
@@ -10,34 +10,37 @@ use alloc::vec::Vec;
 use core::fmt::Write;
 use core::ops::ControlFlow;
 
-/// The maximum size of the changes that are kept, in bytes of text. Beyond it the oldest revision goes.
+/// The maximum size of the retained changes, in bytes after escaping. Above it, the oldest
+/// revisions are compacted away.
 const MAX_SIZE: usize = 4 << 20;
-/// What an error about a revision begins with.
+/// The prefix of the error message for a revision that is not retained.
 pub(super) const NO_REVISION: &str = "no revision ";
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct History {
-    /// The number of the last command that changed a key.
+    /// The current revision, which each command that changes keys increases by one.
     pub(super) revision: u64,
     /// All changes after this revision are kept. `None` until a client asks for a revision: a store that
     /// nobody watches does not pay for it.
     pub(super) kept_after: Option<u64>,
-    /// By revision and key: `=` and the new value, or nothing for a key that was deleted.
+    /// The retained changes, keyed by revision and key. The value is `=` and the new value for a
+    /// put, and empty for a delete.
     pub(super) changes: Pairs,
-    /// Their size in a snapshot that is text, in bytes.
+    /// The size of `changes` in bytes after escaping.
     pub(super) size: usize,
     /// Whether the command that is being applied has changed a key.
     pub(super) is_open: bool,
 }
 
 impl History {
-    /// Keeps the changes from now on, and returns the revision.
+    /// Starts retaining changes, unless it does already, and returns the current revision.
     pub(super) fn keep(&mut self) -> u64 {
         self.kept_after.get_or_insert(self.revision);
         self.revision
     }
 
-    /// Adds a change to the next revision, which has no other one of this key.
+    /// Records a put, or a delete for `None`, in the next revision. A revision may change each key
+    /// only once.
     pub(super) fn record(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.is_open = true;
         if self.kept_after.is_some() {
@@ -48,7 +51,7 @@ impl History {
         }
     }
 
-    /// Ends the revision of a command, if it has one.
+    /// Finishes a command: increases the revision if a key changed, and compacts old revisions.
     pub(super) fn close(&mut self) {
         self.revision += u64::from(core::mem::take(&mut self.is_open));
         while self.size > MAX_SIZE
@@ -67,7 +70,7 @@ impl History {
         { self.kept_after }.is_some_and(|oldest| (oldest..=self.revision).contains(&revision))
     }
 
-    /// Visits the changes after a revision of the keys with a prefix.
+    /// Calls `visit` for each change after the revision `after` whose key starts with `prefix`.
     fn visit(
         &self,
         after: u64,
@@ -84,7 +87,7 @@ impl History {
             });
     }
 
-    /// Returns whether no key with the prefix is known to have changed after a revision that is kept.
+    /// Returns whether the revision `after` is retained and no key with `prefix` has changed since.
     pub(super) fn is_quiet(&self, after: u64, prefix: &[u8]) -> bool {
         let mut is_quiet = self.has(after);
         if is_quiet && after < self.revision {

@@ -1,7 +1,8 @@
-//! Leases, and the keys that end with them.
+//! Leases, and the keys that are deleted when they expire.
 //!
-//! The log has no clock. A lease has a timer, and gets another one whenever it is renewed; a server that
-//! has seen a timer for long enough proposes its end, which does nothing if the timer is gone by then.
+//! The replicated state has no clock. Instead, each lease has a timer id, which every renewal
+//! replaces. When the leader has seen a timer id for the lease's TTL, it proposes an `expire`
+//! command with that id. The command has no effect if the lease was renewed in the meantime.
 
 use super::{numbered, split_numbered};
 use crate::escape::escaped_len;
@@ -19,16 +20,16 @@ pub(super) const MAX_HELD: usize = 256 << 10;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Leases {
-    /// The last number that a lease or a timer got.
+    /// The last id issued. Leases and timers share this counter.
     pub(super) last: u64,
     pub(super) all: BTreeMap<u64, Lease>,
     /// The lease of each timer.
     timers: BTreeMap<u64, u64>,
-    /// The [number](numbered) of the lease of each key that has one.
+    /// Maps each leased key to its lease id, [in hexadecimal](numbered).
     pub(super) holders: Pairs,
-    /// The same keys, each behind that number.
+    /// The reverse index of `holders`: each leased key, prefixed with its lease id.
     held: Pairs,
-    /// Their [size](held_size).
+    /// The total [size](held_size) of all leased keys, in bytes.
     pub(super) size: usize,
 }
 
@@ -36,23 +37,23 @@ pub(super) struct Leases {
 pub(super) struct Lease {
     pub(super) millis: u64,
     pub(super) timer: u64,
-    /// The [size](held_size) of its keys.
+    /// The total [size](held_size) of the keys attached to this lease, in bytes.
     pub(super) size: usize,
 }
 
-/// Returns how many bytes it adds to the store that a key has a lease.
+/// Returns the extra bytes that a key counts against the store's limit while it has a lease.
 pub(super) fn held_size(key: &[u8]) -> usize {
     escaped_len(key) + 32
 }
 
 impl Leases {
-    /// Returns a number for a lease or a timer.
+    /// Issues a new id for a lease or a timer.
     pub(super) const fn next_number(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
-    /// Adds a lease, or gives it another timer.
+    /// Creates a lease with a TTL of `millis`, or renews it by replacing its timer id.
     pub(super) fn set(&mut self, id: u64, millis: u64, timer: u64) {
         let before = self.all.get(&id).map(|it| (it.timer, it.size));
         let (old, size) = before.unwrap_or((timer, 0));
@@ -77,7 +78,7 @@ impl Leases {
         self.timers.get(&timer).copied()
     }
 
-    /// Returns the timers in order, each with its milliseconds.
+    /// Returns the timer ids in ascending order, each with its lease's TTL in milliseconds.
     pub(super) fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, u64)> {
         { self.timers.iter() }.map(|(timer, id)| (*timer, self.all[id].millis))
     }
@@ -95,7 +96,7 @@ impl Leases {
         keys
     }
 
-    /// Gives a key to a lease that exists, or to none.
+    /// Detaches a key from its current lease, and attaches it to the existing lease `to`, if any.
     pub(super) fn assign(&mut self, key: &[u8], to: Option<u64>) {
         if let Some(id) = self.holder(key)
             && let Some(lease) = self.all.get_mut(&id)

@@ -1,4 +1,4 @@
-//! The commands that bring a copy of a store into a new group.
+//! Generates the commands that restore a backup into a new group of servers.
 
 use super::KeyValue;
 use super::update::{MAX_STEPS, NUMBERS};
@@ -10,21 +10,23 @@ use core::ops::ControlFlow;
 
 /// The size up to which pairs share a command, in bytes.
 const BATCH: usize = 16 << 10;
-/// How far revisions and the numbers of leases jump. Clients of the old group may know later ones than
-/// the copy has, and those must not come to mean something else.
+/// How far a restore advances revisions and lease ids. Clients of the old group may hold ids issued
+/// after the backup was taken, and the new group must not reuse those.
 const JUMP: u64 = 1 << 40;
 
 impl KeyValue {
-    /// Returns whether a restoration has begun and not ended, so that keys may be missing.
+    /// Returns whether a restore from backup is in progress, so that keys may still be missing.
     #[must_use]
     pub const fn is_being_restored(&self) -> bool {
         self.restoration.is_some()
     }
 
-    /// Returns the steps that restore this store in a group that has no keys, each as its words. The
-    /// command `restore` is answered with `restore NUMBER`, and these words go before each step.
+    /// Returns the commands that copy this store into an empty one, each as a list of words. First
+    /// send `restore`, which is answered with `restore NUMBER`. Then send each command prefixed
+    /// with those two words.
     ///
-    /// Leases begin anew. Earlier revisions are gone, so clients that watch have to scan again.
+    /// Leases restart with their full TTL. The change history is not restored, so watchers must
+    /// scan again.
     #[must_use]
     pub fn restoration(&self) -> Vec<Vec<Vec<u8>>> {
         let text = |number: u64| number.to_string().into_bytes();

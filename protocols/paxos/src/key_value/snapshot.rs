@@ -1,5 +1,6 @@
-//! The store as a snapshot: its pairs, which is all that earlier releases read. Once it is upgraded there
-//! follow its numbers and leases, the keys that have a lease, and the latest changes.
+//! The store's snapshot format. It starts with the pairs, which is all that earlier releases can
+//! read. If the store has used transactions, leases, revisions or a restore, then its counters,
+//! leases, leased keys and recent changes follow.
 
 use super::update::NUMBERS;
 use super::{KeyValue, size, split_numbered};
@@ -8,13 +9,14 @@ use crate::numbers::{number, push_number};
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-/// Reads a table: the number of its pairs, and these.
+/// Reads a count and that many pairs, and passes each to `add`. Fails if `add` returns `false`.
 fn read_table(rest: &mut &[u8], mut add: impl FnMut(&[u8], &[u8]) -> bool) -> Option<()> {
     (0..number(rest)?).try_for_each(|_| add(&next_word(rest)?, &next_word(rest)?).then_some(()))
 }
 
 impl KeyValue {
-    /// Appends a part of a snapshot. `from` has the number of a table, and the key with which it goes on.
+    /// Appends the next chunk of a snapshot until `out` has about `end` bytes, and returns whether
+    /// the snapshot is complete. The cursor `from` holds a table's index and the next key in it.
     pub(super) fn write_part(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
         let tables = [&self.pairs, &self.leases.holders, &self.history.changes];
         let tables = &tables[..if self.is_upgraded { 3 } else { 1 }];
@@ -71,7 +73,8 @@ impl KeyValue {
         Some(store)
     }
 
-    /// Reads about `more` bytes of a snapshot from an offset, and returns the next one.
+    /// Reads about `more` bytes of a snapshot from the offset `at`. Returns the next offset, or
+    /// `None` if the snapshot is invalid.
     pub(super) fn read_part(&mut self, snapshot: &[u8], at: usize, more: usize) -> Option<usize> {
         let (mut pairs, end) = (snapshot, at.saturating_add(more));
         let count = number(&mut pairs)?;
@@ -90,7 +93,7 @@ impl KeyValue {
         Some(snapshot.len())
     }
 
-    /// Reads what follows the pairs.
+    /// Reads the counters, leases and change history that follow the pairs in a snapshot.
     fn read_upgrades(store: &mut Self, rest: &mut &[u8]) -> Option<()> {
         store.is_upgraded = true;
         let (history, leases) = (&mut store.history, &mut store.leases);

@@ -1,5 +1,5 @@
-//! The commands of the store that concern several keys, leases, revisions or a restoration: their grammar
-//! for clients and in the log.
+//! Parses and encodes transactions and the lease, revision and restore commands, both as clients
+//! send them and as the log stores them.
 
 use super::leases::LIFETIMES;
 use crate::escape::{last_word, next_word, push_word, split_word, to_text};
@@ -10,14 +10,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-/// What these commands begin with in the log: a word that is no text. A release that does not know them
-/// would skip them and go on with another state, but this it can't read.
+/// The prefix of this module's commands in the log. It is deliberately invalid UTF-8, so that an
+/// earlier release rejects the entry instead of skipping an unknown command and diverging.
 pub(super) const MARK: &[u8] = b"\n1 \xff ";
-/// The same, where a command was converted to text.
+/// [`MARK`] in a command that was converted to escaped text.
 const TEXT_MARK: &[u8] = b"%ff ";
 /// The maximum number of steps of a transaction.
 pub(super) const MAX_STEPS: usize = 128;
-/// The numbers of leases, timers and revisions. They leave room to count on.
+/// The valid lease ids, timer ids and revisions. The bound keeps the counters from overflowing.
 pub(super) const NUMBERS: RangeInclusive<u64> = 0..=1 << 62;
 
 pub(super) type Words<'a> = Vec<Cow<'a, [u8]>>;
@@ -25,24 +25,25 @@ pub(super) type Words<'a> = Vec<Cow<'a, [u8]>>;
 #[derive(Debug)]
 pub(super) enum Update<'a> {
     Transaction(Transaction<'a>),
-    /// Begins a lease of so many milliseconds.
+    /// Grants a lease with this TTL in milliseconds.
     Lease(u64),
     Renew(u64),
     Revoke(u64),
-    /// Ends the lease that has this timer, unless it was renewed. Only servers send it.
+    /// Expires the lease with this timer id, unless it was renewed. Only servers send this command.
     Expire(u64),
     Revision,
     BeginRestoration,
-    /// A step of the restoration with this number.
+    /// A step of the restore from backup that has this id.
     Restore(u64, Restore<'a>),
 }
 
 #[derive(Debug)]
 pub(super) enum Restore<'a> {
-    /// Leases, each with its milliseconds.
+    /// Leases to recreate, each as its id and its TTL in milliseconds.
     Leases(Vec<(u64, u64)>),
     Pairs(Transaction<'a>),
-    /// How many keys there must be, and the number from which revisions and leases count on.
+    /// Completes the restore. Holds the expected number of keys, and the number from which
+    /// revisions and lease ids continue.
     End(u64, u64),
 }
 
@@ -50,7 +51,7 @@ pub(super) enum Restore<'a> {
 pub(super) struct Transaction<'a> {
     /// Keys, and the values that they must have.
     pub(super) conditions: Vec<(&'a [u8], Option<&'a [u8]>)>,
-    /// Each has another key.
+    /// The writes to make if all conditions hold. No key occurs twice.
     pub(super) writes: Vec<Write<'a>>,
 }
 
@@ -185,7 +186,7 @@ fn split(mut bytes: &[u8]) -> Option<Words<'_>> {
     Some(words)
 }
 
-/// Returns the words of a command in the log, if it is one of these.
+/// Splits a command from the log into words. Returns `None` if it is malformed or lacks [`MARK`].
 pub(super) fn decode(command: &[u8]) -> Option<Words<'_>> {
     split({ command.strip_prefix(MARK) }.or_else(|| command.strip_prefix(TEXT_MARK))?)
 }
@@ -200,13 +201,14 @@ pub(super) fn encode(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     command
 }
 
-/// Converts a client's line to a command for the log. Returns `None` if it is none of these commands.
+/// Converts a client's line to a command for the log. Returns `None` if the line is not a
+/// transaction or a lease, revision or restore command.
 pub(super) fn from_line(line: &[u8]) -> Option<Result<Vec<u8>, String>> {
     let (name, mut rest) = split_word(line).unwrap_or((line, b""));
     let (rest, word) = (&mut rest, |word: &'static [u8]| Some(Cow::Borrowed(word)));
     let ended = [line, b" "].concat();
     let words = match name {
-        // The last word of these may contain spaces, as that of `put`.
+        // As in `put`, the last argument of `cad` and `hold` may contain spaces.
         b"cad" if split_word(rest).is_some() => {
             let key = next_word(rest);
             let (is, old) = (word(b"is"), last_word(rest));
