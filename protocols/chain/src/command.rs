@@ -1,4 +1,4 @@
-//! The commands of the lab's master and of other clients.
+//! Parses a client's lines into commands.
 
 use crate::playlist::{Update, WORD_MAX};
 use alloc::format;
@@ -26,9 +26,9 @@ pub enum Command {
     Snapshot,
     /// `alive`: requests the servers that are up.
     Alive,
-    /// `crash`.
+    /// `crash`: makes this server exit at once.
     Crash,
-    /// Arms a crash.
+    /// Makes this server crash while it handles its next update.
     Arm(CrashPoint),
 }
 

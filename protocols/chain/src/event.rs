@@ -9,17 +9,19 @@ use core::fmt;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ChainEvent {
-    /// It found no chain, and began one with what it had.
+    /// This server found no chain to join, and started one with the history that it had.
     Founded,
     /// The chain has these members, from the head to the tail.
     Configured(Vec<u32>),
-    /// It has the whole history, and could go on alone.
+    /// This replica has copied the whole history, so the chain survives even if all others fail.
     Complete,
-    /// It is no longer a member, and joins again as a new replica.
+    /// This server is no longer a member, and will rejoin as a new replica.
     Left,
-    /// Its history has one more update. Only for [checkers](chatroom_core::Config::observe).
+    /// This replica appended an update to its history. Emitted only with
+    /// [`Config::observe`](chatroom_core::Config::observe).
     Appended(Update),
-    /// So many updates are stable. Only for checkers.
+    /// The number of updates that the tail is known to have has changed to this value. Emitted only
+    /// with [`Config::observe`](chatroom_core::Config::observe).
     Stable(usize),
 }
 

@@ -4,10 +4,11 @@
 //! Replicas form a line. An update enters at the head, passes through every replica, and is stable once
 //! the tail has it. Acknowledgements travel back the same way, and the tail answers queries.
 //!
-//! - [`Replica`] has these rules and the repair of a chain, for updates of any type. It knows neither
-//!   clients nor failures: a master tells it each [`Configuration`].
-//! - [`Chain`] is the protocol of the course's lab: a playlist in memory on such replicas, whose tail is
-//!   also their master.
+//! - [`Replica`] implements replication and chain repair for updates of any type. It does not
+//!   handle clients or detect failures: a configuration manager, which the paper calls the master,
+//!   gives it each [`Configuration`].
+//! - [`Chain`] is the protocol of the course's lab: an in-memory playlist on such replicas, in
+//!   which the tail also acts as the configuration manager.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 

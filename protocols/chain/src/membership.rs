@@ -1,9 +1,10 @@
-//! The master of the lab's chain. The lab has no process for it, so the tail does its work: it removes
-//! members that are gone, and admits new ones at the head. When the tail is gone, the next member takes over.
+//! The configuration manager of the lab's chain, which the paper calls the master. The lab has no
+//! separate process for it, so the tail does the job: it removes failed members, and admits new
+//! ones at the head. If the tail fails, its predecessor takes over.
 //!
-//! Each server announces its [`Standing`], and all decisions follow from the latest ones. They are right
-//! as long as a link ends only when its peer has. Otherwise there may be two chains, and when they meet,
-//! the one with the shorter history dissolves.
+//! Each server broadcasts its [`Standing`], and all decisions are derived from the latest ones.
+//! This is safe only if a lost connection means that the peer has crashed. A partition can produce
+//! two chains; when they meet, the one with the shorter history dissolves.
 
 use crate::replica::Configuration;
 use alloc::collections::BTreeMap;
@@ -12,12 +13,13 @@ use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
 use core::cmp::Reverse;
 
-/// How long a server must have seen no chain before it founds one; longer in proportion to the
-/// [suspicion timeout](chatroom_core::Times::patience). Peers need that timeout to notice that its last
-/// process is dead, and then dial it.
+/// How long a server must have seen no chain before it starts one. The period scales with the
+/// [suspicion timeout](chatroom_core::Times::patience), because after a restart, peers need that
+/// timeout to notice that the old process is dead before they reconnect.
 pub const GRACE: Duration = Duration::from_millis(1200);
 
-/// One attempt of a server to be a member. A member that leaves never comes back in the same life.
+/// Identifies one attempt of a server to be a member. It changes whenever the server restarts or
+/// leaves, so a server that rejoins counts as a new member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Life {
     pub(crate) incarnation: u64,
@@ -28,7 +30,7 @@ pub(crate) struct Life {
 pub(crate) struct Member {
     pub(crate) id: u32,
     pub(crate) life: Life,
-    /// The version of the view that admitted it.
+    /// The version of the view that admitted this member.
     pub(crate) since: u32,
 }
 
@@ -36,7 +38,7 @@ pub(crate) struct Member {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct View {
     pub(crate) version: u32,
-    /// From the head to the tail, which made this view. Never empty.
+    /// The members from head to tail; never empty. The tail is the author of this view.
     pub(crate) members: Vec<Member>,
 }
 
@@ -45,8 +47,9 @@ impl View {
         self.members.last().expect("a view has members")
     }
 
-    /// A tail that dies may leave versions that its successor in office never saw. That one joined
-    /// later, so its numbers are higher nevertheless.
+    /// Returns the configuration number. A failed tail may have issued versions that the next tail
+    /// never saw. So the high bits hold the version at which the tail joined, which is greater for
+    /// the next tail.
     fn number(&self) -> u64 {
         u64::from(self.tail().since) << 32 | u64::from(self.version)
     }
@@ -65,9 +68,10 @@ impl View {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Role {
-    /// In no chain, and knows none that it could join.
+    /// The server is in no chain, and knows none that it could join.
     Outside,
-    /// Asks a tail to admit it to the view with this version, with whose members it has links.
+    /// The server asks `tail` for admission. It is connected to all members of that tail's view
+    /// `version`.
     Joining {
         tail: u32,
         version: u32,
@@ -80,7 +84,8 @@ pub(crate) enum Role {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Standing {
     pub(crate) life: Life,
-    /// How many updates it had when it said this. Outside a chain, those of its last one.
+    /// The length of the sender's history when it sent this status. Outside a chain, this is the
+    /// history kept from its previous chain.
     pub(crate) length: usize,
     pub(crate) role: Role,
 }
@@ -93,7 +98,8 @@ impl Standing {
         }
     }
 
-    /// Of two tails, or two servers that could found a chain, the higher one prevails.
+    /// Returns the key that settles a conflict between two tails, or between two servers that could
+    /// start a chain. The longer history wins, then the higher view version, then the lower id.
     fn precedence(&self, id: u32) -> impl Ord + use<> {
         (
             self.length,
@@ -103,14 +109,14 @@ impl Standing {
     }
 }
 
-/// A change that concerns the replica.
+/// A membership change that the server must apply to its replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// This server is the only member of a new chain.
     Founded,
-    /// It has a new view.
+    /// This server has installed a new view.
     Configured,
-    /// It is no longer a member.
+    /// This server is no longer a member.
     Left,
 }
 
@@ -119,18 +125,18 @@ pub(crate) struct Membership {
     id: u32,
     life: Life,
     view: Option<View>,
-    /// The highest version of any view that it was in.
+    /// The highest version of any view that this server was in.
     version: u32,
-    /// The tail that it has asked in this life, and the version of that tail's view.
+    /// The tail that this server has asked for admission, and the version of that tail's view.
     asked: Option<(u32, u32)>,
-    /// The linked peers, with their standings once these have arrived.
+    /// The connected peers, each with its status once that has arrived.
     peers: BTreeMap<u32, Option<Standing>>,
-    /// What peers were last told.
+    /// The status that this server last broadcast.
     announced: Option<Standing>,
     grace: Duration,
-    /// Since when it has seen no chain.
+    /// Since when this server has seen no chain.
     alone_since: Option<Instant>,
-    /// When that will have lasted for the grace period, unless it already has.
+    /// When the grace period for finding a chain ends, while it is running.
     timeout: Option<Instant>,
 }
 
@@ -177,13 +183,14 @@ impl Membership {
         self.peers.insert(peer, Some(standing));
     }
 
-    /// Begins a new life outside any chain.
+    /// Leaves the chain or abandons the attempt to join one, and starts a new generation.
     pub(crate) fn leave(&mut self) {
         self.life.attempt = self.life.attempt.wrapping_add(1);
         (self.view, self.asked, self.alone_since) = (None, None, None);
     }
 
-    /// Returns its standing if peers have yet to be told. `length` is that of its history.
+    /// Returns this server's status if it must be broadcast, because it has changed or a peer has
+    /// connected. `length` is the length of this server's history.
     pub(crate) fn announcement(&mut self, length: usize) -> Option<&Standing> {
         let role = match (&self.view, self.asked) {
             (Some(view), _) if view.tail().id == self.id => Role::Tail(view.clone()),
@@ -199,7 +206,8 @@ impl Membership {
         Some(self.announced.insert(Standing { life, length, role }))
     }
 
-    /// Makes the next change that is due. `is_complete` is whether its replica has copied the history.
+    /// Makes the next membership change that is due, if any. `is_complete` tells whether this
+    /// server's replica has copied the whole history.
     pub(crate) fn decide(&mut self, now: Instant, is_complete: bool) -> Option<Change> {
         self.timeout = None;
         if let Some(view) = self.offered() {
@@ -251,7 +259,8 @@ impl Membership {
             .filter_map(|(id, it)| Some((id, it, it.view()?)))
     }
 
-    /// Nobody joins without links to all members, so a missing link is one that has ended.
+    /// Returns whether a member has failed, restarted or left. A server joins only when it is
+    /// connected to all members, so a missing connection must have been lost.
     fn is_gone(&self, member: &Member) -> bool {
         match self.peers.get(&member.id) {
             None => member.id != self.id,
@@ -262,8 +271,9 @@ impl Membership {
         }
     }
 
-    /// Returns a later view with this server. It waits until it has seen the end of those that the view
-    /// removes, and with that all their messages: an update that a head sent before it died is not lost.
+    /// Returns a newer view that includes this server, once this server has itself seen every
+    /// removed member go. By then it has received all their messages, so an update that a head sent
+    /// just before it died is not lost.
     fn offered(&self) -> Option<&View> {
         let follows = |own: &View, view: &View| {
             let mut removed = own.members.iter().filter(|it| !view.members.contains(it));
@@ -275,8 +285,9 @@ impl Membership {
             .find(|view| self.view.as_ref().is_none_or(|own| follows(own, view)))
     }
 
-    /// Returns whether this server is a tail and has met one that prevails, or another member whose
-    /// fellows went on in a view that it can't follow.
+    /// Returns whether this server must leave its chain. A tail must if it meets a tail with higher
+    /// precedence. Any other member must if members of its view have moved to a view that it cannot
+    /// adopt.
     fn is_superseded(&self, own: &View) -> bool {
         if own.tail().id == self.id {
             // Both tails compare what they have announced, so that only one of them yields.
@@ -304,8 +315,9 @@ impl Membership {
         Some((id, standing.life))
     }
 
-    /// Asks a tail to admit it. It asks only one in each life, so that no two chains count on it, and
-    /// none while it sees two, of which one is dead or about to yield.
+    /// Asks a tail for admission. A server asks only one tail per generation, so that two chains
+    /// never both count on it. It asks none while it sees two tails, since one of them is dead or
+    /// about to yield.
     fn ask(&mut self) {
         let asked = self.asked.map(|(tail, _)| tail);
         if asked.is_some() && self.tails().all(|(id, ..)| Some(id) != asked) {
@@ -322,7 +334,8 @@ impl Membership {
         }
     }
 
-    /// Founds a chain if there has been none for the grace period, and no peer has a better claim.
+    /// Starts a new chain if there has been none for the grace period, and no peer has higher
+    /// precedence.
     fn found(&mut self, now: Instant) -> Option<Change> {
         if self.standings().any(|(_, it)| it.role != Role::Outside) {
             self.alone_since = None;

@@ -1,4 +1,4 @@
-//! The lab's state: updates of songs, and the playlist that a history of them gives.
+//! The lab's replicated state: a playlist, and the updates from which it is built.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -7,17 +7,19 @@ use core::fmt;
 
 /// The longest song and the longest URL, in bytes.
 pub const WORD_MAX: usize = 1024;
-/// The largest history in bytes: its words, and 64 for each update. Further updates are refused. Far
-/// below [`Limits::lag`](chatroom_core::Limits::lag), because a new replica is sent all of it at once.
+/// The maximum size of the history in bytes, counting songs, URLs and 64 bytes per update. Further
+/// updates are rejected. The limit is far below that of a peer's send queue
+/// ([`Limits::lag`](chatroom_core::Limits::lag)), because a new replica is sent the whole history
+/// at once.
 pub const HISTORY_MAX: usize = 4 << 20;
 
-/// `add SONG URL`, or without a URL `delete SONG`.
+/// A change to the playlist: `add SONG URL` or `delete SONG`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Update {
     /// The song.
     pub song: String,
-    /// Its new URL.
+    /// The song's new URL, or `None` to delete the song.
     pub url: Option<String>,
 }
 
@@ -45,13 +47,13 @@ pub(crate) fn list(updates: &[Update]) -> String {
     format!("<{}>", entries.collect::<String>())
 }
 
-/// The songs after some updates.
+/// The songs and URLs that result from applying a prefix of the history.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Playlist {
     urls: BTreeMap<String, String>,
-    /// The number of these updates.
+    /// The number of updates applied.
     pub(crate) applied: usize,
-    /// Their size, as [`HISTORY_MAX`] counts it.
+    /// The bytes that the applied updates count against [`HISTORY_MAX`].
     pub(crate) cost: usize,
 }
 

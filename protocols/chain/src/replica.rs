@@ -1,4 +1,5 @@
-//! The rules of the chain: one replica's history, its sent list, and the repair after any change.
+//! One replica of a chain: its history, its unacknowledged updates, and the repair of the chain
+//! after a reconfiguration.
 
 use crate::rules::{Defect, Rules, Sound};
 use alloc::collections::BTreeMap;
@@ -6,14 +7,14 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::ops::Range;
 
-/// The replicas of a chain, as its master has decided them.
+/// The replicas of a chain, as decided by a configuration manager (the paper's master).
 ///
-/// From one configuration to the next, the master may remove any replicas and add new ones in front of
-/// the head. The others keep their order. The chain goes on as long as its tail is
-/// [complete](Replica::is_complete).
+/// From one configuration to the next, the manager may remove any replicas and add new ones in
+/// front of the head. The others keep their order. The chain stays available as long as its tail
+/// has [the whole history](Replica::is_complete).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
-    /// Higher than that of every earlier configuration, and at least 1.
+    /// The configuration's number: at least 1, and higher than that of every earlier one.
     pub number: u64,
     /// The ids of the replicas, from the head to the tail.
     pub members: Vec<u32>,
@@ -24,29 +25,30 @@ pub struct Configuration {
 pub struct Message<U> {
     /// The [number](Configuration::number) of the sender's configuration.
     pub configuration: u64,
-    /// What it says.
+    /// The content of the message.
     pub body: Body<U>,
 }
 
-/// What a [`Message`] says. Updates are numbered from 0.
+/// The content of a [`Message`]. Updates have sequence numbers that start at 0.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body<U> {
-    /// To the successor: the next update, after its number.
+    /// To the successor: the sequence number and content of the next update.
     Update(usize, U),
-    /// To the predecessor: an acknowledgement. The first one on a link says where updates continue.
+    /// To the predecessor: an acknowledgement. The first one after a reconfiguration or reconnect
+    /// also tells the predecessor where to resume sending.
     Ack {
         /// How many updates the sender has.
         length: usize,
-        /// How many of them are stable.
+        /// How many of the sender's updates the tail is known to have.
         stable: usize,
     },
     /// To the successor: asks for its history from this update on.
     Fetch(usize),
-    /// To the predecessor: an update that it asked for, after its number.
+    /// To the predecessor, in reply to `Fetch`: the sequence number and content of an update.
     Copy(usize, U),
 }
 
-/// A neighbour sent a message that does not continue its earlier ones. The link should be closed.
+/// The error for a neighbour's message that is out of sequence. The caller should close the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OutOfOrder;
@@ -64,32 +66,34 @@ impl core::error::Error for OutOfOrder {}
 struct Upstream {
     /// How many updates were last reported as stable.
     reported: Option<usize>,
-    /// The updates that it asked for and has yet to be sent.
+    /// The sequence numbers that the predecessor has requested and not been sent yet.
     copies: Range<usize>,
 }
 
 /// The link with the successor.
 #[derive(Clone, Debug, Default, Hash)]
 struct Downstream {
-    /// How many updates it has or was sent; unknown until its first acknowledgement.
+    /// How many updates the successor has or was sent; unknown until its first acknowledgement.
     length: Option<usize>,
-    /// Whether it has yet to be asked for the updates that only it has.
+    /// Whether the successor has updates that this replica lacks and has not requested yet.
     must_fetch: bool,
 }
 
 /// One replica of a chain with updates of the type `U`.
 ///
-/// Its owner tells it configurations and messages, and after each call sends what [`poll`](Self::poll)
-/// returns, on links that keep the order of messages.
+/// The caller passes in configurations and messages. After each call, it sends what
+/// [`poll`](Self::poll) returns, over links that preserve the order of messages.
 ///
-/// Every change is repaired by one rule. In a new configuration the tail acknowledges first. A replica that
-/// hears from its successor sends what that one lacks, or fetches what it lacks itself, and then
-/// acknowledges to its own predecessor. So when the head takes updates again, each history is a prefix of
-/// the one before it. A replica without a successor acknowledges all that it has.
+/// One rule repairs the chain after any reconfiguration. The tail acknowledges first. On its
+/// successor's acknowledgement, a replica sends the updates that the successor lacks or fetches
+/// those that it lacks itself, and then acknowledges to its own predecessor. So when the head
+/// accepts updates again, each replica's history is a prefix of its predecessor's. A replica that
+/// becomes the tail acknowledges all its updates.
 ///
-/// Messages of other configurations have no effect, so stable updates survive even if the master removes
-/// a replica that is alive. Such a tail answers queries from an old history until it is told: a master
-/// that can be mistaken needs leases. The history is never shortened, so the owner must bound it.
+/// Messages from other configurations have no effect, so stable updates survive even if a live
+/// replica is removed. However, a removed tail serves stale reads until it learns of its removal,
+/// so a configuration manager that can suspect live replicas needs leases. The history is never
+/// truncated, so the caller must bound it.
 ///
 /// ```
 /// use chatroom_chain::{Configuration, Replica};
@@ -113,11 +117,12 @@ pub struct Replica<U, R = Sound> {
     id: u32,
     rules: R,
     history: Vec<U>,
-    /// How many updates are known to be stable: more than it has, while it fetches them.
+    /// How many updates the tail is known to have. During catch-up, this can exceed the length of
+    /// `history`.
     acknowledged: usize,
     is_complete: bool,
     is_removed: bool,
-    /// The number of its configuration; 0 before the first.
+    /// The number of the current configuration; 0 before the first.
     configuration: u64,
     predecessor: Option<u32>,
     successor: Option<u32>,
@@ -165,31 +170,33 @@ impl<U: Clone, R: Rules> Replica<U, R> {
         Self { rules, ..self }
     }
 
-    /// Returns all updates that it has, in order: the speculative history.
+    /// Returns all of this replica's updates in order, including those that are not stable yet.
     #[must_use]
     pub fn history(&self) -> &[U] {
         &self.history
     }
 
-    /// Returns the first updates of its history, which the tail is known to have.
+    /// Returns the stable prefix of the history: the updates that the tail is known to have.
     #[must_use]
     pub fn stable(&self) -> &[U] {
         &self.history[..self.acknowledged.min(self.history.len())]
     }
 
-    /// Returns the rest of its history: the sent list, which waits for acknowledgements.
+    /// Returns the updates that the tail has not acknowledged yet, which the paper calls the sent
+    /// list.
     #[must_use]
     pub fn sent(&self) -> &[U] {
         &self.history[self.stable().len()..]
     }
 
-    /// Returns its neighbour towards the tail.
+    /// Returns the id of the next replica towards the tail, if there is one.
     #[must_use]
     pub const fn successor(&self) -> Option<u32> {
         self.successor
     }
 
-    /// Returns whether it has copied the history, so that the chain can go on with this replica alone.
+    /// Returns whether this replica has copied the whole history, so that the chain could continue
+    /// with it alone.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.is_complete
@@ -201,20 +208,22 @@ impl<U: Clone, R: Rules> Replica<U, R> {
         self.is_ready
     }
 
-    /// Returns whether it is the head, and ready.
+    /// Returns whether this replica is the head of a fully repaired chain, and so accepts updates.
     #[must_use]
     pub const fn takes_updates(&self) -> bool {
         self.is_ready && self.predecessor.is_none()
     }
 
-    /// Returns whether it is the tail, and ready: queries may be answered from its history.
+    /// Returns whether this replica is the tail and has the whole history, so that it may answer
+    /// queries.
     #[must_use]
     pub fn answers_queries(&self) -> bool {
         self.is_ready && (self.successor.is_none() || self.rules.breaks(Defect::QueriesAnywhere))
     }
 
-    /// Takes its place in a configuration, unless it knows a later one. Configurations may be skipped. One
-    /// without this replica ends it for good: its id can come back only as a [new](Self::new) replica.
+    /// Adopts a configuration, unless it is not newer than the current one. Configurations may be
+    /// skipped. One that omits this replica removes it permanently: its id can rejoin only as a
+    /// [new](Self::new) replica.
     pub fn configure(&mut self, configuration: &Configuration) {
         if configuration.number <= self.configuration || self.is_removed {
             return;
@@ -231,13 +240,13 @@ impl<U: Clone, R: Rules> Replica<U, R> {
             self.acknowledged = self.history.len();
         }
         for (peer, ack) in core::mem::take(&mut self.early) {
-            // A wrong one is as good as none.
+            // An invalid acknowledgement has no effect, so the error can be ignored.
             let _ = self.receive(peer, ack);
         }
     }
 
-    /// Handles a new link with a peer, on whose last one messages may have been lost. Both ends must be
-    /// told, before the first message on it.
+    /// Resynchronises with `peer` after a reconnect, since messages may have been lost. Call it on
+    /// both ends before any message is exchanged on the new link.
     pub fn relinked(&mut self, peer: u32) {
         if self.predecessor == Some(peer) {
             self.upstream = Upstream::default();
@@ -269,7 +278,8 @@ impl<U: Clone, R: Rules> Replica<U, R> {
     /// Handles a message of another replica.
     ///
     /// # Errors
-    /// The message had no effect, and no correct neighbour sends it.
+    /// [`OutOfOrder`] if the message is out of sequence, which no correct neighbour causes. The
+    /// message then has no effect.
     pub fn receive(&mut self, from: u32, message: Message<U>) -> Result<(), OutOfOrder> {
         if message.configuration > self.configuration && matches!(message.body, Body::Ack { .. }) {
             self.early.insert(from, message);
@@ -326,8 +336,8 @@ impl<U: Clone, R: Rules> Replica<U, R> {
         };
     }
 
-    /// Returns the next message to send, and its receiver. Messages are made when they are polled, so
-    /// none queue up here while the owner has no room for them.
+    /// Returns the receiver's id and the next message to send. Messages are built on demand, so
+    /// none queue up here while the caller applies backpressure.
     pub fn poll(&mut self) -> Option<(u32, Message<U>)> {
         let (to, body) = self.poll_successor().or_else(|| self.poll_predecessor())?;
         let configuration = self.configuration;

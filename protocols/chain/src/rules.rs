@@ -1,4 +1,5 @@
-//! Bugs that the simulator's judge must find. They compile to nothing in the servers that ship.
+//! Bugs that tests inject to verify that the simulator's checker detects them. The compiler removes
+//! their hooks from production servers.
 
 chatroom_core::defects! {
     /// An update counts as stable once it was passed on.
@@ -13,6 +14,6 @@ chatroom_core::defects! {
     SentUnacknowledged "sent-unacknowledged",
     /// The head acknowledges an update to its client before it is stable.
     AcknowledgedAtOnce "acknowledged-at-once",
-    /// A server founds a chain without waiting for links to an existing one.
+    /// A server starts a new chain without waiting for connections to an existing one.
     FoundedAtOnce "founded-at-once",
 }

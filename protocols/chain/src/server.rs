@@ -15,7 +15,7 @@ use chatroom_core::{CloseReason, Config, Context, ErrorCode, Limits, Protocol, R
 use chatroom_machine::{Conn, Duration, Instant, Role};
 use core::mem::take;
 
-/// While so many requests are unanswered, clients are not read from.
+/// The number of unanswered requests at which the server stops reading from its clients.
 pub const REQUESTS_MAX: usize = 1024;
 
 type Cx<'a> = Context<'a, ChainEvent>;
@@ -24,32 +24,35 @@ type Refusal = (ErrorCode, String);
 /// The options of a server of a chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Options<R = Sound> {
-    /// Whether replies follow their length, as in `10-ack commit`, instead of ending in a newline.
+    /// Whether replies are prefixed with their length, as in `10-ack commit`, instead of ending in
+    /// a newline.
     pub frames_replies: bool,
-    /// The rules: [`Sound`] except in tests.
+    /// Selects a bug to inject in tests. Production servers use [`Sound`], which injects none.
     pub rules: R,
 }
 
 /// A server that keeps a playlist in memory by chain replication.
 ///
-/// It joins the chain of its peers as the head, or founds one after [`GRACE`]. What was acknowledged
-/// survives as long as one complete replica does, and no link ends between two servers that are alive.
-/// A server that restarts needs another [`Config::incarnation`].
+/// The server joins its peers' chain as the head, or starts a new chain after [`GRACE`].
+/// Acknowledged updates survive as long as one replica with the whole history does, and no
+/// connection between two live servers is lost. Each restart needs a different
+/// [`Config::incarnation`].
 #[derive(Clone, Debug, Hash)]
 pub struct Chain<R = Sound> {
     options: Options<R>,
     membership: Membership,
     replica: Replica<Update, R>,
-    /// The replica's whole history, applied.
+    /// The result of applying the replica's whole history, including updates that are not stable
+    /// yet.
     playlist: Playlist,
     /// What events have reported: whether the replica is complete, and how many updates are stable.
     reported: (bool, usize),
-    /// Outside a chain, its history in the last one. If all members stood still together, they go on
-    /// from the longest of these.
+    /// The history from this server's previous chain, kept while it is in none. If all members
+    /// stalled at once, the chain restarts from the longest such history.
     kept: Vec<Update>,
     /// Requests that wait for a repair, or for the answers to earlier ones.
     requests: VecDeque<(Conn, Result<Command, Refusal>)>,
-    /// The numbers of its clients' updates that are not stable yet.
+    /// The client and sequence number of each update submitted here that is not stable yet.
     unacknowledged: VecDeque<(Conn, usize)>,
     armed: Option<CrashPoint>,
     /// Whether an armed crash was triggered: nothing that arrives later has an effect.
@@ -75,7 +78,8 @@ impl<R: Rules> Chain<R> {
         }
     }
 
-    /// Announces and carries out what follows from the standings of peers.
+    /// Applies the membership changes that follow from the peers' statuses, and broadcasts this
+    /// server's status.
     fn reconfigure(&mut self, cx: &mut Cx<'_>) {
         while !self.is_crashing {
             self.announce_standing(cx);
@@ -125,7 +129,7 @@ impl<R: Rules> Chain<R> {
         }
     }
 
-    /// Does all that the replica's state allows.
+    /// Sends the replica's pending messages, and runs queued requests until one has to wait.
     fn advance(&mut self, cx: &mut Cx<'_>) {
         self.drain_replica(cx);
         while !self.is_crashing
@@ -224,7 +228,8 @@ impl<R: Rules> Chain<R> {
         })
     }
 
-    /// Carries out a command other than an update that is taken. Returns false if it has to wait.
+    /// Executes any command except an update that the replica can accept now. Returns `false` if
+    /// the command has to wait.
     fn try_command(
         &mut self,
         cx: &mut Cx<'_>,
@@ -267,7 +272,7 @@ impl<R: Rules> Chain<R> {
         Ok(true)
     }
 
-    /// Asks the successor for its snapshot, and returns that of this replica.
+    /// Forwards a `snapshot` command to the successor, and returns this replica's own reply to it.
     fn pass_snapshot(&self, cx: &mut Cx<'_>) -> String {
         if let Some(successor) = self.replica.successor() {
             cx.send(successor, Line::Snapshot.to_string().as_bytes());
@@ -296,7 +301,8 @@ impl<R: Rules> Chain<R> {
 
 impl<R: Rules> Protocol for Chain<R> {
     const WORD: &'static str = "chain";
-    /// The others go on without a replica that they suspect, which must then answer no query.
+    /// A stalled replica must stop answering queries, because the others continue without a replica
+    /// that they suspect.
     const FAIL_STOP: bool = true;
 
     type Event = ChainEvent;
@@ -342,7 +348,7 @@ impl<R: Rules> Protocol for Chain<R> {
     fn needed_role(command: &Command) -> Role {
         match command {
             Command::Get(_) | Command::Alive => Role::Read,
-            // Other clients receive snapshots too.
+            // `snapshot` counts as a write, because it sends output to other clients too.
             Command::Update(_) | Command::Snapshot => Role::Speak,
             Command::Crash | Command::Arm(_) => Role::Admin,
         }
@@ -388,7 +394,7 @@ impl<R: Rules> Protocol for Chain<R> {
         };
         match line {
             _ if self.is_crashing => {}
-            // No head takes so many updates.
+            // A correct head never lets the history grow this large.
             Line::Replica(_) if self.playlist.cost > HISTORY_MAX => {
                 return Err(CloseReason::Malformed);
             }

@@ -1,4 +1,4 @@
-//! The lines between the servers of a chain.
+//! The wire format between the servers of a chain, with one message per line.
 //!
 //! ```text
 //! update CONFIGURATION NUMBER UPDATE      ack CONFIGURATION LENGTH STABLE
@@ -8,7 +8,8 @@
 //! member LIFE LENGTH                      tail LIFE LENGTH VERSION (ID LIFE SINCE)…
 //! ```
 //!
-//! An `UPDATE` is a client's command, and a `LIFE` two numbers.
+//! An `UPDATE` is a client's `add` or `delete` command. A `GEN` is a server's generation, as two
+//! numbers: its incarnation, and its attempt to join.
 
 use crate::command::{self, Command};
 use crate::membership::{Life, Member, Role, Standing, View};
@@ -19,7 +20,7 @@ use chatroom_core::MAX_SERVERS;
 use core::fmt;
 use core::str::FromStr;
 
-/// The longest line in bytes: the view of the largest grid.
+/// The maximum length of a line in bytes: that of a view with the maximum number of servers.
 pub(crate) const LINE_MAX: usize = 48 * MAX_SERVERS as usize + 128;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +114,8 @@ impl<'a> Words<'a> {
         })
     }
 
-    /// Parses a view of different servers of the grid, whose tail is `sender`.
+    /// Parses a view. Its members must be distinct ids below `servers`, and its tail must be
+    /// `sender`.
     fn view(&mut self, sender: u32, servers: u32) -> Option<View> {
         let (version, mut members) = (self.number()?, Vec::<Member>::new());
         while !self.0.is_empty() {
@@ -142,7 +144,7 @@ impl<'a> Words<'a> {
     }
 }
 
-/// Parses a line of `sender`, in a grid of so many servers.
+/// Parses a line from the peer `sender`. `servers` is the number of configured servers.
 pub(crate) fn parse(line: &str, sender: u32, servers: u32) -> Option<Line> {
     let mut words = Words(line);
     let line = match words.word() {

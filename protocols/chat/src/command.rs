@@ -1,34 +1,35 @@
-//! Parses the lines of a master into commands.
+//! Parses a client's lines into commands.
 
 use alloc::format;
 use alloc::string::String;
 
-/// A command of a master.
+/// A client's command.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command<'a> {
     Get,
     Alive,
     Broadcast(&'a str),
     Crash,
-    /// Sends the last `history` lines first.
+    /// Subscribes to notifications, after replaying the last `history` of them.
     Watch {
         history: usize,
     },
 }
 
-/// Extra bytes for white space around a line, which does not count towards the text.
+/// Extra bytes allowed for white space around a line, which does not count towards the message
+/// size.
 const SLACK: usize = 64;
 
 /// How many characters of an unknown command its error repeats.
 const ECHO: usize = 40;
 
-/// Returns the length of the longest valid line of a master for texts of at most `text` bytes.
+/// Returns the maximum length of a client's line, for messages of at most `max_message` bytes.
 pub(crate) const fn longest(text: usize) -> usize {
     b"broadcast ".len() + text + SLACK
 }
 
-/// Returns the length of the longest `delivered SENDER TEXT` line, newline included, for texts of
-/// at most `text` bytes.
+/// Returns the maximum length of a `delivered SENDER TEXT` line, including the newline, for
+/// messages of at most `max_message` bytes.
 pub(crate) const fn longest_delivered(text: usize) -> usize {
     b"delivered 1023 \n".len() + text
 }

@@ -7,17 +7,17 @@ use core::fmt;
 /// An event of the chat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ChatEvent {
-    /// A text was appended to the log. Emitted only with
+    /// A message was appended to the log. Emitted only with
     /// [`Config::observe`](chatroom_core::Config::observe).
     Delivered {
-        /// The id of the server that broadcast it.
+        /// The id of the server that broadcast the message.
         sender: u32,
-        /// The link it arrived on; `None` for this server's own broadcasts.
+        /// The link on which the message arrived; `None` for this server's own broadcasts.
         conn: Option<Conn>,
-        /// The text.
+        /// The message's payload.
         text: Box<str>,
     },
-    /// The log reached its limit; new texts are refused.
+    /// The log reached its size limit; messages that do not fit are rejected.
     LogFull {
         /// The limit in bytes.
         bytes: u64,
@@ -26,7 +26,7 @@ pub enum ChatEvent {
     Gap {
         /// The peer's id.
         peer: u32,
-        /// The number dropped since the last such event.
+        /// The number of messages dropped since the last such event for this peer.
         count: u64,
     },
 }

@@ -8,7 +8,7 @@ use core::hash::{Hash, Hasher};
 /// The number of past lines kept for new watchers.
 pub const HISTORY: usize = 10_000;
 
-/// A line sent to watchers. The text of a delivery is stored in the log.
+/// A line sent to watchers. The payload of a delivered message is not kept here, but in the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Notification {
     Delivered { sender: u32, length: u64 },
@@ -23,7 +23,7 @@ impl Notification {
         Self::Delivered { sender, length }
     }
 
-    /// Returns the line without its text and newline.
+    /// Returns the line without its payload and newline.
     pub(crate) fn head(self) -> Vec<u8> {
         match self {
             Self::Delivered { sender, .. } => format!("delivered {sender} "),
@@ -35,8 +35,8 @@ impl Notification {
     }
 }
 
-/// A [`Notification`] in eight bytes. Every delivery writes an entry, and all of them together fit
-/// into a processor's cache.
+/// A [`Notification`] packed into eight bytes. Every delivery writes an entry, so the whole ring
+/// should fit into the processor's cache.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     /// The kind in the two highest bits, a server's id in the others.
@@ -86,13 +86,13 @@ impl Entry {
 /// The lines sent to watchers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    /// A ring, once it has [`HISTORY`] entries.
+    /// The notifications; a ring buffer once there are [`HISTORY`] of them.
     entries: Vec<Entry>,
     /// The index of the next entry, which replaces the oldest one.
     next: usize,
 }
 
-/// Hashes nothing: only replies to `watch COUNT` depend on the history, so the explorer treats
+/// Hashes nothing: only replies to `watch COUNT` depend on the history, so the model checker treats
 /// states that differ in nothing else as equal.
 impl Hash for History {
     fn hash<H: Hasher>(&self, _: &mut H) {}
@@ -113,7 +113,7 @@ impl History {
     }
 
     /// Returns the last `count` lines, or as many of them as fit into `bytes`. `log` must end with
-    /// the last text that was pushed.
+    /// the last delivered message in this history.
     pub(crate) fn last(&self, log: &Log, count: usize, bytes: usize) -> Vec<u8> {
         let (mut size, mut begins_at) = (0, log.len());
         let mut lines = Vec::new();
@@ -124,7 +124,7 @@ impl History {
             let mut text = end..end;
             if let Notification::Delivered { length, .. } = notification {
                 text.start -= length;
-                // A comma precedes the text, unless it is the first.
+                // A comma precedes every message but the first.
                 begins_at = text.start.saturating_sub(1);
             }
             size += head.len() as u64 + (text.end - text.start) + 1;

@@ -111,15 +111,15 @@ pub type Config = chatroom_core::Config<Options>;
 /// An event for logs, metrics and checkers.
 pub type NodeEvent = chatroom_core::NodeEvent<ChatEvent>;
 
-/// The longest delay before missed messages are announced.
+/// The maximum delay before watchers are told that messages were dropped because the log is full.
 pub const GAP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The configuration of the chat.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
-    /// The log's limit in bytes. At the limit, a client's broadcast is refused with an error. A
-    /// peer's message that does not fit is dropped, as is every later one of that peer, and the gap
-    /// is announced.
+    /// The maximum size of the log in bytes; 1 GiB by default. At the limit, a client's broadcast
+    /// is rejected with an error. A peer's message that does not fit is dropped, as are all later
+    /// ones from that peer, and watchers are told of the gap.
     pub log: u64,
 }
 
@@ -129,7 +129,7 @@ impl Default for Options {
     }
 }
 
-/// The log of one incarnation, and the gaps in it.
+/// One server of a FIFO broadcast chat. Its log is kept in memory, and is empty after a restart.
 #[derive(Clone, Debug, Hash)]
 pub struct Chat {
     id: u32,
@@ -151,14 +151,14 @@ pub struct Chat {
 #[derive(Clone, Debug, Hash)]
 struct Gap {
     peer: u32,
-    /// The number not announced yet.
+    /// The number of dropped messages not yet reported to watchers.
     count: u64,
 }
 
 type Cx<'a> = Context<'a, ChatEvent>;
 
 impl Chat {
-    /// Returns the log's texts joined by commas, as in the reply to `get`.
+    /// Returns the log's messages joined by commas, as in the reply to `get`.
     #[must_use]
     pub fn log(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -166,7 +166,7 @@ impl Chat {
         out
     }
 
-    /// Returns the number of texts in the log.
+    /// Returns the number of messages in the log.
     #[must_use]
     pub const fn texts(&self) -> u64 {
         self.log.count()
@@ -178,7 +178,7 @@ impl Chat {
         self.log.len()
     }
 
-    /// Appends a text and sends it to watchers; returns false if the log is full.
+    /// Appends a message and sends it to watchers; returns `false` if the log is full.
     #[inline]
     fn record(&mut self, cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) -> bool {
         if self.log.len_with(text) > self.limit {
@@ -200,7 +200,7 @@ impl Chat {
 
     /// Counts a dropped message of a peer.
     fn count_dropped(&mut self, now: Instant, peer: u32) {
-        // The first one of a peer is announced at once.
+        // A peer's first dropped message is announced at once.
         let mut by = now;
         match self.gaps.iter_mut().find(|gap| gap.peer == peer) {
             Some(gap) => {
@@ -232,7 +232,7 @@ impl Chat {
     }
 }
 
-/// Tells checkers and watchers of a text that was appended to the log.
+/// Notifies checkers and watchers of a message that was appended to the log.
 fn report(cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) {
     if cx.observes()
         && let Ok(text) = core::str::from_utf8(text)
@@ -364,7 +364,7 @@ impl Protocol for Chat {
     }
 
     fn messages(&mut self, cx: &mut Cx<'_>, peer: u32, conn: Conn, run: &mut Run<'_>) {
-        // Near the limit, each message needs a decision of its own.
+        // Near the limit, leave the batch to `message`, which checks each message separately.
         if self.log.len() + run.max_bytes() as u64 > self.limit || !self.gaps.is_empty() {
             return;
         }

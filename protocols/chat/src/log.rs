@@ -1,12 +1,12 @@
-//! The log of one incarnation: every text received, in order, stored in the format of a `get`
-//! reply, so that a reply is a range of the log and needs no copy.
+//! The in-memory log: every message received since the server started, in order. It is stored in
+//! the format of a `get` reply, so that a reply is a range of the log and needs no copy.
 //!
-//! Beyond 2 MiB its blocks are huge pages: a fault for each small page would take a third of a busy
-//! server's time.
+//! Beyond the first 2 MiB, the log uses huge pages, because page faults on small pages would take a
+//! third of a busy server's time.
 //!
-//! A full log refuses messages and announces the gap. If the server left instead, one peer could
-//! shut down a whole grid. All later messages of that peer are dropped too, so no gap is in the
-//! middle.
+//! When the log is full, the server drops messages and reports the gap. It does not exit, or one
+//! peer could shut down every server. Once a message from a peer is dropped, so are all its later
+//! ones, which keeps the stored messages of each peer contiguous.
 
 mod block;
 
@@ -18,23 +18,23 @@ use core::hash::{Hash, Hasher};
 /// The size of the first blocks in bytes: large enough that their overhead is negligible, small enough
 /// that an almost empty log stays small.
 const SMALL: usize = 64 << 10;
-/// The size of the later ones. The small blocks together are as large, so a log never takes more than
-/// twice its size.
+/// The size of later blocks in bytes. The small blocks add up to one large block, so allocating a
+/// large block at most doubles the log's memory.
 const LARGE: usize = PAGES_SIZE;
 
-/// Texts joined by commas, in blocks that are never reallocated once full.
+/// Messages joined by commas, in blocks that are never reallocated once full.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
     blocks: Vec<Block>,
     len: u64,
-    /// The size at which the last block is full.
+    /// The length of the log, in bytes, at which the last block is full.
     capacity: u64,
     count: u64,
-    /// Where large blocks come from, if not from the heap.
+    /// The driver's allocator for large blocks. Without one, they come from the heap.
     memory: Option<Memory>,
 }
 
-/// Hashes the contents, wherever they are.
+/// Hashes only the contents, regardless of how the blocks were allocated.
 impl Hash for Log {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.count.hash(state);
@@ -54,17 +54,17 @@ impl Log {
         self.len
     }
 
-    /// Returns the number of texts.
+    /// Returns the number of messages.
     pub(crate) const fn count(&self) -> u64 {
         self.count
     }
 
-    /// Returns the size in bytes after appending `text`.
+    /// Returns the size in bytes that the log would have after appending `payload`.
     pub(crate) const fn len_with(&self, text: &[u8]) -> u64 {
         self.len + text.len() as u64 + (self.count > 0) as u64
     }
 
-    /// Appends a text.
+    /// Appends a message.
     #[inline]
     pub(crate) fn append(&mut self, text: &[u8]) {
         self.extend([text].into_iter());
@@ -128,7 +128,7 @@ impl Log {
 
     fn add_block(&mut self) {
         let (block, size) = if self.blocks.is_empty() {
-            // It grows on demand, since most idle servers hold little.
+            // The first block grows on demand, since most idle servers hold little.
             (Block::heap(0), SMALL)
         } else if self.capacity < LARGE as u64 {
             (Block::heap(SMALL), SMALL)
@@ -152,7 +152,8 @@ impl Log {
         }
     }
 
-    /// Returns the first contiguous piece of the bytes in `from..to`, which the log must have.
+    /// Returns the bytes `from..to`, up to the end of the block in which they start. The range must
+    /// be within the log.
     pub(crate) fn piece(&self, from: u64, to: u64) -> &[u8] {
         let length = (to - from) as usize;
         let block = self.blocks.get((from / SMALL as u64) as usize);

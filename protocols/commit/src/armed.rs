@@ -1,21 +1,23 @@
-//! The crashes that masters arm, each for one transaction.
+//! Crash points for the commit lab. A client arms one with a command such as `crashAfterVote`, and
+//! it applies to a single transaction.
 
 use crate::command::CrashPoint;
 use crate::servers::Servers;
 use core::mem::take;
 
-/// A coordinator's crash: the first slot that it applies to, and the servers that still get the
-/// message.
+/// A coordinator's crash partway through a broadcast: the first slot to which it applies, and the
+/// servers that still receive the message.
 type Partial = Option<(u64, Servers)>;
 
-/// The armed crashes. Those of a participant apply to the next transaction on which another server
-/// requests its vote, those of a coordinator to the next one that it coordinates.
+/// The armed crash points. A participant's crash point applies to the next transaction on which
+/// another server requests its vote. A coordinator's applies to the next transaction that it
+/// coordinates.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct ArmedCrashes {
     pub(crate) before_vote: bool,
     pub(crate) after_vote: bool,
     after_ack: bool,
-    /// The slot of the transaction after whose acknowledgement it crashes.
+    /// The slot of the transaction that this server acknowledges last before it crashes.
     last_ack: Option<u64>,
     vote_req: Partial,
     pre_commit: Partial,
@@ -23,7 +25,7 @@ pub(crate) struct ArmedCrashes {
 }
 
 impl ArmedCrashes {
-    /// Arms a crash. A coordinator's applies from the slot `first` on.
+    /// Arms a crash point. A coordinator's crash point applies only from the slot `first` on.
     pub(crate) fn arm(&mut self, point: CrashPoint, first: u64) {
         match point {
             CrashPoint::BeforeVote => self.before_vote = true,
@@ -35,8 +37,8 @@ impl ArmedCrashes {
         }
     }
 
-    /// Called when another server requests a vote for this slot: the crash after an acknowledgement
-    /// applies to no later one.
+    /// Binds an armed `crashAfterAck` to `slot`, for which another server has just requested a
+    /// vote. If that transaction aborts, the crash does not carry over to a later one.
     pub(crate) fn vote_requested(&mut self, slot: u64) {
         self.last_ack = match take(&mut self.after_ack) {
             true => Some(slot),
@@ -50,22 +52,26 @@ impl ArmedCrashes {
         self.last_ack == Some(slot)
     }
 
-    /// Returns the only servers that get the vote request for this slot, if a crash is to follow.
+    /// If the coordinator must crash while it sends the vote request for `slot`, disarms that crash
+    /// point and returns the servers that still receive the request.
     pub(crate) fn vote_req(&mut self, slot: u64) -> Option<Servers> {
         take_due(&mut self.vote_req, slot)
     }
 
-    /// The same for the pre-commit.
+    /// If the coordinator must crash while it sends the pre-commit for `slot`, disarms that crash
+    /// point and returns the servers that still receive the pre-commit.
     pub(crate) fn pre_commit(&mut self, slot: u64) -> Option<Servers> {
         take_due(&mut self.pre_commit, slot)
     }
 
-    /// The same for the commit.
+    /// If the coordinator must crash while it sends the commit for `slot`, disarms that crash point
+    /// and returns the servers that still receive the commit.
     pub(crate) fn commit(&mut self, slot: u64) -> Option<Servers> {
         take_due(&mut self.commit, slot)
     }
 
-    /// Called when the coordinator's transaction in this slot ends.
+    /// Disarms the coordinator's crash points that the finished transaction in `slot` did not
+    /// reach.
     pub(crate) fn coordinated(&mut self, slot: u64) {
         for point in [&mut self.vote_req, &mut self.pre_commit, &mut self.commit] {
             take_due(point, slot);

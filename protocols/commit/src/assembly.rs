@@ -1,6 +1,6 @@
-//! How a coordinator brings servers whose logs may differ to one playlist, and decides what was
-//! left undecided. After an election this is the termination protocol, after a total failure it is
-//! recovery, and for a server that comes back it is catching up.
+//! Reconciliation: a coordinator collects the servers' states, brings them all to the latest
+//! playlist, and decides any round left undecided. The same steps serve as the termination protocol
+//! after an election, as recovery after a total failure, and as catch-up for a server that rejoins.
 
 use crate::coordinator::{Kind, Work};
 use crate::deferred::Deferred;
@@ -15,12 +15,12 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 impl<R: Rules> Commit<R> {
-    /// Takes over as the coordinator, and asks the members for their reports.
+    /// Takes over as the coordinator, and asks the members for the state of their transactions.
     pub(crate) fn elect(&mut self, cx: &mut Cx<'_>) {
         let Some(rank) = self.ledger.rank else {
             return;
         };
-        // Another member may have noticed it first.
+        // Another member may have noticed the coordinator's death before this server did.
         self.masters.coordinator_died(cx);
         let servers = self.members.clone();
         send_to(cx, &servers.without(self.id), &Message::StateReq(rank));
@@ -29,7 +29,8 @@ impl<R: Rules> Commit<R> {
         self.await_answers(cx, Step::Reports, waiting);
     }
 
-    /// Asks again after a member died meanwhile, which voids earlier answers.
+    /// Restarts the termination protocol at a higher rank, because a member's death has invalidated
+    /// the answers so far.
     pub(crate) fn elect_again(&mut self, cx: &mut Cx<'_>) {
         if let Some(rank) = &mut self.ledger.rank {
             rank.number += 1;
@@ -66,7 +67,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Evaluates all reports: gets the latest playlist first, then brings the others up to date.
+    /// Compares the collected reports. The coordinator first catches up with the most advanced
+    /// server, and then brings the others up to date.
     pub(crate) fn evaluate(&mut self, cx: &mut Cx<'_>) {
         let own = self.ledger.report.clone();
         let Some(work) = &mut self.work else {
@@ -75,9 +77,9 @@ impl<R: Rules> Commit<R> {
         let (kind, rank) = (work.kind, work.rank);
         work.reports.insert(self.id, own.clone());
         if kind == Kind::Elect && self.ledger.up_as_of != Some(rank) {
-            // After a total failure, sets of members of earlier terms do not count: some of them may
-            // have died without this server's knowledge. All live members know the term by now, so
-            // none goes on at a lower one.
+            // Store the membership under the new term. Recovery from a total failure must ignore
+            // those of earlier terms, whose members may have died unnoticed. All live members know
+            // the new term by now, so none continues in a lower one.
             self.ledger.store_up(cx, rank, self.members.clone());
         }
         // Active members are ahead of any server that comes back.
@@ -93,7 +95,7 @@ impl<R: Rules> Commit<R> {
         {
             (work.step, work.waiting) = (Step::CatchUp, Servers::from_iter([self.id]));
             match &best.last {
-                // T1 and T2: it adopts another server's decision.
+                // Termination rules T1 and T2: adopt another server's decision.
                 Some(last) if follows(kind, &own, best) => {
                     let last = last.clone();
                     self.record_decision(cx, last);
@@ -114,7 +116,7 @@ impl<R: Rules> Commit<R> {
             if report.position() == own.position() && !admitted || skipped {
                 continue;
             }
-            // After a total failure this server goes on alone, and admits the others later.
+            // After a total failure this server continues alone, and admits the others later.
             if kind != Kind::Form {
                 behind.insert(server);
                 messages.insert(server, follows(kind, report, &own));
@@ -136,15 +138,16 @@ impl<R: Rules> Commit<R> {
         self.await_answers(cx, Step::CatchUp, behind);
     }
 
-    /// Decides the round that some servers have recorded, by the rules in the crate's
-    /// documentation, now that all have the same playlist.
+    /// Applies the termination rules to the undecided round, if any, once all servers have the same
+    /// playlist. The round commits if every participant has voted and some server has the
+    /// pre-commit, and aborts otherwise.
     pub(crate) fn resolve(&mut self, cx: &mut Cx<'_>) {
         let Some(work) = &mut self.work else {
             return;
         };
         if work.kind == Kind::Form {
-            // Nobody can go on without this server, so it alone decides. The others must not know a
-            // decision before it is on this server's disk.
+            // No server can continue without this one, so it decides alone. The others must not
+            // learn a decision before it is on this server's disk.
             work.servers = Servers::from_iter([self.id]);
         }
         let pending = work.reports.values().filter_map(|r| r.pending.as_ref());
@@ -168,8 +171,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Installs the members, unless this is an election, once all have the same playlist and
-    /// nothing is pending.
+    /// Continues once all servers have the same playlist and no round is pending. An election is
+    /// then complete; otherwise every server is asked to store the new membership.
     pub(crate) fn install_or_end(&mut self, cx: &mut Cx<'_>) {
         let Some(work) = &mut self.work else {
             return;
@@ -179,8 +182,8 @@ impl<R: Rules> Commit<R> {
         }
         let (rank, servers) = (work.rank, work.servers.clone());
         (work.step, work.waiting) = (Step::Install, servers.clone());
-        // This server stores the members first: see `last_to_fail`. None of its later incarnations
-        // may use the same rank for other members.
+        // Store the membership here first, as `last_to_fail` assumes. Otherwise this server could
+        // restart and use the same rank for a different membership.
         self.ledger.store_up(cx, rank, servers.clone());
         let grid = self.ledger.grid.unwrap_or(rank);
         for server in servers.without(self.id).iter() {
@@ -193,8 +196,9 @@ impl<R: Rules> Commit<R> {
         self.when_durable(cx, Deferred::FinishLocalStep(rank, Step::Install));
     }
 
-    /// Called once every server has stored the members. Earlier members begin before the admitted
-    /// servers: one that has not begun may be elected, and would go on without these.
+    /// Activates the new membership once every server has stored it. Existing members switch before
+    /// the joining servers: one that has not switched could be elected, and would continue without
+    /// the newcomers.
     pub(crate) fn installed_everywhere(&mut self, cx: &mut Cx<'_>) {
         let Some(work) = &self.work else {
             return;
@@ -208,8 +212,8 @@ impl<R: Rules> Commit<R> {
         self.await_answers(cx, Step::Begin, old);
     }
 
-    /// Called once all earlier members have begun. From now on, each server can go on without the
-    /// others.
+    /// Activates the membership on the joining servers, once all existing members have switched to
+    /// it. From then on, any member can continue if the others fail.
     pub(crate) fn begun_at_members(&mut self, cx: &mut Cx<'_>) {
         let Some(work) = &self.work else {
             return;
@@ -227,7 +231,7 @@ impl<R: Rules> Commit<R> {
         let waits = self.statuses.values().any(|status| status.announced);
         let announces = match kind {
             Kind::Round => false,
-            // A server that waited with its masters gets the role later: see `resign`.
+            // A server that announced itself during recovery gets the role later: see `resign`.
             Kind::Elect | Kind::Form => !self.announced && !waits,
             Kind::Admit { announced } => announced && self.announced,
         };
@@ -235,7 +239,7 @@ impl<R: Rules> Commit<R> {
             self.announce(cx);
         }
         match kind {
-            // Servers that are not members must learn of the new coordinator, to ask it.
+            // Non-members must learn who the new coordinator is, so that they can join.
             Kind::Elect => self.when_durable(cx, Deferred::SendStatus(None)),
             Kind::Round | Kind::Form | Kind::Admit { .. } => {
                 self.become_member(cx, servers);
@@ -244,7 +248,7 @@ impl<R: Rules> Commit<R> {
         self.pump(cx);
     }
 
-    /// Becomes a member.
+    /// Activates a membership, which consists of those `servers` that are still connected.
     pub(crate) fn become_member(&mut self, cx: &mut Cx<'_>, servers: Servers) {
         let alive: Servers = cx.alive().into_iter().collect();
         self.members = servers.intersection(&alive);
@@ -264,7 +268,7 @@ impl<R: Rules> Commit<R> {
             self.when_durable(cx, Deferred::SendStatus(None));
             return self.elect_next(cx);
         }
-        // The coordinator may resign once it has the status, and must have the requests before.
+        // Forward requests before sending the status, on which the coordinator may resign.
         self.pump(cx);
         self.when_durable(cx, Deferred::SendStatus(None));
     }

@@ -1,4 +1,4 @@
-//! Parses the lines of a master into commands.
+//! Parses a client's lines into commands.
 
 use crate::WORD_MAX;
 use crate::servers::Servers;
@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::String;
 use chatroom_machine::Role;
 
-/// A crash armed by a master.
+/// A protocol step at which the lab's test scripts can make a server crash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CrashPoint {
     /// `crashBeforeVote`: when asked for a vote.
@@ -25,7 +25,7 @@ pub enum CrashPoint {
     Commit(Servers),
 }
 
-/// A command of a master.
+/// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// `add` or `delete`: requests a transaction.
@@ -34,11 +34,11 @@ pub enum Command {
     Get(String),
     /// `alive`: requests the servers that are up.
     Alive,
-    /// `vote NO`.
+    /// `vote NO`: makes this server vote NO on its next transaction.
     VoteNo,
-    /// `crash`.
+    /// `crash`: makes this server exit.
     Crash,
-    /// Arms a crash for later.
+    /// Makes this server crash when it reaches a protocol step.
     ArmCrash(CrashPoint),
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn parse(line: &str) -> Result<Command, String> {
         }
         "delete" => {
             let song = word(verb, "a song", words.next())?;
-            // Some masters name the URL too.
+            // Some of the lab's scripts give the URL too.
             words.next();
             Command::Change(Op::Delete { song })
         }

@@ -1,5 +1,5 @@
-//! The coordinator: transactions requested by masters, one round at a time, and the steps it shares
-//! with [assembling](crate::assembly): pre-commit and decision.
+//! The coordinator of three-phase commit, which runs clients' transactions one round at a time. The
+//! [termination protocol](crate::assembly) reuses its pre-commit and decision steps.
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};
@@ -21,22 +21,22 @@ use chatroom_machine::Conn;
 pub(crate) enum Origin {
     /// A client of this server.
     Client(Conn),
-    /// A client of another server, which numbers its requests.
+    /// A client of another server: that server's id, and its sequence number for the request.
     Peer(u32, u64),
-    /// A client of a server whose session ended. Nobody waits for the outcome, and the server's next
-    /// incarnation uses the same numbers.
+    /// A client of a server that has disconnected. The outcome must not be sent, because that
+    /// server reuses its sequence numbers after a restart.
     Gone,
 }
 
 impl Origin {
-    /// Handles the end of the session with a peer.
+    /// Marks the origin as gone if it is a client of `peer`, which has disconnected.
     pub(crate) fn disconnect(&mut self, peer: u32) {
         if self.is_of(peer) {
             *self = Self::Gone;
         }
     }
 
-    /// Returns whether it is a client of this peer.
+    /// Returns whether the request came from a client of `peer`.
     pub(crate) const fn is_of(&self, peer: u32) -> bool {
         matches!(self, Self::Peer(from, _) if *from == peer)
     }
@@ -53,7 +53,7 @@ pub(crate) struct Request {
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct RoundTxn {
     pub(crate) request: Request,
-    /// Whether a vote on it is missing or NO.
+    /// Whether a participant has voted NO on the transaction, or died before voting.
     refused: bool,
 }
 
@@ -64,10 +64,11 @@ pub(crate) enum Kind {
     Round,
     /// A new coordinator completes what the previous one began.
     Elect,
-    /// It becomes the only member of a new grid, or of one that comes back from a total failure.
+    /// The coordinator becomes the only member of a new group, or of one that is recovering from a
+    /// total failure.
     Form,
-    /// It admits servers that came back; `announced` if one of them announced itself to its masters
-    /// as the coordinator.
+    /// The coordinator admits joining servers. `announced` is set if one of them has told its
+    /// clients that it is the coordinator.
     Admit { announced: bool },
 }
 
@@ -76,22 +77,23 @@ pub(crate) enum Kind {
 pub(crate) struct Work {
     pub(crate) kind: Kind,
     pub(crate) rank: Rank,
-    /// The servers that take part, itself included.
+    /// The servers that take part, including the coordinator.
     pub(crate) servers: Servers,
     pub(crate) step: Step,
     /// The servers that have not answered in this step, including the coordinator itself while its
     /// own record is not durable.
     pub(crate) waiting: Servers,
-    /// The reports of servers, for tasks that begin with them.
+    /// Each server's transaction state. Empty for an ordinary round.
     pub(crate) reports: BTreeMap<u32, Report>,
-    /// The server whose playlist it waits for.
+    /// The server from which the coordinator is copying the playlist.
     pub(crate) donor: Option<u32>,
     /// The transactions of a round, in order.
     pub(crate) txns: Vec<RoundTxn>,
 }
 
 impl<R: Rules> Commit<R> {
-    /// Forgets the clients of a peer whose session ended.
+    /// Drops the queued requests of a disconnected peer, and suppresses replies to its running
+    /// ones.
     pub(crate) fn disconnect_clients(&mut self, peer: u32) {
         for txn in self.work.iter_mut().flat_map(|work| &mut work.txns) {
             txn.request.origin.disconnect(peer);
@@ -99,7 +101,7 @@ impl<R: Rules> Commit<R> {
         self.requests.retain(|request| !request.origin.is_of(peer));
     }
 
-    /// Gives up the current task. The requests of a round wait again.
+    /// Abandons the current task, and puts its requests back at the front of the queue.
     pub(crate) fn requeue_round(&mut self) {
         let txns = self.work.take().into_iter().flat_map(|work| work.txns);
         let requests: Vec<_> = txns.map(|txn| txn.request).collect();
@@ -119,7 +121,7 @@ impl<R: Rules> Commit<R> {
         self.enqueue(cx, Request { origin, op });
     }
 
-    /// Handles a request that another server passed on.
+    /// Handles a request that another server has forwarded.
     pub(crate) fn handle_propose(&mut self, cx: &mut Cx<'_>, from: u32, number: u64, op: Op) {
         if self.is_coordinator() && self.requests.len() < REQUESTS_MAX {
             let origin = Origin::Peer(from, number);
@@ -147,7 +149,7 @@ impl<R: Rules> Commit<R> {
         self.pump(cx);
     }
 
-    /// Handles the outcome of a request that was passed on to the coordinator.
+    /// Relays the coordinator's outcome of a forwarded request to the client.
     pub(crate) fn handle_outcome(&mut self, cx: &mut Cx<'_>, number: u64, commit: bool) {
         if let Some(client) = self.forwarded.remove(&number) {
             self.answer(cx, Origin::Client(client), commit);
@@ -163,11 +165,11 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Continues with what waits: first servers to be admitted, then requests. A member that is not
-    /// the coordinator passes requests on.
+    /// Starts pending work. The coordinator first admits joining servers and then runs queued
+    /// requests; any other member forwards its requests to the coordinator.
     pub(crate) fn pump(&mut self, cx: &mut Cx<'_>) {
-        // Without other members, a round that is aborted ends at once and calls this again. A deeper
-        // call for each waiting request would exhaust the stack.
+        // With a single member, an aborted round finishes at once and re-enters this function. Loop
+        // instead of recursing for each queued request, which would overflow the stack.
         while !self.begins_round && self.may_begin_round(cx) {
             self.begins_round = true;
             self.begin_round(cx);
@@ -175,13 +177,15 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Does what comes before the next round, and returns whether to begin that.
+    /// Does the work that takes priority over a new round: forwarding, admitting servers, or
+    /// handing over the coordinator role. Returns whether this server should start a round now.
     fn may_begin_round(&mut self, cx: &mut Cx<'_>) -> bool {
         if self.mode != Mode::Member || self.work.is_some() || self.crashing {
             return false;
         }
         match self.coordinator() {
-            // This server waited with its masters, and is about to get the role: see `resign`.
+            // This server announced itself during recovery, and is about to get the role: see
+            // `resign`.
             Some(coordinator) if coordinator != self.id && self.announced => false,
             Some(coordinator) if coordinator != self.id => {
                 while let Some(Request { origin, op }) = self.requests.pop_front() {
@@ -252,8 +256,9 @@ impl<R: Rules> Commit<R> {
         self.begin_step(cx, Step::Votes);
     }
 
-    /// Returns the first slot of the next round that this server can coordinate. Unless it already
-    /// coordinates the current one, it may take that over.
+    /// Returns the first slot to which a newly armed coordinator crash applies: the one after the
+    /// round that this server is coordinating. Otherwise returns 0, since the server may still take
+    /// over the current round.
     pub(crate) fn next_to_coordinate(&self) -> u64 {
         let coordinates = self.work.as_ref().is_some_and(|work| {
             work.kind == Kind::Round || matches!(work.step, Step::PreCommit | Step::Decide)
@@ -339,7 +344,7 @@ impl<R: Rules> Commit<R> {
         self.after_stored(cx, Deferred::FinishLocalStep(rank, step));
     }
 
-    /// The own record of a step is durable.
+    /// Completes the coordinator's own part of a step, once its record is durable.
     pub(crate) fn finish_local_step(&mut self, cx: &mut Cx<'_>, rank: Rank, step: Step) {
         if step != Step::CatchUp {
             self.handle_answer(cx, self.id, rank, &[step]);
@@ -373,8 +378,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Handles another server's vote on a round: NO to the transactions in whose slots `no` is
-    /// true.
+    /// Handles a participant's vote on a round. `no(slot)` tells whether it voted NO on the
+    /// transaction in that slot.
     pub(crate) fn handle_vote(
         &mut self,
         cx: &mut Cx<'_>,
@@ -427,7 +432,7 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Makes a round committable. All voted YES on at least one transaction.
+    /// Starts the pre-commit phase of a round in which at least one transaction got only YES votes.
     pub(crate) fn prepare(&mut self, cx: &mut Cx<'_>, mut pending: PendingRound) {
         pending.committable = true;
         if self.ledger.report.pending.as_ref() != Some(&pending) {
@@ -438,8 +443,8 @@ impl<R: Rules> Commit<R> {
 
     /// Called once all live servers have the pre-commit.
     fn all_prepared(&mut self, cx: &mut Cx<'_>) {
-        // A member that died may lack the pre-commit. After a total failure its log must not count,
-        // so the members without it must be on this server's disk before anybody commits.
+        // A member that died may lack the pre-commit, so recovery from a total failure must ignore
+        // its log. The membership without it must therefore be durable here before anyone commits.
         if !self.ledger.journal.is_durable()
             && let Some(work) = &mut self.work
         {
@@ -458,7 +463,8 @@ impl<R: Rules> Commit<R> {
         self.begin_step(cx, Step::Decide);
     }
 
-    /// Called once the decision is on every disk.
+    /// Finishes a round once every live participant has acknowledged the decision, and answers the
+    /// clients.
     fn decided_everywhere(&mut self, cx: &mut Cx<'_>) {
         if let Some(last) = &self.ledger.report.last {
             self.armed.coordinated(last.txn.seq);
@@ -483,8 +489,8 @@ impl Work {
         pending.is_some_and(|pending| pending.round.txn == txn && pending.committable)
     }
 
-    /// Marks the transactions whose index in the round, from 0, `no` accepts: a vote on them is
-    /// missing or NO.
+    /// Marks for abort each transaction for which `no(index)` is true. Indexes count from 0 within
+    /// the round.
     pub(crate) fn refuse(&mut self, no: impl Fn(u64) -> bool) {
         for (i, txn) in (0..).zip(&mut self.txns) {
             txn.refused |= no(i);

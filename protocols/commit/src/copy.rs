@@ -1,4 +1,4 @@
-//! Copying the whole playlist of another server.
+//! State transfer: receives the whole playlist from another server.
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};

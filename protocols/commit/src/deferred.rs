@@ -1,4 +1,5 @@
-//! Actions that wait for the disk. Nothing is sent, or visible to `get`, that a crash could reverse.
+//! Actions deferred until the log is durable, so that no message or `get` reveals state that a
+//! crash could undo.
 
 use crate::message::{Message, Mode};
 use crate::playlist::Playlist;
@@ -12,32 +13,32 @@ use crate::{Commit, CommitEvent, Cx, HOLD};
 /// An action to take once all records so far are durable.
 #[derive(Clone, Debug, Hash)]
 pub(crate) enum Deferred {
-    /// Sends a message to a server, and then crashes if a master armed that.
+    /// Sends a message to a server. If the flag is set, an armed crash follows.
     Send(u32, Message, bool),
     /// Sends this server's status to one server, or to all.
     SendStatus(Option<u32>),
     /// Sends the whole playlist to a server.
     SendState(u32, Rank),
-    /// Emits the state of a round's transactions.
+    /// Emits [`CommitEvent::Recorded`] for each transaction of a round that may still commit.
     EmitRecorded(PendingRound),
     /// Applies a decision.
     Apply(Round),
-    /// Replaces the playlist by another, as of that decision.
+    /// Installs a playlist copied from a peer. The round is the last decision that it includes.
     Replace(Option<Round>, Playlist),
     /// Completes the coordinator's own part of a step.
     FinishLocalStep(Rank, Step),
-    /// Ends the server.
+    /// Makes the server exit.
     Crash,
 }
 
 impl<R: Rules> Commit<R> {
-    /// Takes an action once all records so far are durable.
+    /// Flushes the buffered records, and runs `action` once all records so far are durable.
     pub(crate) fn when_durable(&mut self, cx: &mut Cx<'_>, action: Deferred) {
         self.ledger.journal.store_held(cx);
         self.after_stored(cx, action);
     }
 
-    /// Takes an action once all records so far are durable, except those held back.
+    /// Runs `action` once the records already written are durable, without flushing buffered ones.
     pub(crate) fn after_stored(&mut self, cx: &mut Cx<'_>, action: Deferred) {
         if self.deferred.is_empty() && self.ledger.journal.is_durable() {
             self.run(cx, action);
@@ -55,7 +56,7 @@ impl<R: Rules> Commit<R> {
                     self.crash_after_sending(cx);
                 }
             }
-            // All of the state that they send must be durable.
+            // These messages describe the current state, so wait for records written since, too.
             Deferred::SendStatus(_) | Deferred::SendState(..)
                 if !self.ledger.journal.is_durable() =>
             {
@@ -115,9 +116,10 @@ impl<R: Rules> Commit<R> {
         self.after_stored(cx, Deferred::EmitRecorded(pending));
     }
 
-    /// Records a decision. Among members it takes effect at once, because no crash can reverse it:
-    /// after a total failure, the logs of the last to fail lead to the same one. After a total
-    /// failure, the decision may depend on which servers are back, and must be durable first.
+    /// Records a decision. A member applies it without waiting for the record, because no crash can
+    /// reverse it: even after a total failure, the logs of the last servers to fail yield the same
+    /// decision. A recovering server waits, because its decision may depend on which servers are
+    /// back.
     pub(crate) fn record_decision(&mut self, cx: &mut Cx<'_>, round: Round) {
         let until = cx.now() + HOLD;
         self.ledger.journal.hold(to_line(&round), until);

@@ -9,21 +9,23 @@ use core::fmt;
 /// An event of a commit protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CommitEvent {
-    /// This server became the coordinator, which its masters are about to be told.
+    /// This server became the coordinator, and is about to tell its clients.
     Coordinator,
-    /// After a total failure, it waits for servers of which one may have failed last.
+    /// After a total failure, this server waits for others, one of which may have failed last and
+    /// so may know more decisions.
     Waiting {
-        /// Those that are not back.
+        /// The servers that must still come back.
         missing: Servers,
     },
-    /// It became a member.
+    /// This server became a member, or activated a new membership.
     Member {
         /// All members.
         members: Servers,
     },
-    /// It is no longer a member: it met servers that went on without it.
+    /// This server is no longer a member, typically because others continued without it. It will
+    /// rejoin.
     Left,
-    /// It voted YES on a transaction, or stored a pre-commit.
+    /// This server voted YES on a transaction, or stored a pre-commit.
     Recorded {
         /// The state of the transaction.
         pending: Pending,
@@ -39,9 +41,9 @@ pub enum CommitEvent {
         /// The song.
         song: String,
     },
-    /// It copied the whole playlist of another server and stored it.
+    /// This server caught up by copying the whole playlist of another server.
     Copied {
-        /// The last decision in it.
+        /// The last decision that the copy includes.
         last: Option<Decision>,
     },
     /// A server that can't read a record [refuses](chatroom_core::Protocol::refusal) to start, so
@@ -53,9 +55,9 @@ pub enum CommitEvent {
     /// A server whose log was written with another number of acceptors refuses to start, so this is
     /// never emitted.
     OtherAcceptors {
-        /// How many acceptors there were.
+        /// The number of acceptors with which the log was written.
         stored: u32,
-        /// How many there would be now.
+        /// The number of acceptors in the current configuration.
         configured: u32,
     },
 }

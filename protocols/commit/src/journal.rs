@@ -1,4 +1,5 @@
-//! The records of a server's only volume: which are durable, and when older ones can be discarded.
+//! The write-ahead log of both commit protocols: buffers records so that they share a sync, tracks
+//! which are durable, and discards those that a snapshot replaces.
 
 use crate::round::PendingRound;
 use crate::words::to_line;
@@ -8,19 +9,19 @@ use alloc::vec::Vec;
 use chatroom_core::{Context, Refusal};
 use chatroom_machine::Instant;
 
-/// A snapshot is stored once the log has grown by this many bytes and twice the playlist.
+/// A snapshot is stored once the log has grown by this many bytes plus twice the playlist's size.
 const SNAPSHOT_THRESHOLD: usize = 1 << 20;
 
-/// How the first record of a snapshot begins.
+/// The prefix of a snapshot's first record.
 pub(crate) const SNAPSHOT: &str = "state ";
 
-/// The positions in a server's log.
+/// The write buffer of a server's log, and its written and durable positions.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Journal {
-    /// Records to store before the next one, and when to store them if there is none.
+    /// Buffered records. They are written with the next record, or at `hold_until`.
     held: Vec<String>,
-    /// The round that the server is uncertain about, until this is stored after those. A pre-commit
-    /// makes it unnecessary.
+    /// A buffered vote, to be written after `held`. It is dropped if the round's pre-commit comes
+    /// first, which supersedes it.
     uncertain: Option<PendingRound>,
     hold_until: Option<Instant>,
     /// The number of the next record, and of the first that is not durable.
@@ -36,23 +37,24 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Counts a record of an earlier incarnation.
+    /// Accounts for a record read at startup, and detects a log whose beginning is missing.
     pub(crate) fn recovered(&mut self, number: u64, record: &str) {
         self.incomplete |= self.next == 0 && number > 0;
-        // This is a snapshot. Of the records that it replaces, only the last may be left.
+        // A snapshot replaces all earlier records, so it does not matter if some are missing.
         self.incomplete &= !record.starts_with(SNAPSHOT);
         (self.next, self.durable) = (number + 1, number + 1);
         self.bytes_since_snapshot += record.len();
     }
 
-    /// Returns why the server can't run with the recovered records, if `refusal` has no reason.
+    /// Returns why the server must not start, if there is a reason: the one in `refusal`, or else
+    /// that the log's beginning is missing.
     pub(crate) fn refusal<'a>(&self, refusal: &'a Refusal) -> Option<&'a str> {
         let missing = "files are missing, because the first records of the log are not there: \
                        bring all files back, or start with an empty directory";
         refusal.reason().or(self.incomplete.then_some(missing))
     }
 
-    /// Returns whether everything but records held back is durable.
+    /// Returns whether all written records are durable. Buffered records do not count.
     pub(crate) const fn is_durable(&self) -> bool {
         self.durable == self.next
     }
@@ -62,14 +64,14 @@ impl Journal {
         self.next.saturating_sub(1)
     }
 
-    /// Stores a record, and those held back before it.
+    /// Writes the buffered records, and then `record`.
     pub(crate) fn store(&mut self, cx: &mut Context<'_, CommitEvent>, record: &str) {
         self.store_held(cx);
         self.append(cx, record);
     }
 
-    /// Holds a record back until the next one is stored, so that one sync serves both, or until that
-    /// moment.
+    /// Buffers a record so that it can share the next record's sync. It is written at `until` at
+    /// the latest.
     pub(crate) fn hold(&mut self, record: String, until: Instant) {
         self.hold_uncertain();
         self.held.push(record);
@@ -100,7 +102,7 @@ impl Journal {
         self.hold_until
     }
 
-    /// Stores the records that are held back.
+    /// Writes the buffered records.
     pub(crate) fn store_held(&mut self, cx: &mut Context<'_, CommitEvent>) {
         self.hold_until = None;
         self.hold_uncertain();
@@ -114,7 +116,8 @@ impl Journal {
         self.bytes_since_snapshot += record.len();
     }
 
-    /// Returns whether the log is long enough for a snapshot of a playlist with this cost.
+    /// Returns whether the log has grown enough to justify a snapshot of a playlist of `cost`
+    /// bytes.
     pub(crate) const fn needs_snapshot(&self, cost: usize) -> bool {
         self.snapshot.is_none() && self.bytes_since_snapshot > SNAPSHOT_THRESHOLD + 2 * cost
     }

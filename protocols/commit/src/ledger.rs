@@ -1,10 +1,13 @@
 //! The log of distributed transactions (DT log) that a server keeps on disk, and the state in
 //! memory that follows from it.
 //!
-//! Each record is text: `uncertain` for a YES vote or a vote request (left out if the pre-commit is
-//! the next record), `committable` before a pre-commit is acknowledged (the textbook logs none, so a
-//! recovering server would forget its promise), `commit` and `abort`, `up` with the servers that were
-//! up, and `state` with the whole playlist, which replaces all earlier records.
+//! Each record is text, and starts with its kind:
+//! - `uncertain`: a YES vote or a vote request. It is omitted if the pre-commit is the next record.
+//! - `committable`: a pre-commit, logged before it is acknowledged. The textbook does not log it,
+//!   so a recovering server would forget its promise.
+//! - `commit`, `abort`: a decision.
+//! - `up`: the servers known to be up, from which recovery determines the last to fail.
+//! - `state`: the whole playlist, which replaces all earlier records.
 
 use crate::CommitEvent;
 use crate::journal::Journal;
@@ -23,21 +26,21 @@ use chatroom_core::Context;
 pub(crate) struct Ledger {
     /// The playlist as of the last decision that took effect.
     pub(crate) playlist: Playlist,
-    /// The state of its rounds, durable or not.
+    /// The last decided round and the pending one, whether or not they are durable yet.
     pub(crate) report: Report,
-    /// The servers that were up: itself, and the members it last knew of.
+    /// The last membership that this server stored: Skeen's UP set.
     pub(crate) up: Servers,
-    /// The rank at which `up` was stored; `None` if it has never been a member, in any incarnation.
+    /// The rank at which `up` was stored; `None` if this server has never stored a membership.
     pub(crate) up_as_of: Option<Rank>,
-    /// The first rank of the grid that those servers belong to, which tells it from other grids.
+    /// Identifies the group to which `up` belongs, by the rank at which that group was formed.
     pub(crate) grid: Option<Rank>,
-    /// The highest rank it knows.
+    /// The highest rank that this server knows.
     pub(crate) rank: Option<Rank>,
     pub(crate) journal: Journal,
 }
 
 impl Ledger {
-    /// Replays a record of an earlier incarnation. Returns false if the record is invalid.
+    /// Replays a stored record at startup. Returns `false` if the record is invalid.
     pub(crate) fn recover(&mut self, servers: u32, number: u64, record: &str) -> bool {
         self.journal.recovered(number, record);
         self.read(servers, record).is_some()
@@ -84,7 +87,7 @@ impl Ledger {
         w.end()
     }
 
-    /// Learns of the coordinator that began a transaction.
+    /// Raises this server's rank to at least the term in which a transaction began.
     fn learn_term(&mut self, Txn { term, .. }: Txn) {
         self.rank = self.rank.max(Some(Rank { term, number: 0 }));
     }

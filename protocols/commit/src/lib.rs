@@ -6,11 +6,14 @@
 //! chapter 7, BHG below.
 //!
 //! # Roles
-//! One member is the coordinator; the role rotates by [term](Rank). A server that starts looks for
-//! members for [`GRACE`]. If there are none and it was never a member, it forms a grid of its own.
-//! Members admit further servers between two transactions, once these have caught up. All store the
-//! new set of members first; then the earlier members begin with it, and the admitted ones last. So
-//! no member is elected that does not know all the others.
+//! The *members* are the servers that currently take part in transactions. One of them is the
+//! coordinator; the role rotates with the term, which is part of a [`Rank`]. A starting server
+//! looks for members for the [`GRACE`] period. If it finds none and has never been a member, it
+//! forms a new group alone.
+//!
+//! The coordinator admits further servers between two transactions, once they have caught up. All
+//! servers first store the new membership. Then the existing members switch to it, and the joining
+//! servers last. So any member that is elected knows all the others.
 //!
 //! # A transaction
 //! In each step the coordinator sends its message while its own record is being stored, and waits
@@ -25,13 +28,15 @@
 //! 6. A participant updates its playlist and sends `done`. After the last of these the master gets
 //!    its `ack`, so later reads at any server return what was committed.
 //!
-//! Votes and decisions are logged too, but only the record of a pre-commit is waited for. The others
-//! are held back: a decision to share its sync, for up to [`HOLD`], and a vote until the next record,
-//! which replaces it if it is the pre-commit. In BHG a vote is logged before it is sent, because a
-//! participant that recovers may decide by itself; here it never does. A decision takes effect before
-//! its record is durable, because even after a total failure the rules below lead to the same one. If
-//! it is to commit, every live server has logged the pre-commit, and the coordinator has logged which
-//! ones live; otherwise none has.
+//! Votes and decisions are logged too, but only the pre-commit waits for a sync. A decision is
+//! buffered for up to [`HOLD`], to share the next sync. A vote is buffered until the next record,
+//! and is dropped if that record is the pre-commit. BHG logs a vote before sending it, because a
+//! recovering participant may decide by itself; here a participant never does.
+//!
+//! A decision takes effect before its record is durable, because the rules below reach the same
+//! decision even after a total failure. Before a commit, every live server has logged the
+//! pre-commit, and the coordinator has logged which servers are alive. Before an abort, no live
+//! server has logged a pre-commit.
 //!
 //! # Concurrent transactions
 //! With [`Options::pipeline`] above 1, the requests that have arrived when a transaction begins run
@@ -55,25 +60,31 @@
 //! announces `coordinator ID` to its masters, and sends no `ack` for it.
 //!
 //! # Recovery
-//! A server that comes back sends the state of its log and takes no part until the coordinator has
-//! brought it up to date. After a total failure nothing is decided until the servers that are back
-//! include the one that failed last (Skeen, "Determining the Last Process to Fail", 1985; BHG
-//! 7.5.3): the intersection of the sets of servers that they last knew to be up must be among them.
-//! Servers are admitted while others are down, so only the sets with the highest rank count. The
-//! coordinator of that rank is in all of them, so nobody can have gone on without it, and nobody
-//! can now: it applies the rules above to their logs, goes on alone, and admits the others. Until
-//! then, one of the servers is the coordinator for its masters and holds back their requests.
+//! A restarted server reports the state of its log, and takes no part until the coordinator has
+//! brought it up to date.
+//!
+//! After a total failure, nothing is decided until the server that failed last is back (Skeen,
+//! "Determining the Last Process to Fail", 1985; BHG 7.5.3). Each server logs its *UP set*, the
+//! servers that it last knew to be up, and recovery waits for all servers in the intersection of
+//! these sets. Only the sets with the highest rank count, because servers can be admitted while
+//! others are down.
+//!
+//! The coordinator of that rank is in all of those sets, so no server can have continued without
+//! it. It applies the termination rules to the recovered logs, continues alone, and then admits the
+//! others. While recovery is blocked, one server presents itself to its clients as the coordinator,
+//! and queues their requests.
 //!
 //! # Guarantees
 //! As long as servers fail only by crashing and no live server is suspected, no two members decide
-//! differently and no death blocks the others. A server whose disk or process stands still for the
-//! suspicion timeout counts as crashed: it ends its links, decides nothing, and comes back like a
-//! server that restarts. If the network is partitioned, both sides continue by these rules and may
-//! decide differently. This is a limit of three-phase commit itself. When the two sides meet again,
-//! the one with the lower rank joins the other.
+//! differently and no crash blocks the others. A server whose disk or process stalls for the
+//! suspicion timeout counts as crashed: it closes its links, decides nothing, and rejoins like a
+//! restarted server. If the network is partitioned, both sides continue and may decide differently.
+//! This is a limit of three-phase commit itself. When the partition heals, the side with the lower
+//! rank joins the other.
 //!
-//! A server that was never linked with any member does not know of members that are all down. It forms
-//! a new grid, which they join without their songs when they return.
+//! If all members are down, a server that has never been connected to any of them cannot know that
+//! they exist, and forms a new group. Once that group has decided something, the former members
+//! join it when they return, and lose their playlist.
 //!
 //! # Example
 //! A server of a grid of three with up to 64 concurrent transactions, for any
@@ -144,27 +155,29 @@ use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 use core::fmt::{Display, Write};
 
-/// A server of a grid that keeps a playlist.
+/// A server that replicates a playlist with three-phase commit.
 pub type CommitServer = Node<Commit>;
 /// The identity, times and limits of a server.
 pub type Config = chatroom_core::Config<Options>;
 /// An event for logs, metrics and checkers.
 pub type NodeEvent = chatroom_core::NodeEvent<CommitEvent>;
 
-/// How long a server that starts looks for others before it assumes that there are none; longer in
-/// proportion to the [suspicion timeout](Times::patience). Peers that were linked with it before dial
-/// it at least every 80 ms, or every 2.5 ms for each missing server if that is longer.
+/// How long a starting server looks for peers before it assumes that there are none. The period
+/// scales with the [suspicion timeout](Times::patience). It leaves time for former peers to
+/// reconnect: they redial at least every 80 ms, or every 2.5 ms times the number of missing servers
+/// if that is longer.
 pub const GRACE: Duration = Duration::from_millis(500);
-/// How long the record of a decision waits at most for the next record.
+/// The maximum time for which a decision's log record is buffered in order to share a sync with the
+/// next record.
 pub const HOLD: Duration = Duration::from_millis(10);
 /// The longest song and the longest URL, in bytes.
 pub const WORD_MAX: usize = 1024;
-/// The largest playlist in bytes: its words, and 32 bytes per entry. An `add` that does not fit
-/// gets a NO vote. Below [`Limits::lag`], because a peer that catches up is sent the whole playlist
-/// at once.
+/// The maximum size of the playlist in bytes, counting songs, URLs and 32 bytes per entry. An `add`
+/// that does not fit gets a NO vote. The limit is below that of a peer's send queue
+/// ([`Limits::lag`]), because a peer that catches up is sent the whole playlist at once.
 pub const PLAYLIST_MAX: usize = 12 << 20;
-/// Answers a client's `status` request, with the same fields as a replicated log for who leads and
-/// whether there is a quorum, if the protocol needs one.
+/// Answers a client's `status` request. The fields `role`, `leader` and `quorum` match those of the
+/// Paxos servers. `quorum` is `None`, and omitted, for a protocol that needs no quorum.
 fn send_status<P>(
     protocol: &P,
     cx: &mut Cx<'_>,
@@ -193,8 +206,8 @@ pub const REQUESTS_MAX: usize = 1024;
 pub const PIPELINE_MAX: u32 = 1024;
 /// The maximum size of a round in bytes of text, unless it has only one transaction.
 const ROUND_MAX: usize = 16 << 10;
-/// The longest message in bytes: a status with the ids of the largest grid four times, and two
-/// rounds.
+/// The maximum size of a peer message in bytes. It allows for a status with four lists of all
+/// possible server ids, and two rounds.
 const MESSAGE_MAX: usize = 4 * 5 * MAX_SERVERS as usize + 2 * ROUND_MAX + 256;
 /// The log of distributed transactions.
 const DT_LOG: VolumeId = VolumeId(0);
@@ -202,21 +215,22 @@ const DT_LOG: VolumeId = VolumeId(0);
 /// The rule by which a server votes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Vote {
-    /// YES, unless a master sent `vote NO` before.
+    /// Vote YES, unless a client has sent `vote NO` since the last vote.
     #[default]
     Command,
-    /// NO also if the URL to add has more bytes than the server's id plus five.
+    /// Like `Command`, but also vote NO on an `add` whose URL has more bytes than the server's id
+    /// plus five.
     Length,
 }
 
 /// How replies are delimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Framing {
-    /// Each ends with a newline.
+    /// Each reply ends with a newline.
     #[default]
     Lines,
-    /// Each, errors included, begins with its length in bytes and a hyphen, as in `10-ack commit`,
-    /// and has no newline.
+    /// Each reply, including errors, starts with its length in bytes and a hyphen, as in
+    /// `10-ack commit`, and has no newline.
     Length,
 }
 
@@ -235,15 +249,17 @@ impl Framing {
 pub struct Options<R = Sound> {
     /// How the server votes.
     pub vote: Vote,
-    /// How its replies are delimited.
+    /// How replies to clients are delimited.
     pub framing: Framing,
-    /// How many acceptors of [`PaxosCommit`] may fail; there are twice as many acceptors plus one.
-    /// `None`, or a value too high for the grid, means as many as it has room for. With 0 the
-    /// protocol is two-phase commit.
+    /// The number F of acceptor failures that [`PaxosCommit`] tolerates; it uses 2F + 1 acceptors.
+    /// `None` (the default), or a value that is too high, selects the maximum for the number of
+    /// servers. With 0, the protocol is two-phase commit.
     pub faults: Option<u32>,
-    /// The maximum number of transactions that run together: 1 to [`PIPELINE_MAX`].
+    /// The maximum number of concurrent transactions, from 1 (the default) to [`PIPELINE_MAX`].
+    /// Concurrent transactions share syncs, but a request that conflicts with an unfinished one is
+    /// aborted.
     pub pipeline: u32,
-    /// The rules: [`Sound`] except in tests.
+    /// Selects a bug to inject in tests. Production servers use [`Sound`], which injects none.
     pub rules: R,
 }
 
@@ -265,7 +281,7 @@ impl<R> Options<R> {
     }
 }
 
-/// The state of one server.
+/// One server of a playlist that is replicated with three-phase commit.
 #[derive(Clone, Debug, Hash)]
 pub struct Commit<R = Sound> {
     id: u32,
@@ -274,10 +290,11 @@ pub struct Commit<R = Sound> {
     ledger: Ledger,
     refusal: Refusal,
     mode: Mode,
-    /// The servers that take part in transactions, itself included; empty unless it is a member.
+    /// The servers that take part in transactions, including this one; empty unless this server is
+    /// a member.
     members: Servers,
-    /// Whether masters take it for the coordinator, or are about to be told; reset when the role
-    /// passes on.
+    /// Whether this server has told its clients that it is the coordinator, or is about to. Reset
+    /// when it loses the role.
     announced: bool,
     masters: Masters,
     /// The last status of each linked peer.
@@ -285,35 +302,36 @@ pub struct Commit<R = Sound> {
     /// Until when this server waits for links with others: after its start, and before it confirms
     /// new members.
     grace: Option<Instant>,
-    /// How long that is.
+    /// The length of the grace period: [`GRACE`], scaled with the suspicion timeout.
     grace_time: Duration,
     armed: ArmedCrashes,
-    /// Whether its next vote is NO.
+    /// Whether a client has asked this server to vote NO next time.
     vote_no: bool,
-    /// Its current task as the coordinator.
+    /// This server's current task as the coordinator.
     work: Option<Work>,
-    /// Whether a round is just beginning, which may also end it.
+    /// Set while a round is being started, to prevent recursion if the round finishes at once.
     begins_round: bool,
-    /// Requests of masters that have not begun: at most [`REQUESTS_MAX`].
+    /// Client requests that have not started: at most [`REQUESTS_MAX`].
     requests: VecDeque<Request>,
-    /// Requests passed on to the coordinator, with their clients; they share the limit of
-    /// `requests`.
+    /// The clients of requests forwarded to the coordinator, by sequence number. They count towards
+    /// [`REQUESTS_MAX`].
     forwarded: BTreeMap<u64, Conn>,
     forwards: u64,
     /// A playlist that is being received.
     incoming: Option<Incoming>,
-    /// A state request of the next coordinator, which waits for the death of the current one.
+    /// A state request from the next coordinator, deferred until this server too has seen the
+    /// current coordinator fail.
     held_state_req: Option<(u32, Rank)>,
     /// The members that take effect once all servers have stored them.
     installing: Option<(Rank, Servers)>,
-    /// The request of another grid's coordinator, which came while this server was a member here:
-    /// that coordinator, its rank and that of its grid, and the members to join.
+    /// An invitation to join another group, deferred until this server has left its own: the
+    /// inviting coordinator, its rank, the rank that identifies its group, and the membership.
     early_install: Option<(u32, (Rank, Rank), Servers)>,
     /// Actions that wait for a record to be durable, in order.
     deferred: VecDeque<(u64, Deferred)>,
-    /// Whether it counts as failed, because its disk or its process stood still.
+    /// Whether this server counts as crashed because its disk or process stalled.
     failed: bool,
-    /// Whether an armed crash was triggered: it then only sends what was queued before.
+    /// Whether an armed crash was triggered. The server then only flushes output already queued.
     crashing: bool,
 }
 
@@ -328,7 +346,8 @@ fn send_to(cx: &mut Cx<'_>, servers: &Servers, message: &impl Display) {
 }
 
 impl<R: Rules> Commit<R> {
-    /// Returns whether it is a member, leads the servers that came back, or neither.
+    /// Returns whether this server is a member, leads the recovery from a total failure, or
+    /// neither.
     #[must_use]
     pub const fn mode(&self) -> Mode {
         self.mode
@@ -340,7 +359,7 @@ impl<R: Rules> Commit<R> {
         &self.members
     }
 
-    /// Returns the state of its transactions.
+    /// Returns this server's last decided round and its pending one.
     #[must_use]
     pub const fn report(&self) -> &Report {
         &self.ledger.report
@@ -364,7 +383,7 @@ impl<R: Rules> Commit<R> {
         (self.mode != Mode::Out).then(|| rank.coordinator(self.servers))
     }
 
-    /// Returns whether a rule is broken on purpose.
+    /// Returns whether a test has injected this bug.
     fn breaks(&self, defect: Defect) -> bool {
         self.options.rules.breaks(defect)
     }
@@ -377,7 +396,7 @@ impl<R: Rules> Commit<R> {
         cx.reply(client, self.options.framing.frame(reply).as_bytes());
     }
 
-    /// Announces to all masters that this server is the coordinator.
+    /// Announces to all clients that this server is the coordinator.
     fn announce(&mut self, cx: &mut Cx<'_>) {
         self.announced = true;
         self.masters.announce(cx);
@@ -393,14 +412,15 @@ impl<R: Rules> Commit<R> {
 
 impl<R: Rules> Protocol for Commit<R> {
     const WORD: &'static str = "commit";
-    /// A transaction needs the records of all members, and these go on without one that they suspect.
+    /// A stalled server must behave as if it had crashed, because the other members commit without
+    /// a server that they suspect.
     const FAIL_STOP: bool = true;
     const VOLUMES: &'static [Volume] = &[Volume {
         name: "dt-log",
         kind: VolumeKind::Log,
     }];
 
-    /// Terms and ballots belong to servers by their number modulo N.
+    /// The number of servers is fixed, because a term's coordinator is the term modulo that number.
     const GROWS: bool = false;
     const GREETS: bool = true;
 
@@ -485,7 +505,7 @@ impl<R: Rules> Protocol for Commit<R> {
     }
 
     fn start(&mut self, cx: &mut Cx<'_>) {
-        // The previous incarnation may have crashed between the record and its event.
+        // The previous run may have crashed between storing a decision and emitting its event.
         if let Some(last) = &self.ledger.report.last {
             for decision in last.decisions() {
                 cx.emit(CommitEvent::Decided { decision });
@@ -580,7 +600,7 @@ impl<R: Rules> Protocol for Commit<R> {
                 self.reply(cx, client, &reply);
             }
             Command::VoteNo => self.vote_no = true,
-            // An idle server stores its last decision before it ends.
+            // An idle server stores its last decision before it exits.
             Command::Crash if self.deferred.is_empty() && self.ledger.journal.is_durable() => {
                 self.when_durable(cx, Deferred::Crash);
             }
@@ -602,7 +622,7 @@ impl<R: Rules> Protocol for Commit<R> {
 
     fn unready(&self, up: u32, servers: u32) -> Option<String> {
         if self.mode == Mode::Member {
-            // Its members may be a new grid of its own, which has yet to join that of the others.
+            // This server may have formed a group of its own that has yet to merge with the others.
             let members = self.members.len() as u32;
             return lacks_majority(up, servers).or_else(|| {
                 let few = members <= servers / 2;

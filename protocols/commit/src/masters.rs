@@ -1,8 +1,9 @@
-//! Tells masters that this server is the coordinator.
+//! Sends `coordinator ID` to clients when this server becomes the coordinator.
 //!
-//! The masters of the courses send `crash` first and note afterwards that the last coordinator to
-//! announce itself is dead, so its successor must not do that at once. And they connect seconds after
-//! a server's start, when its announcement may be long past.
+//! The timing suits the *masters*, the programs with which courses drive this lab. A master sends
+//! `crash`, and only then marks the last announced coordinator as dead, so the successor must delay
+//! its announcement. A master may also connect seconds after the announcement, so the announcement
+//! is repeated for new clients that stay silent.
 
 use crate::{CommitEvent, Cx, Options};
 use alloc::collections::VecDeque;
@@ -10,22 +11,24 @@ use alloc::format;
 use alloc::string::String;
 use chatroom_machine::{Conn, Duration, Instant};
 
-/// How long masters have to note that a coordinator is dead, and after which a new client that has
-/// sent nothing counts as a master that waits for one. Other clients expect the answer to their
-/// request next.
+/// How long a new coordinator delays its announcement after its predecessor's death. Also how long
+/// a new client must stay silent to get the announcement: a client that has sent a request expects
+/// the reply to it instead.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What masters have yet to be told.
+/// The pending `coordinator ID` announcements.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Masters {
     announcement: String,
     /// [`PAUSE`], or longer in proportion to the suspicion timeout.
     pause: Duration,
-    /// Until when masters may not have noted the death of the last coordinator.
+    /// No announcement is sent before this time, so that clients notice the previous coordinator's
+    /// death first.
     quiet_until: Instant,
-    /// When this server announces itself, if it has yet to.
+    /// When to send the pending announcement to all clients, if there is one.
     due: Option<Instant>,
-    /// New clients, and when each is told.
+    /// Newly connected clients, each with the time at which it gets the announcement if it is still
+    /// silent.
     newcomers: VecDeque<(Instant, Conn)>,
 }
 
@@ -49,8 +52,8 @@ impl Masters {
         self.newcomers.push_back((cx.now() + self.pause, client));
     }
 
-    /// Announces that this server became the coordinator, once masters have noted the death of the
-    /// last one.
+    /// Announces that this server has become the coordinator, at once or when `quiet_until` is
+    /// reached.
     pub(crate) fn announce(&mut self, cx: &mut Cx<'_>) {
         cx.emit(CommitEvent::Coordinator);
         self.due = Some(self.quiet_until);
@@ -62,7 +65,7 @@ impl Masters {
         self.due.is_some()
     }
 
-    /// Sends what is due. Nothing is sent if this server does not lead any more.
+    /// Sends the announcements that are due, or drops them if this server no longer `leads`.
     pub(crate) fn tell(&mut self, cx: &mut Cx<'_>, leads: bool) {
         let now = cx.now();
         if self.due.take_if(|at| *at <= now).is_some() && leads {

@@ -74,8 +74,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Returns whether membership is settled: it is a member, or waits with others for one that
-    /// failed last.
+    /// Returns whether the membership is stable: this server is a member, or recovery has a leader
+    /// and is blocked on a server that may have failed last.
     pub(crate) fn is_membership_settled(&self) -> bool {
         let leads = |status: &Status| status.mode == Mode::Lead;
         let led = self.mode == Mode::Lead || self.statuses.values().any(leads);
@@ -90,13 +90,17 @@ impl<R: Rules> Commit<R> {
         last.unwrap_or_default().iter().filter(back).collect()
     }
 
-    /// After a total failure, returns the servers of which one failed last, and before them the
-    /// coordinator of the last members. The last to fail, or a server that admitted it, is in the
-    /// set of each server that was a member at the highest rank. Servers that died earlier do not
-    /// know those admitted since.
+    /// After a total failure, returns the coordinator that must resume, and the servers that may
+    /// have failed last.
     ///
-    /// If some server has stored a higher rank than these sets, one that is in all of them has. The
-    /// coordinator of a rank is in every set of that rank, so it may go on at a higher one.
+    /// Each server stores an UP set: the members that it last knew to be up. The candidates are the
+    /// intersection of the sets with the highest rank, because each of those contains the last
+    /// server to fail or the server that admitted it. Sets of lower rank lack the servers admitted
+    /// since.
+    ///
+    /// If any absent server has stored a still higher rank, then so has one of the candidates, so
+    /// waiting for them reveals it. A rank's coordinator is in every UP set of that rank, so it can
+    /// safely resume at a higher one.
     fn last_to_fail(&self) -> Option<(u32, Servers)> {
         if self.breaks(Defect::FirstBackDecides) {
             return None;
@@ -113,13 +117,14 @@ impl<R: Rules> Commit<R> {
         let sets: Vec<_> = sets.chain([own]).collect();
         let decided = sets.iter().filter(|(decided, ..)| *decided);
         let decided: Vec<_> = decided.filter_map(|(_, grid, ..)| *grid).collect();
-        // The highest rank of each grid, and the intersection of its sets.
+        // For each independently formed group: its highest rank, and the intersection of the UP
+        // sets of that rank.
         let mut grids = BTreeMap::new();
         for &(_, grid, as_of, up) in &sets {
             let (Some(grid), Some(as_of)) = (grid, as_of) else {
                 continue;
             };
-            // A grid that has decided nothing does not count if another one has.
+            // A group that has decided nothing does not count if another one has.
             if !decided.is_empty() && !decided.contains(&grid) {
                 continue;
             }
@@ -136,16 +141,16 @@ impl<R: Rules> Commit<R> {
             true => Some(self.ledger.grid),
             false => self.statuses.get(&next).map(|status| status.grid),
         };
-        // If that one has lost its files, any other may know the most.
+        // If that coordinator has lost its disk, any server may know the most, so wait for all.
         if its_grid.is_some_and(|grid| grid.is_none_or(|grid| !grids.contains_key(&grid))) {
             return Some((next, (0..self.servers).collect()));
         }
-        // Each grid may have decided something that no server here knows.
+        // Each group may have decided something that no server here knows.
         let last = grids.values().flat_map(|(_, last)| last.iter()).collect();
         Some((next, last))
     }
 
-    /// Handles the start of a session with a peer.
+    /// Handles a new connection to a peer.
     pub(crate) fn handle_peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
         // Members admit a server only if they know which servers it is linked with.
         let to = (self.mode == Mode::Member).then_some(peer);
@@ -157,11 +162,11 @@ impl<R: Rules> Commit<R> {
         let report_missing = self.work.as_ref().is_some_and(|work| {
             work.kind == Kind::Elect && work.step == Step::Reports && work.waiting.contains(from)
         });
-        // Servers that found no members and formed a new grid join one that has decided something.
+        // Servers that found no members and formed a new group join one that has decided something.
         let theirs = (status.report.may_have_decided(), status.rank);
         let ours = (self.ledger.report.may_have_decided(), self.ledger.rank);
         let later = theirs > ours;
-        // The sender may know this grid only from before its first decision, and must hear of that
+        // The sender may know this group only from before its first decision, and must hear of that
         // decision to join.
         let outdated = self.mode == Mode::Member
             && status.mode == Mode::Member
@@ -213,8 +218,8 @@ impl<R: Rules> Commit<R> {
         if status.announced && self.coordinator() == Some(from) {
             self.announced = false;
         }
-        // The sender has given up admitting this server. All must know the members that it stored for that,
-        // or each may expect another one to go on.
+        // The sender has given up admitting this server. Publish the membership stored for that
+        // attempt, or each server may wait for another one to resume.
         let is_void = |(rank, _): &mut (Rank, Servers)| {
             rank.coordinator(self.servers) == from && status.mode != Mode::Member
         };
@@ -244,7 +249,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Returns the rank at which a member takes this server for the coordinator, if it does.
+    /// If the member that sent `status` regards this server as its coordinator, returns the rank at
+    /// which it does.
     fn elected_by(&self, status: &Status) -> Option<Rank> {
         status.rank.filter(|rank| {
             status.mode == Mode::Member
@@ -253,9 +259,10 @@ impl<R: Rules> Commit<R> {
         })
     }
 
-    /// Takes over if a member has elected this server at a later rank: the last coordinator may have
-    /// told only some members of that term. If the member has merely seen a death first, this server
-    /// waits for the end of its own link, since what the dead coordinator sent before still counts.
+    /// Takes over if a member has elected this server at a higher rank, of which the previous
+    /// coordinator may have told only some members. If that member merely saw the coordinator die
+    /// first, this server waits for its own connection to close, because the coordinator's last
+    /// messages still count.
     fn take_over(&mut self, cx: &mut Cx<'_>) {
         let later =
             |it: &&Status| self.mode == Mode::Member && self.elected_by(it) > self.ledger.rank;
@@ -274,7 +281,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Handles the end of a session. Since servers only crash, the peer is dead.
+    /// Handles a lost connection. Three-phase commit assumes a perfect failure detector, so the
+    /// peer counts as crashed.
     pub(crate) fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.remove_peer(cx, peer);
         self.take_over(cx);
@@ -297,7 +305,7 @@ impl<R: Rules> Commit<R> {
             if was_coordinator {
                 let forwarded = take(&mut self.forwarded);
                 self.elect_next(cx);
-                // The next coordinator's masters are told its id instead.
+                // The new coordinator's clients get `coordinator ID` instead of an error.
                 if !self.is_coordinator() {
                     for client in forwarded.into_values() {
                         cx.refuse_with(client, ErrorCode::Uncertain, OUTCOME_UNKNOWN);
@@ -305,7 +313,7 @@ impl<R: Rules> Commit<R> {
                 }
                 return;
             }
-            // Every set contains the coordinator of its rank: see `last_to_fail`.
+            // Every UP set must contain the coordinator of its rank: see `last_to_fail`.
             let removed = |rank: &Rank| {
                 self.ledger.up.contains(peer) && rank.coordinator(self.servers) != peer
             };
@@ -318,7 +326,7 @@ impl<R: Rules> Commit<R> {
                 self.when_durable(cx, Deferred::SendStatus(self.coordinator()));
             }
         } else {
-            // The others may all be down, and what they have decided with them.
+            // Remember the peer's membership: all servers that know its decisions may now be down.
             if let Some(status) = status
                 && status.report.may_have_decided()
                 && !self.ledger.report.may_have_decided()
@@ -355,10 +363,12 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Stores the members that a peer told of, if they are later than those that this server knows: it
-    /// has yet to join them, and must not go on without them if they die first.
+    /// Stores the membership in a peer's status if it is newer than this server's. If those members
+    /// all crash before this server has joined, it then waits for them instead of continuing
+    /// without their decisions.
     pub(crate) fn adopt_members(&mut self, cx: &mut Cx<'_>, status: &Status) {
-        // Ranks of different grids don't say which of them counts.
+        // Ranks of different groups are not comparable; prefer the group that has decided
+        // something.
         let replaces_grid = status.grid != self.ledger.grid
             && status.report.may_have_decided()
             && !self.ledger.report.may_have_decided();
@@ -370,7 +380,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Admits servers anew, with a higher rank that voids the answers to earlier messages.
+    /// Restarts the admission of joining servers at a higher rank, which invalidates replies to the
+    /// previous attempt.
     fn admit_again(&mut self, cx: &mut Cx<'_>) {
         self.work = None;
         if let Some(rank) = &mut self.ledger.rank {
@@ -401,18 +412,18 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Hands the role over to the member that came back first after a total failure, and told its
-    /// masters that it is the coordinator. Returns whether there is such a member.
+    /// Hands the coordinator role to the member that announced itself to its clients as the
+    /// coordinator while recovery was blocked. Returns whether the role was handed over.
     pub(crate) fn resign(&mut self, cx: &mut Cx<'_>) -> bool {
         if !self.announced && !self.statuses.values().any(|status| status.announced) {
-            // The server that waited died before it got the role.
+            // The server that had announced itself died before it got the role.
             self.announce(cx);
         }
         let others = self.members.without(self.id);
         let status = |id: u32| self.statuses.get(&id);
         let has_begun = |id: u32| status(id).is_some_and(|it| it.mode == Mode::Member);
         let waited = |id: &u32| status(*id).is_some_and(|it| it.announced);
-        // Requests that others passed on can't be passed on again.
+        // A forwarded request cannot be forwarded again, so run those first.
         let mut origins = self.requests.iter().map(|request| request.origin);
         let passed_on = origins.any(|origin| matches!(origin, Origin::Peer(..)));
         if self.announced || passed_on || !others.iter().all(has_begun) {
@@ -430,13 +441,13 @@ impl<R: Rules> Commit<R> {
         true
     }
 
-    /// Returns until when to wait for links with others and for what they say first, which may have to
-    /// wait for a disk as slow as this server's.
+    /// Returns the end of a grace period that starts now. The period is extended on a slow disk,
+    /// because a peer syncs its log before it sends its status.
     pub(crate) fn grace_from(&self, cx: &Cx<'_>) -> Instant {
         cx.now() + self.grace_time.max(cx.storing_time().times(3))
     }
 
-    /// Leaves its members, to join the servers that went on without it.
+    /// Leaves the current group, in order to join the servers that continued without this one.
     fn leave(&mut self, cx: &mut Cx<'_>) {
         self.mode = Mode::Out;
         self.members = Servers::default();
@@ -450,8 +461,8 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Leaves the members, because they take this server for failed. As after a restart, this
-    /// server then decides nothing and believes nobody dead until it is linked again.
+    /// Leaves the group after a stall, since the other members regard this server as crashed. As
+    /// after a restart, it decides nothing and suspects nobody until it has reconnected.
     pub(crate) fn leave_as_failed(&mut self, cx: &mut Cx<'_>) {
         if self.mode == Mode::Member {
             cx.emit(CommitEvent::Left);
@@ -486,8 +497,8 @@ impl<R: Rules> Commit<R> {
     /// Admits the servers that came back and are linked with all members. Returns whether there are
     /// any.
     pub(crate) fn admit(&mut self, cx: &mut Cx<'_>) -> bool {
-        // A new grid that has decided nothing must not replace the playlist of an earlier one: it
-        // dissolves, and the rules after a total failure apply.
+        // A new group that has decided nothing must not replace the playlist of an earlier one: it
+        // dissolves, and the rules for a total failure apply.
         let earlier = |it: &Status| {
             it.mode != Mode::Member && it.report.may_have_decided() && it.grid != self.ledger.grid
         };
@@ -537,15 +548,15 @@ impl<R: Rules> Commit<R> {
         true
     }
 
-    /// Decides what a server does that is not a member: it waits for members or for the leader of
-    /// those that came back, or leads them itself.
+    /// Takes the next step of a non-member. It waits to be admitted if there are members, and
+    /// otherwise follows or becomes the leader of the recovering servers.
     pub(crate) fn seek_membership(&mut self, cx: &mut Cx<'_>) {
         if self.mode == Mode::Member || self.work.is_some() || self.crashing || self.failed {
             return;
         }
         let mode = |mode| move |status: &&Status| status.mode == mode;
         let leads = self.mode == Mode::Lead;
-        // Members admit it without being asked.
+        // The members admit this server without being asked.
         if self
             .statuses
             .values()
@@ -591,7 +602,8 @@ impl<R: Rules> Commit<R> {
         ranks.chain([self.ledger.rank]).max().flatten()
     }
 
-    /// Takes the lead of the servers that came back, if this server has the next turn or is `next`.
+    /// Becomes the leader of the recovering servers if this server is `next` or, without `next`,
+    /// comes first in the rotation. Returns whether it did.
     fn take_lead(&mut self, cx: &mut Cx<'_>, next: Option<u32>) -> bool {
         let back: Servers = match next {
             Some(next) => Servers::from_iter([next]),
@@ -610,7 +622,8 @@ impl<R: Rules> Commit<R> {
         true
     }
 
-    /// Goes on with what the last to fail know, if they are back, or begins a new grid.
+    /// Resumes from the logs of the last servers to fail, or forms a new group if there never was
+    /// one. If one of those servers is still down, only announces this server to its clients.
     fn form(&mut self, cx: &mut Cx<'_>) {
         let missing = self.missing();
         if !missing.is_empty() {
@@ -629,7 +642,7 @@ impl<R: Rules> Commit<R> {
         let latest = self.latest_rank();
         let from = latest.map_or(0, |rank| rank.term + 1);
         let me = Servers::from_iter([self.id]);
-        // Its own term, if no server knows a later one.
+        // Keep this server's own term, unless some server knows a later one.
         let term = match self
             .ledger
             .rank

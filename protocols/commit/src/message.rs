@@ -12,11 +12,12 @@ use core::fmt;
 /// The role of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mode {
-    /// It is not a member and takes no part in decisions.
+    /// The server is not a member, and takes no part in decisions.
     Out,
-    /// Not a member either, but the coordinator of those that came back from a total failure.
+    /// The server is not a member yet, but leads the servers that are forming a group or recovering
+    /// from a total failure.
     Lead,
-    /// It takes part in transactions.
+    /// The server takes part in transactions.
     Member,
 }
 
@@ -30,21 +31,21 @@ impl Mode {
     }
 }
 
-/// A server's status, sent to a peer when a session begins and to all peers when it changes.
+/// A server's status, sent to each newly connected peer, and to all peers when it changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Status {
     pub(crate) mode: Mode,
-    /// The highest rank it knows; `None` if it has never known one.
+    /// The highest rank that the sender knows, if any.
     pub(crate) rank: Option<Rank>,
-    /// Whether it announced itself to masters as the coordinator.
+    /// Whether the sender has announced itself to its clients as the coordinator.
     pub(crate) announced: bool,
-    /// The servers it is linked with, and itself.
+    /// The sender and the servers connected to it.
     pub(crate) alive: Servers,
-    /// The members, or those of the time when it was one.
+    /// The current members if the sender is one, and otherwise the last membership that it stored.
     pub(crate) up: Servers,
-    /// The rank at which `up` was stored; `None` if it has never been a member, in any incarnation.
+    /// The rank at which `up` was stored; `None` if the sender has never stored a membership.
     pub(crate) up_as_of: Option<Rank>,
-    /// The first rank of the grid that they belong to.
+    /// Identifies the group to which `up` belongs, by the rank at which that group was formed.
     pub(crate) grid: Option<Rank>,
     pub(crate) report: Report,
 }
@@ -55,22 +56,22 @@ pub(crate) enum Message {
     Status(Status),
     /// The coordinator requests votes.
     VoteReq(Rank, PendingRound),
-    /// YES to a whole round, which is named by its first transaction.
+    /// A YES vote on a whole round, which is identified by its first transaction.
     Yes(Txn),
     /// NO to the transactions of a round in these slots, or to all of it if the list is empty.
     No(Txn, Vec<u64>),
-    /// All voted YES on the transactions that are not marked.
+    /// A pre-commit that carries the whole round, as the termination protocol needs.
     PreCommit(Rank, PendingRound),
-    /// The same for a round that the receiver has voted on: all voted YES, except on the
-    /// transactions in these slots, in order.
+    /// A short pre-commit for a round that the receiver has voted on. It lists, in ascending order,
+    /// the slots of the transactions to abort.
     PreCommitVoted(Rank, Txn, Vec<u64>),
-    /// The pre-commit is logged.
+    /// Acknowledges a pre-commit once it is durable.
     Ack(Rank, Txn),
     /// The coordinator's decision.
     Decide(Rank, Round),
-    /// The same for a round that the receiver has pre-committed: it is committed.
+    /// A short commit decision for a round whose pre-commit the receiver already has.
     Commit(Rank, Txn),
-    /// The coordinator's decision or playlist is logged.
+    /// Acknowledges a decision or a copied playlist.
     Done(Rank),
     /// A new coordinator requests a member's report.
     StateReq(Rank),
@@ -79,23 +80,23 @@ pub(crate) enum Message {
     Report(Rank, Report),
     /// The coordinator requests a whole playlist.
     Pull(Rank),
-    /// Begins a playlist, as it is after this decision.
+    /// Starts the transfer of a playlist. The round is the last decision that it includes.
     State(Rank, Option<Round>),
     /// An entry of the playlist.
     Song(String, String),
     /// Ends the playlist.
     StateEnd(Rank),
-    /// The first rank of the grid and its new members, which each server stores before they take
-    /// effect.
+    /// Asks the receiver to store a new membership before it takes effect. Holds the coordinator's
+    /// rank, the rank that identifies the group, and the members.
     Install(Rank, Rank, Servers),
     Installed(Rank),
     /// All servers have stored the new members, which now take effect.
     Begin(Rank),
-    /// They have taken effect at this server.
+    /// Acknowledges `Begin`: the new membership has taken effect at the sender.
     Begun(Rank),
-    /// A master's request, passed on to the coordinator and numbered by the sender.
+    /// A client's request, forwarded to the coordinator with the sender's sequence number.
     Propose(u64, Op),
-    /// Whether such a request was committed.
+    /// Whether the forwarded request with this sequence number was committed.
     Outcome(u64, bool),
 }
 
@@ -149,8 +150,8 @@ impl fmt::Display for Message {
     }
 }
 
-/// Parses a message; returns `None` for anything else. If its sender `is_newer` than this program,
-/// words behind the known ones are skipped.
+/// Parses a message, or returns `None` if it is invalid. If the sender runs a newer protocol
+/// version (`is_newer`), extra trailing fields are ignored.
 pub(crate) fn parse(body: &str, servers: u32, is_newer: bool) -> Option<Message> {
     let mut words = Words::new(body, servers);
     let w = &mut words;

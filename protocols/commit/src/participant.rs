@@ -1,4 +1,4 @@
-//! A member's answers to the coordinator.
+//! The participant of three-phase commit: handles the coordinator's messages.
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};
@@ -11,8 +11,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 impl<R: Rules> Commit<R> {
-    /// Returns whether to obey `from` as the coordinator of `rank`. One of an earlier rank is told
-    /// that others went on without it.
+    /// Returns whether to obey `from` as the coordinator of `rank`, and adopts that rank if so. A
+    /// stale coordinator is sent this server's status, so that it learns of the higher rank.
     pub(crate) fn accepts_coordinator(&mut self, cx: &mut Cx<'_>, from: u32, rank: Rank) -> bool {
         if Some(rank) < self.ledger.rank {
             self.when_durable(cx, Deferred::SendStatus(Some(from)));
@@ -28,7 +28,8 @@ impl<R: Rules> Commit<R> {
             self.work = None;
             self.ledger.rank = Some(rank);
             if resigns {
-                // The others may wait for its end before they answer the next one.
+                // Others may wait for this coordinator to step down before they answer the next
+                // one.
                 self.when_durable(cx, Deferred::SendStatus(None));
             }
             if self.mode == Mode::Lead {
@@ -40,7 +41,7 @@ impl<R: Rules> Commit<R> {
         true
     }
 
-    /// Votes on a round, by marking the transactions it votes NO on.
+    /// Returns `round` with each operation's flag set to this server's vote.
     pub(crate) fn vote_on(&mut self, mut round: Round) -> Round {
         let mut reserved = 0;
         for (op, yes) in Arc::make_mut(&mut round.ops) {
@@ -164,9 +165,9 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Handles the next coordinator's request for this member's report. It is answered once the
-    /// link to the previous coordinator has ended here too, or that one says that it follows the
-    /// next: what it sent before counts.
+    /// Handles a new coordinator's request for this member's state. The reply waits until the
+    /// previous coordinator has disconnected from this server too, or has stepped down, because its
+    /// messages still in flight may change that state.
     pub(crate) fn handle_state_req(&mut self, cx: &mut Cx<'_>, from: u32, rank: Rank) {
         let present = self.coordinator().filter(|&it| it != from && it != self.id);
         let follows = |id: u32| {
@@ -186,8 +187,8 @@ impl<R: Rules> Commit<R> {
             return;
         }
         if self.mode != Mode::Member {
-            // This server left the members or has not begun as one, and now never will. Its status
-            // lets them go on without it.
+            // This server has left the group or never completed joining it. Its status lets the
+            // members continue without it.
             return self.when_durable(cx, Deferred::SendStatus(Some(from)));
         }
         let report = Message::Report(rank, self.ledger.report.clone());
@@ -210,7 +211,8 @@ impl<R: Rules> Commit<R> {
     ) {
         let earlier = Some(rank) < self.ledger.rank;
         if self.mode == Mode::Member && !self.members.contains(from) && !earlier {
-            // This server may be about to leave its members, and is not asked again.
+            // Keep the request: this server may be about to leave its group, and is not asked
+            // again.
             self.early_install = Some((from, (rank, grid), servers));
         } else if servers.contains(self.id) && self.accepts_coordinator(cx, from, rank) {
             self.ledger.grid = Some(grid);
@@ -221,9 +223,9 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Tells the coordinator that the members are stored, once this server is linked with all of
-    /// them. Otherwise this server would begin without members that count on it. The wait ends
-    /// after [`GRACE`](crate::GRACE): the network is partitioned then.
+    /// Acknowledges the stored membership once this server is connected to all its servers.
+    /// Otherwise it would start without members that rely on it. After [`GRACE`](crate::GRACE) it
+    /// assumes a partition, and acknowledges anyway.
     pub(crate) fn confirm_install(&mut self, cx: &mut Cx<'_>) {
         let alive: Servers = cx.alive().into_iter().collect();
         if let Some((rank, servers)) = &self.installing

@@ -5,17 +5,17 @@ use crate::{PLAYLIST_MAX, WORD_MAX};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 
-/// The cost of an entry beside its words, in bytes.
+/// The bytes that each entry counts against [`PLAYLIST_MAX`] in addition to its song and URL.
 const ENTRY_COST: usize = 32;
-/// The highest cost of an entry.
+/// The most bytes that one entry can count against [`PLAYLIST_MAX`].
 pub(crate) const ENTRY_MAX: usize = 2 * WORD_MAX + ENTRY_COST;
 
-/// Returns the cost of an entry.
+/// Returns the bytes that an entry counts against [`PLAYLIST_MAX`].
 const fn cost(song: &str, url: &str) -> usize {
     song.len() + url.len() + ENTRY_COST
 }
 
-/// Returns how much an operation can add to the cost of a playlist.
+/// Returns the most bytes by which an operation can grow a playlist.
 pub(crate) const fn added_cost(op: &Op) -> usize {
     match op {
         Op::Add { song, url } => cost(song.as_str(), url.as_str()),
@@ -41,7 +41,7 @@ impl Playlist {
         songs.map(|(song, url)| (song.as_str(), url.as_str()))
     }
 
-    /// Returns the cost in bytes: all words, and 32 per entry.
+    /// Returns the playlist's size in bytes: all songs and URLs, plus 32 per entry.
     pub(crate) const fn cost(&self) -> usize {
         self.cost
     }
@@ -67,7 +67,7 @@ impl Playlist {
         }
     }
 
-    /// Returns whether `op` fits, with `reserved` bytes kept free for others.
+    /// Returns whether `op` fits, with `reserved` bytes kept free for concurrent transactions.
     pub(crate) fn has_room(&self, op: &Op, reserved: usize) -> bool {
         matches!(op, Op::Delete { .. }) || self.cost + added_cost(op) + reserved <= PLAYLIST_MAX
     }

@@ -11,9 +11,9 @@ use core::fmt;
 /// outcome. Without a pipeline, a round has one transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Round {
-    /// The name of the first. The others have the following slots, in the same term.
+    /// The id of the first transaction. The others have the following slots, in the same term.
     pub txn: Txn,
-    /// The operations, each with whether it may be committed: not if any server voted NO on it.
+    /// The operations, each with a flag that is `false` if it must be aborted, as after a NO vote.
     pub ops: Arc<Vec<(Op, bool)>>,
 }
 
@@ -35,13 +35,13 @@ impl Round {
         self
     }
 
-    /// Returns the names of the transactions, and of all later ones in the same term.
+    /// Returns an endless sequence of transaction ids, starting with the round's first.
     fn txns(&self) -> impl Iterator<Item = Txn> {
         let Txn { seq, term } = self.txn;
         (seq..).map(move |seq| Txn { seq, term })
     }
 
-    /// Returns the slots of the transactions that may not be committed.
+    /// Returns the slots of the transactions that must be aborted.
     pub(crate) fn refused(&self) -> Vec<u64> {
         let each = (self.txn.seq..).zip(&*self.ops);
         let refused = each.filter(|(_, (_, yes))| !yes);
@@ -80,12 +80,12 @@ impl fmt::Display for Round {
 /// A round that a server has recorded, but whose decision it does not know.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PendingRound {
-    /// The round. While the server is uncertain, the transactions it voted NO on are marked.
+    /// The round. Until the pre-commit, a participant's flags in it reflect only its own votes.
     pub round: Round,
-    /// The servers that vote on it.
+    /// The servers that vote on the round.
     pub participants: Servers,
-    /// Whether a pre-commit arrived: all voted YES on the transactions that are not marked.
-    /// Otherwise the server is uncertain.
+    /// Whether a pre-commit has arrived, which means that all servers voted YES on the transactions
+    /// whose flag is `true`. Otherwise the server is uncertain.
     pub committable: bool,
 }
 
@@ -117,9 +117,9 @@ impl fmt::Display for PendingRound {
 /// The state of a server's rounds, from which termination and recovery decide.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Report {
-    /// The last round whose decision the server knows, like that of all earlier ones.
+    /// The last decided round. The server also knows the effects of all earlier rounds.
     pub last: Option<Round>,
-    /// The round after that, if the server has a record of it.
+    /// The undecided round after `last`, if the server has a record of it.
     pub pending: Option<PendingRound>,
 }
 
@@ -131,8 +131,8 @@ impl Report {
         self.last.is_some() || pending.is_some_and(|pending| pending.committable)
     }
 
-    /// Returns the name of the last decided round. Of two reports, the one with the greater
-    /// position has the later playlist.
+    /// Returns the id of the last decided round's first transaction. Of two reports, the one with
+    /// the greater id has the newer playlist.
     pub(crate) fn position(&self) -> Option<Txn> {
         self.last.as_ref().map(|last| last.txn)
     }
@@ -142,7 +142,7 @@ impl Report {
         self.last.as_ref().map_or(1, Round::end)
     }
 
-    /// Returns whether it has recorded the round that begins with `txn`, undecided.
+    /// Returns whether the pending round is the one that starts with `txn`.
     pub(crate) fn has_pending(&self, txn: Txn) -> bool {
         self.pending.as_ref().is_some_and(|it| it.round.txn == txn)
     }

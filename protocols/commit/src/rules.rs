@@ -1,5 +1,5 @@
-//! Defects planted on purpose, to show that the checkers notice them. The servers that ship use
-//! [`Sound`], which compiles to nothing.
+//! Bugs that tests inject to verify that the checkers detect them. Production servers use
+//! [`Sound`], for which the compiler removes all hooks.
 
 chatroom_core::defects! {
     /// A pre-commit is acknowledged without being recorded.
@@ -53,8 +53,8 @@ chatroom_core::defects! {
 }
 
 impl Defect {
-    /// Returns whether it is a defect of [`PaxosCommit`](crate::PaxosCommit) rather than of
-    /// [`Commit`](crate::Commit).
+    /// Returns whether this bug is injected into [`PaxosCommit`](crate::PaxosCommit) rather than
+    /// into [`Commit`](crate::Commit).
     #[must_use]
     pub fn is_of_paxos_commit(self) -> bool {
         self >= Self::OutcomeUnstored

@@ -8,7 +8,7 @@ use core::fmt::{self, Write};
 pub struct Servers {
     /// The ids below 64, one bit each.
     low: u64,
-    /// The others, which only large grids have.
+    /// The ids from 64 up.
     high: BTreeSet<u32>,
 }
 
@@ -18,7 +18,7 @@ const fn bit(server: u32) -> Option<u64> {
 }
 
 impl Servers {
-    /// Returns whether it contains `server`.
+    /// Returns whether the set contains `server`.
     #[must_use]
     pub fn contains(&self, server: u32) -> bool {
         match bit(server) {
@@ -27,7 +27,7 @@ impl Servers {
         }
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.low == 0 && self.high.is_empty()
@@ -38,7 +38,7 @@ impl Servers {
         self.low.count_ones() as usize + self.high.len()
     }
 
-    /// Returns whether it contains all of `other`.
+    /// Returns whether the set contains all of `other`.
     #[must_use]
     pub fn is_superset(&self, other: &Self) -> bool {
         self.low & other.low == other.low && self.high.is_superset(&other.high)

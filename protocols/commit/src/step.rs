@@ -4,18 +4,18 @@
 /// coordinator's own record is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Step {
-    /// It waits for the reports of members.
+    /// The coordinator waits for the members to report their transaction state.
     Reports,
-    /// It waits for votes.
+    /// The coordinator waits for votes.
     Votes,
-    /// It waits until servers have the latest playlist.
+    /// The coordinator waits until all servers have the latest playlist.
     CatchUp,
-    /// It waits for acknowledgements of the pre-commit.
+    /// The coordinator waits for acknowledgements of the pre-commit.
     PreCommit,
-    /// It waits until the decision is on every disk.
+    /// The coordinator waits for acknowledgements of the decision.
     Decide,
-    /// It waits until the set of members is on every disk.
+    /// The coordinator waits until the new membership is on every disk.
     Install,
-    /// It waits until that set has taken effect at those that were members before.
+    /// The coordinator waits until the existing members have switched to the new membership.
     Begin,
 }

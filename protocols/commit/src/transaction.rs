@@ -1,17 +1,20 @@
-//! Transactions: their names, operations and outcomes.
+//! Transactions: their ids, operations and outcomes.
 
 use crate::servers::Servers;
 use alloc::string::String;
 use core::fmt::{self, Write};
 
-/// The term of a coordinator. The coordinator of term `t` is server `t` modulo the number of
-/// servers, so the role rotates, and no two servers share a term. `number` counts how often that
-/// coordinator has assembled its servers.
+/// A coordinator's epoch: a term, and a counter within that term. Servers ignore a coordinator
+/// whose rank is below the highest that they know.
+///
+/// The coordinator of term `t` is server `t` modulo the number of servers, so the role rotates, and
+/// no two servers share a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rank {
     /// The coordinator's term.
     pub term: u64,
-    /// Counts within the term.
+    /// Increases whenever the coordinator forms a group, admits servers or restarts the termination
+    /// protocol, so that replies to an earlier attempt are ignored.
     pub number: u64,
 }
 
@@ -31,13 +34,13 @@ impl fmt::Display for Rank {
     }
 }
 
-/// The name of a transaction: its slot in the global order, and the term in which it began. A
-/// coordinator uses each name once.
+/// The id of a transaction: its slot in the global order, and the term in which it began. A
+/// coordinator uses each id once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Txn {
-    /// Its slot, from 1.
+    /// The transaction's slot, or position in the global order, starting at 1.
     pub seq: u64,
-    /// The term of the coordinator that began it.
+    /// The term of the coordinator that began the transaction.
     pub term: u64,
 }
 
@@ -56,7 +59,7 @@ pub enum Op {
     Add {
         /// The song.
         song: String,
-        /// Its URL.
+        /// The song's new URL.
         url: String,
     },
     /// Removes a song, if present.
@@ -67,7 +70,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// Returns the song it touches.
+    /// Returns the song that the operation changes.
     #[must_use]
     pub fn song(&self) -> &str {
         match self {
@@ -75,7 +78,7 @@ impl Op {
         }
     }
 
-    /// Returns the size of its words in bytes.
+    /// Returns the total length of the song and the URL, in bytes.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Add { song, url } => song.len() + url.len(),
@@ -96,11 +99,11 @@ impl fmt::Display for Op {
 /// A transaction that a server has recorded, but whose decision it does not know.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Pending {
-    /// Its name.
+    /// The transaction's id.
     pub txn: Txn,
-    /// Its operation.
+    /// The change that the transaction makes if it commits.
     pub op: Op,
-    /// The servers that vote on it.
+    /// The servers that vote on the transaction.
     pub participants: Servers,
     /// Whether a pre-commit arrived: all voted YES. Otherwise the server is uncertain.
     pub committable: bool,
@@ -126,11 +129,11 @@ impl fmt::Display for Pending {
 /// A decided transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Decision {
-    /// Its name.
+    /// The transaction's id.
     pub txn: Txn,
-    /// Its operation.
+    /// The change that the transaction requested.
     pub op: Op,
-    /// Whether it was committed; otherwise it was aborted.
+    /// `true` if the transaction was committed, `false` if it was aborted.
     pub commit: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Parses the words of messages and records. Whatever was written is read back unchanged; anything
-//! else gives `None`.
+//! Parses the space-separated fields of messages and log records. Each parser returns `None` for
+//! invalid input.
 
 use crate::round::{PendingRound, Report, Round};
 use crate::servers::Servers;
@@ -11,10 +11,10 @@ use alloc::vec::Vec;
 use core::fmt::{Display, Write};
 use core::str::FromStr;
 
-/// The maximum size of an operation in a message, without its words.
+/// The maximum size of an encoded operation in bytes, not counting its song and URL.
 pub(crate) const OP_OVERHEAD: usize = " not delete  ".len();
 
-/// Formats a message or a record. Faster than `format!`, whose text grows in small steps.
+/// Formats a message or a record. Faster than `format!`, whose buffer grows in small steps.
 pub(crate) fn to_line(it: &impl Display) -> String {
     let mut line = String::with_capacity(128);
     let _ = write!(line, "{it}");
@@ -93,7 +93,7 @@ impl<'a> Words<'a> {
         Some(numbers)
     }
 
-    /// Parses a `-`, or what `read` parses.
+    /// Parses an optional field: `-` gives `Some(None)`, and anything else is passed to `read`.
     pub(crate) fn maybe<T>(
         &mut self,
         read: impl FnOnce(&mut Self) -> Option<T>,
@@ -160,8 +160,8 @@ impl<'a> Words<'a> {
         })
     }
 
-    /// Parses the operations of a round, some of which may be marked with `not`. Like that of any
-    /// coordinator, the round must fit into every message that repeats it.
+    /// Parses the operations of a round; the prefix `not` marks one to abort. Rejects a round above
+    /// [`ROUND_MAX`], which would not fit into the messages that repeat it.
     fn ops(&mut self) -> Option<Vec<(Op, bool)>> {
         let mut ops = Vec::new();
         while let Some(word @ ("add" | "delete" | "not")) = self.peek() {

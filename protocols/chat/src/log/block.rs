@@ -1,4 +1,4 @@
-//! A piece of the log, on the heap or in memory from outside.
+//! A block of the log, either on the heap or in pages that the driver provides.
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -8,12 +8,12 @@ use core::fmt;
 
 pub(super) struct Block {
     pub(super) storage: Storage,
-    /// How many bytes at its start are used.
+    /// The number of bytes in use, from the start of the block.
     pub(super) len: usize,
 }
 
 pub(super) enum Storage {
-    /// Grows by powers of two if it is too short.
+    /// A heap buffer, which grows to the next power of two when needed.
     Heap(Vec<u8>),
     Outside(Box<dyn Pages>),
 }
@@ -25,10 +25,10 @@ impl Block {
         Self { storage, len: 0 }
     }
 
-    /// Returns an empty block.
+    /// Returns an empty block backed by `pages`.
     ///
     /// # Panics
-    /// If the pages do not have the size that their trait demands.
+    /// If `pages` does not have exactly [`PAGES_SIZE`] bytes.
     pub(super) fn outside(pages: Box<dyn Pages>) -> Self {
         assert_eq!(pages.bytes().len(), PAGES_SIZE, "pages of another size");
         let storage = Storage::Outside(pages);
@@ -50,7 +50,7 @@ impl Block {
         }
     }
 
-    /// Appends bytes for which the log has room in this block.
+    /// Appends `bytes`. The caller must ensure that they fit within the block's final size.
     pub(super) fn append(&mut self, bytes: &[u8]) {
         let end = self.len + bytes.len();
         if let Storage::Heap(heap) = &mut self.storage
@@ -63,7 +63,7 @@ impl Block {
     }
 }
 
-/// A clone is on the heap.
+/// Clones onto the heap, even if the original uses the driver's pages.
 impl Clone for Block {
     fn clone(&self) -> Self {
         let (storage, len) = (Storage::Heap(self.bytes().to_vec()), self.len);

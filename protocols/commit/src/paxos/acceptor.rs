@@ -13,11 +13,12 @@ use crate::{CommitEvent, Cx, HOLD, Vote};
 use alloc::format;
 use alloc::vec::Vec;
 
-/// The maximum number of [`Unrecorded`] entries. They are written with the next accepted value, so
-/// under load they need no sync of their own, but after [`HOLD`] at the latest: a server that restarts
-/// without them denies songs that it showed before, until it learns them again.
+/// The maximum number of buffered [`Unrecorded`] entries. They are written with the next accepted
+/// value, so under load they need no sync of their own. They wait at most [`HOLD`], because a
+/// server that restarts without them serves stale reads until it has caught up.
 const UNRECORDED_MAX: usize = 256;
-/// A disk is too slow if more bytes than this and twice the playlist wait for it.
+/// The disk counts as overloaded once its write backlog exceeds this many bytes plus twice the
+/// playlist's size.
 const UNSAVED_MAX: usize = 32 << 20;
 
 /// The known votes on one transaction.
@@ -44,12 +45,12 @@ impl Votes {
     }
 }
 
-/// Applied decisions without a record.
+/// Decisions that were applied but are not written to the log yet.
 #[derive(Clone, Debug, Hash)]
 pub(crate) enum Unrecorded {
-    /// All slots up to this one have the values that the latest records say were accepted.
+    /// All slots up to this one were decided with the values already logged as accepted.
     Accepted(u64),
-    /// The value of one slot.
+    /// This slot was decided with a value that the server had not accepted.
     Other(u64, Value),
 }
 
@@ -58,11 +59,13 @@ pub(crate) enum Unrecorded {
 pub(crate) enum Deferred {
     /// Asks the acceptors to promise this server's ballot, which may now be used.
     Prepare(u64),
-    /// Promises a ballot to a server, and sends it the values accepted from a slot on.
+    /// Promises `ballot` to the server `to`, and sends it the values accepted for the slot `from`
+    /// and later ones.
     Promise(u32, u64, u64),
-    /// Reports to the leader what was accepted with its ballot for a slot.
+    /// Tells the leader of `ballot` that the value for the slot `seq` is durable, and whether it is
+    /// a commit.
     Stored(u64, u64, bool),
-    /// Ends the server.
+    /// Makes the server exit.
     Crash,
 }
 
@@ -149,8 +152,8 @@ impl<R: Rules> PaxosCommit<R> {
             return self.send(cx, leader, Message::Refused(self.ballot));
         }
         if seq < self.next {
-            // The slot is decided, perhaps with another value, of which only the last is known
-            // here. A leader that misses more starts another ballot, and then copies the playlist.
+            // The slot is already decided, perhaps differently. Only the latest decision is kept,
+            // so a leader that lags further has to start a new ballot and copy the playlist.
             if seq + 1 == self.next {
                 let decide = Message::Decide(seq, self.last.clone());
                 self.send(cx, leader, decide);
@@ -252,7 +255,7 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Called when decisions have waited for the next accepted value for [`HOLD`].
+    /// Writes the decisions that have been buffered for [`HOLD`], unless the disk is overloaded.
     pub(super) fn handle_record_timeout(&mut self, cx: &mut Cx<'_>) {
         match self.is_disk_slow(cx) {
             true => self.record_deadline = Some(cx.now() + HOLD),
@@ -276,7 +279,7 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Leaves the decisions applied so far to the next snapshot.
+    /// Drops the buffered decisions to relieve the disk. The next write is then a full snapshot.
     pub(super) fn drop_records(&mut self) {
         self.unrecorded.clear();
         self.lacks_records = true;
@@ -307,7 +310,7 @@ impl<R: Rules> PaxosCommit<R> {
         (self.last, self.next) = (value, seq + 1);
     }
 
-    /// Replays a record of an earlier incarnation; returns `None` if it is invalid.
+    /// Replays a stored record at startup; returns `None` if it is invalid.
     pub(super) fn recover(&mut self, record: &str) -> Option<()> {
         let (head, entries) = record.split_once('\n').unwrap_or((record, ""));
         let mut words = Words::new(head, self.servers);

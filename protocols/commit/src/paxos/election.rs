@@ -12,23 +12,25 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// How long a server waits for progress before it acts: at least this long, and several times as long
-/// as its disk needs and as the last progress took. The time doubles after each such wait.
+/// The minimum time that a server waits for progress before it retries or starts a new ballot. The
+/// timeout is at least three times the disk latency and the previous wait, and doubles whenever it
+/// expires.
 const BALLOT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The additional wait for each lower id, so that servers do not start ballots at the same time.
 const BALLOT_STAGGER: Duration = Duration::from_millis(60);
-/// How often the time doubles at most.
+/// The maximum number of times that the ballot timeout doubles.
 const MAX_DOUBLINGS: u32 = 8;
 
 impl<R: Rules> PaxosCommit<R> {
-    /// Returns whether it reaches enough acceptors to choose a value.
+    /// Returns whether this server is connected to enough acceptors to choose a value.
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         let acceptors = self.linked.iter().take_while(|&id| id < self.acceptors());
         acceptors.count() >= self.quorum() + usize::from(self.abstains)
     }
 
-    /// Returns the status of the server of the highest ballot, if it can be reached.
+    /// Returns the status of the peer that owns the highest ballot, if that peer is connected and
+    /// still leads or campaigns with it.
     pub(super) fn ballot_owner(&self) -> Option<&Status> {
         let status = self.statuses.get(&self.server_of(self.ballot))?;
         (status.ballot == self.ballot && status.follows).then_some(status)
@@ -39,8 +41,9 @@ impl<R: Rules> PaxosCommit<R> {
         self.ballot_owner().is_some_and(|status| status.leads)
     }
 
-    /// Returns why this server is not ready, apart from servers that are down; `None` if it follows
-    /// or is a leader that has completed what others began, and has applied what that one has.
+    /// Returns why this server is not ready, or `None` if it is. A ready server has a quorum, knows
+    /// a leader, and has applied all decisions that it knows to exist. A leader must also have
+    /// completed the transactions that it inherited.
     pub(super) fn lacks(&self) -> Option<String> {
         if self.abstains {
             return Some(
@@ -83,7 +86,7 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Returns the first slot after all that this server knows anything about.
+    /// Returns the slot after the highest one that this server has seen in use.
     fn first_free(&self) -> u64 {
         let accepted = self.accepted.last_key_value().map(|(seq, _)| *seq);
         let voted = self.votes.last_key_value().map(|(txn, _)| txn.seq);
@@ -92,7 +95,7 @@ impl<R: Rules> PaxosCommit<R> {
         last.map_or(self.next, |seq| self.next.max(seq + 1))
     }
 
-    /// Returns the same for this server and all that it reaches.
+    /// Returns the slot after the highest one that this server or a connected peer has seen in use.
     pub(super) fn first_free_everywhere(&self) -> u64 {
         let others = self.statuses.values().map(|status| status.free);
         others.fold(self.first_free(), u64::max)
@@ -110,7 +113,7 @@ impl<R: Rules> PaxosCommit<R> {
     pub(super) fn handle_status(&mut self, cx: &mut Cx<'_>, from: u32, status: Status) {
         self.statuses.insert(from, status);
         self.handle_applied(cx, from, status.next);
-        // A ballot of an earlier incarnation may not have been stored, but peers know it.
+        // Peers may know a ballot from this server's previous run that its log does not have.
         let own = self.server_of(status.ballot) == self.id;
         let is_higher = status.ballot > self.ballot;
         if !matches!(self.role, Role::Follower) && !status.follows && is_higher {
@@ -132,7 +135,7 @@ impl<R: Rules> PaxosCommit<R> {
         self.fill_gaps(cx);
     }
 
-    /// Handles the start of a session with a peer.
+    /// Handles a new connection to a peer, and resends what the previous one may have lost.
     pub(super) fn handle_peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.linked.insert(peer);
         // The peer may lack what is already committed.
@@ -160,7 +163,7 @@ impl<R: Rules> PaxosCommit<R> {
             self.propose_again(cx, peer);
         }
         if peer == self.server_of(self.ballot) {
-            // The same is true of reports to the leader.
+            // Phase 2b messages to the leader may have been lost too.
             let stored = self.accepted.iter();
             let stored = stored.filter(|(_, (ballot, _))| *ballot == self.ballot);
             let stored: Vec<_> = stored
@@ -190,7 +193,7 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Handles the end of a session with a peer.
+    /// Handles a lost connection to a peer.
     pub(super) fn handle_peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.linked.remove(peer);
         self.statuses.remove(&peer);
@@ -216,13 +219,15 @@ impl<R: Rules> PaxosCommit<R> {
                     self.send_to_acceptors(cx, Message::Accept(self.ballot, seq, None));
                 }
             }
-            // Only the other acceptors know whether its vote reached them.
+            // A missing vote needs a new ballot: only the other acceptors know whether they
+            // received it.
             Role::Leader { .. } if lacking.is_empty() => {}
             Role::Leader { .. } | Role::Candidate { .. } => self.campaign(cx),
         }
     }
 
-    /// Tells the clients whose requests were passed on to these servers that the outcome is unknown.
+    /// Fails the requests forwarded to any server for which `lost` is true, with an unknown
+    /// outcome.
     fn give_up_forwarded(&mut self, cx: &mut Cx<'_>, lost: impl Fn(u32) -> bool) {
         let given_up = self.forwarded.values().filter(|(to, _)| lost(*to));
         let clients: Vec<_> = given_up.map(|(_, client)| *client).collect();
@@ -241,7 +246,8 @@ impl<R: Rules> PaxosCommit<R> {
             .all(|status| status.is_some_and(|it| !it.follows || it.ballot < self.ballot))
     }
 
-    /// Returns whether it is the first reachable acceptor after the previous leader.
+    /// Returns whether this server is the first reachable acceptor after the previous leader, in
+    /// round-robin order.
     fn is_next_leader(&self) -> bool {
         let servers = u64::from(self.servers);
         let from = match self.ballot {
@@ -254,8 +260,8 @@ impl<R: Rules> PaxosCommit<R> {
         acceptors.next() == Some(self.id)
     }
 
-    /// Called after every event: starts a ballot if it is this server's turn, continues with what
-    /// waits, and sends its status to its peers.
+    /// Runs after every event: starts a ballot if it is this server's turn, processes queued
+    /// requests, and broadcasts the status if it has changed.
     pub(super) fn make_progress(&mut self, cx: &mut Cx<'_>) {
         if self.crashing {
             return;
@@ -267,7 +273,8 @@ impl<R: Rules> PaxosCommit<R> {
         let leaderless =
             |it: &Self| matches!(it.role, Role::Follower) && it.ballot_owner().is_none();
         if leaderless(self) {
-            // All count from the same ballot; otherwise each might wait for another server.
+            // All servers must start the rotation from the same ballot, or each might wait for
+            // another.
             let known = self.statuses.values().map(|status| status.ballot).max();
             self.observe_ballot(known.unwrap_or(0));
         }
@@ -321,16 +328,16 @@ impl<R: Rules> PaxosCommit<R> {
         let measured = self.waited.max(cx.storing_time()).times(3);
         let timeout = self.times.patience(BALLOT_TIMEOUT).max(measured);
         if self.abstains {
-            // Long enough for the others to pass it over, and to elect one of them.
+            // Long enough for the other acceptors to skip this one and elect a leader.
             return timeout.times(4);
         }
         timeout.times(1 << self.attempts.min(MAX_DOUBLINGS)) + self.times.patience(stagger)
     }
 
-    /// Ends the wait for progress, because there is some.
+    /// Cancels the ballot timeout after progress, and records how long the wait took.
     pub(super) fn end_wait(&mut self, cx: &Cx<'_>) {
         if let Some((since, until)) = self.waits.take() {
-            // What took longer was an outage, or the clock jumped.
+            // Cap the measurement at the timeout: anything longer was an outage or a clock jump.
             self.waited = cx.now().min(until).since(since);
         }
     }
@@ -347,8 +354,8 @@ impl<R: Rules> PaxosCommit<R> {
         if matches!(self.role, Role::Candidate { .. })
             && self.deferred.iter().any(|(_, action)| unused(action))
         {
-            // Its disk may be stuck: it is the turn of the next acceptor. If there is none, another
-            // ballot would only have to wait for the disk again.
+            // The ballot is still not durable, so the disk may be stuck: let the next acceptor try.
+            // A sole acceptor keeps waiting, since a new ballot would need the same disk.
             if self.faults > 0 {
                 self.role = Role::Follower;
             }

@@ -1,20 +1,21 @@
-//! An acceptor that has lost its files. With one that missed a decision it would be a quorum that knows nothing
-//! of that decision, so it abstains until it has learned from the others what it may have accepted.
+//! Handles an acceptor that has lost its disk. Together with an acceptor that missed a decision, it
+//! could form a quorum that knows nothing of that decision. So it abstains until it has learned
+//! from the others everything that it may have accepted.
 //!
-//! Only peers can tell it from one that starts for the first time. Until it is linked with a peer that
-//! remembers it, it takes part.
+//! An acceptor cannot tell a lost disk from a first start by itself. It takes part as usual until
+//! it connects to a peer that remembers its earlier state.
 
 use super::PaxosCommit;
 use super::leader::Role;
 use crate::Cx;
 use crate::rules::Rules;
 
-/// The records with which an acceptor begins to abstain, and takes part again.
+/// The log records that mark the start (`ABSTAINS`) and the end (`ACCEPTS`) of abstention.
 pub(super) const ABSTAINS: &str = "abstains";
 pub(super) const ACCEPTS: &str = "accepts";
 
 impl<R: Rules> PaxosCommit<R> {
-    /// Begins to abstain if a peer has just reminded this acceptor of its lost files.
+    /// Starts abstaining if a peer has just revealed that this acceptor has lost its disk.
     pub(super) fn notice_lost_files(&mut self, cx: &mut Cx<'_>) {
         if cx.has_lost_files() && !self.knows_of_loss && self.id < self.acceptors() {
             (self.knows_of_loss, self.abstains) = (true, true);
@@ -23,13 +24,15 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Returns whether it abstains although all servers have reported, so that nobody else could know more.
-    /// It then waits only for a while: several acceptors may have lost their files.
+    /// Returns whether this acceptor abstains although all servers have reported their status. It
+    /// then resumes after a timeout: nobody else could know more, and if several acceptors have
+    /// lost their disks, no leader may ever emerge.
     pub(super) fn abstains_among_all(&self) -> bool {
         self.abstains && self.statuses.len() as u32 + 1 == self.servers
     }
 
-    /// Takes part again once it has all slots of which a leader knew, or at once if there can be no other leader.
+    /// Stops abstaining once this acceptor has applied all slots that the leader has seen in use. A
+    /// sole acceptor stops as soon as all servers have reported, since no other can lead.
     pub(super) fn accept_if_caught_up(&mut self, cx: &mut Cx<'_>) {
         let leader = self.ballot_owner().filter(|status| status.leads);
         let has_caught_up = leader.is_some_and(|status| self.next >= status.free);
@@ -40,10 +43,11 @@ impl<R: Rules> PaxosCommit<R> {
 
     pub(super) fn accept_again(&mut self, cx: &mut Cx<'_>) {
         (self.abstains, self.waits) = (false, None);
-        // What it has learned is durable before it.
+        // The learned decisions must be durable before the record that ends the abstention.
         self.record_decisions(cx);
         self.journal.store(cx, ACCEPTS);
-        // It may have promised this ballot before, or a candidate waits for its promise.
+        // This acceptor may have promised the ballot before its loss, or a candidate may be
+        // waiting.
         let owner = self.server_of(self.ballot);
         if self.ballot > 0 && owner != self.id {
             self.handle_prepare(cx, owner, self.ballot, 0);

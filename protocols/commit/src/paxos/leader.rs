@@ -18,18 +18,18 @@ use chatroom_machine::Conn;
 #[derive(Clone, Debug, Hash)]
 pub(crate) enum Role {
     Follower,
-    /// It has started a ballot and waits for promises.
+    /// The server has started a ballot and waits for promises.
     Candidate {
         promises: Servers,
         /// By slot, the value accepted with the highest ballot.
         found: BTreeMap<u64, (u64, Value)>,
-        /// The next slot of the acceptor that has applied the most, and that acceptor.
+        /// The highest first unapplied slot in any promise, and the acceptor that reported it.
         ahead: Option<(u64, u32)>,
     },
     Leader {
-        /// Places whose value is not chosen.
+        /// The slots whose value is not chosen yet.
         open: BTreeMap<u64, OpenSlot>,
-        /// The first slot of its own transactions: those below were begun by others.
+        /// The first slot for this leader's own transactions. Lower slots are inherited.
         first_own: u64,
         /// The next free slot.
         next_free: u64,
@@ -51,9 +51,9 @@ pub(crate) struct ClientTxn {
     pub(crate) txn: Txn,
     song: String,
     pub(crate) origin: Origin,
-    /// Whether it was committed, once it is decided.
+    /// Whether the transaction was committed; `None` until it is decided.
     pub(crate) committed: Option<bool>,
-    /// The servers that have yet to apply it.
+    /// The servers that must still apply the transaction before the client is answered.
     pub(crate) waiting: Servers,
 }
 
@@ -103,7 +103,8 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Leads if enough acceptors have promised and it has applied all that they have.
+    /// Becomes the leader once a quorum has promised and this server has caught up with those
+    /// acceptors.
     pub(super) fn try_to_lead(&mut self, cx: &mut Cx<'_>) {
         let quorum = self.quorum();
         let Role::Candidate {
@@ -118,7 +119,7 @@ impl<R: Rules> PaxosCommit<R> {
             return;
         }
         if let Some((_, from)) = ahead.filter(|(next, _)| *next > self.next) {
-            // Each promise comes here again.
+            // This runs again for each further promise, so avoid a second transfer.
             if self.pulling.is_none() {
                 self.pull(cx, from);
             }
@@ -147,20 +148,22 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Returns a server that has applied `slot`, although no acceptor that was asked knows its value:
-    /// an acceptor has lost its files. Then only a copy of that server's playlist helps.
+    /// Returns a peer that has already applied `slot`. If phase 1 reported no value for that slot,
+    /// an acceptor has lost its disk, and only a copy of that peer's playlist recovers the
+    /// decision.
     pub(super) fn server_beyond(&self, slot: u64) -> Option<u32> {
         let mut others = self.statuses.iter();
         others.find_map(|(id, status)| (status.next > slot).then_some(*id))
     }
 
-    /// Proposes no transaction for slots that others know of but in which nothing was accepted.
-    /// Until that is chosen, a later leader might find an acceptor that knows more.
+    /// Proposes no-ops for slots that peers have seen in use, but for which phase 1 found no value.
+    /// Until a no-op is chosen, a later leader might still find a value at another acceptor.
     pub(super) fn fill_gaps(&mut self, cx: &mut Cx<'_>) {
         self.propose(cx, BTreeMap::new());
     }
 
-    /// Proposes a value for each undecided slot that others began: the one found, or none.
+    /// Proposes a value for each undecided slot inherited from earlier leaders: the value `found`
+    /// in phase 1, or a no-op.
     fn propose(&mut self, cx: &mut Cx<'_>, mut found: BTreeMap<u64, (u64, Value)>) {
         let last = found.last_key_value().map_or(0, |(seq, _)| *seq);
         let free = self.first_free_everywhere();
@@ -199,7 +202,7 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Called once an acceptor has a value on disk.
+    /// Counts an acceptor's phase 2b message, and decides the slot once a quorum has sent one.
     pub(super) fn handle_stored(
         &mut self,
         cx: &mut Cx<'_>,
@@ -219,7 +222,8 @@ impl<R: Rules> PaxosCommit<R> {
         if slot.stored.len() < quorum {
             return;
         }
-        // Later slots say nothing about the first, which may lack the vote of a server that is gone.
+        // Only the oldest open slot counts as progress: it may be stuck on a dead server's vote
+        // while later slots complete.
         let is_first = open
             .first_key_value()
             .is_some_and(|(first, _)| *first == seq);
@@ -244,7 +248,7 @@ impl<R: Rules> PaxosCommit<R> {
         self.requests.push_back((self.ballot, request));
     }
 
-    /// Queues a request that another server passed on.
+    /// Queues a request that another server has forwarded.
     pub(super) fn handle_forwarded_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -253,7 +257,7 @@ impl<R: Rules> PaxosCommit<R> {
         number: u64,
         op: Op,
     ) {
-        // Each server has at most `REQUESTS_MAX` of them open.
+        // Each server has at most `REQUESTS_MAX` requests outstanding.
         if self.requests.len() >= REQUESTS_MAX * self.servers as usize {
             return self.send(cx, from, Message::Outcome(number, None));
         }
@@ -261,7 +265,7 @@ impl<R: Rules> PaxosCommit<R> {
         self.requests.push_back((ballot, Request { origin, op }));
     }
 
-    /// Handles the outcome of a request that was passed on to the leader.
+    /// Relays the leader's outcome of a forwarded request to the client.
     pub(super) fn handle_outcome(&mut self, cx: &mut Cx<'_>, number: u64, commit: Option<bool>) {
         if let Some((_, client)) = self.forwarded.remove(&number) {
             self.answer(cx, Origin::Client(client), commit);
@@ -283,7 +287,7 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Begins the waiting requests, or passes them on to the leader.
+    /// Starts the queued requests, or forwards them to the leader.
     pub(super) fn pump(&mut self, cx: &mut Cx<'_>) {
         while !self.crashing && !self.requests.is_empty() {
             let leader = self.server_of(self.ballot);
@@ -298,12 +302,12 @@ impl<R: Rules> PaxosCommit<R> {
                     if leader != self.id && self.has_leader() && self.unanswered.is_empty() => {}
                 Role::Leader { .. } | Role::Candidate { .. } | Role::Follower => return,
             }
-            // If another server led since, the peer that passed the request on has given it up, and
-            // the client may have changed the song again.
+            // If another server has led in between, the forwarding peer has abandoned the request,
+            // and the client may have changed the song again.
             let given_up = self.requests.front().is_some_and(|(ballot, request)| {
                 matches!(request.origin, Origin::Peer(..)) && *ballot != self.ballot
             });
-            // If this server led all the time, the client still waits, perhaps for earlier answers.
+            // If only the ballot changed, the client still waits, so keep its replies in order.
             if given_up && !self.unanswered.is_empty() {
                 return;
             }
@@ -387,8 +391,8 @@ impl<R: Rules> PaxosCommit<R> {
         self.answer_applied(cx);
     }
 
-    /// Answers the clients whose transactions are decided and applied by all reachable servers. A
-    /// copied playlist does not show the outcome of those that it includes.
+    /// Answers the clients whose transactions are decided and applied by all reachable servers. If
+    /// this server skipped a transaction by copying a playlist, its outcome is reported as unknown.
     pub(super) fn answer_applied(&mut self, cx: &mut Cx<'_>) {
         while let Some(first) = self.unanswered.first_entry()
             && *first.key() < self.next

@@ -9,25 +9,26 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::ops::Range;
 
-/// A server's status, sent to a peer when a session begins, and to all when more than `next` or
-/// `free` changes.
+/// A server's status, sent to each newly connected peer, and to all peers when a field other than
+/// `next` or `free` changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Status {
     /// How many acceptors may fail; equal on all servers of a grid.
     pub(crate) faults: u32,
-    /// The highest ballot that it knows.
+    /// The highest ballot that the sender knows.
     pub(crate) ballot: u64,
-    /// Whether it reaches the server of that ballot, which in turn reaches a majority of acceptors.
+    /// Whether the sender is, or is connected to, the owner of `ballot`, and that owner reaches a
+    /// majority of acceptors.
     pub(crate) follows: bool,
-    /// Whether it leads with that ballot.
+    /// Whether the sender leads with `ballot`.
     pub(crate) leads: bool,
-    /// The first slot that it has not applied.
+    /// The first slot that the sender has not applied.
     pub(crate) next: u64,
-    /// The first slot after all that it knows anything about.
+    /// The slot after the highest one that the sender has seen in use.
     pub(crate) free: u64,
 }
 
-/// The same answer for transactions at consecutive slots, all of one ballot.
+/// A run of equal votes or outcomes for consecutive slots of one ballot, sent as one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Answers {
     pub(crate) ballot: u64,
@@ -39,7 +40,7 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    /// Appends the answer for one slot to `all`.
+    /// Appends the answer for one slot to `all`, extending the last run if possible.
     pub(crate) fn add(all: &mut Vec<Self>, ballot: u64, slot: u64, yes: bool) {
         if let Some(last) = all.last_mut()
             && (last.ballot, last.yes) == (ballot, yes)
@@ -66,11 +67,14 @@ impl Answers {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Message {
     Status(Status),
-    /// Phase 1a: asks for a promise, and for the values accepted from a slot on.
+    /// Phase 1a: `Prepare(ballot, slot)` asks for a promise, and for the values accepted from
+    /// `slot` on.
     Prepare(u64, u64),
-    /// Part of phase 1b: the asker's ballot, then an accepted value with its ballot and slot.
+    /// Part of phase 1b for `ballot`: the sender has accepted `value` for the slot `seq` with the
+    /// ballot `accepted_at`.
     Accepted(u64, u64, u64, Value),
-    /// The end of phase 1b, with the first slot that the acceptor has not applied.
+    /// The end of phase 1b: the promised ballot, and the first slot that the acceptor has not
+    /// applied.
     Promise(u64, u64),
     /// Refused, because this higher ballot was promised.
     Refused(u64),
@@ -78,7 +82,7 @@ pub(crate) enum Message {
     Begin(Pending),
     /// Phase 2a of the first ballot: a participant's votes.
     Vote(Answers),
-    /// Phase 2a of a later ballot: the leader's proposal for a slot.
+    /// Phase 2a of a later ballot: the leader proposes `value` for the slot `seq`.
     Accept(u64, u64, Value),
     /// Phase 2b: values were accepted; the flag tells whether they are commits.
     Stored(Answers),
@@ -90,14 +94,14 @@ pub(crate) enum Message {
     Applied(u64),
     /// Requests the whole playlist.
     Pull,
-    /// Begins a playlist: all slots below this one are in it, and this value was decided last.
+    /// Starts the transfer of a playlist. Holds the first slot that it does not include, and the
+    /// last decided value.
     State(u64, Value),
     Song(String, String),
     StateEnd,
-    /// A client's request: the ballot of the leader that it is for, and its number at the server
-    /// that passes it on.
+    /// A client's request, forwarded to the leader of `ballot` with the sender's sequence `number`.
     Request(u64, u64, Op),
-    /// Whether such a request was committed.
+    /// Whether the forwarded request with this sequence number was committed; `None` if unknown.
     Outcome(u64, Option<bool>),
 }
 
@@ -166,8 +170,8 @@ impl fmt::Display for Message {
     }
 }
 
-/// Parses a message; returns `None` for anything else. If its sender `is_newer` than this program,
-/// words behind the known ones are skipped.
+/// Parses a message, or returns `None` if it is invalid. If the sender runs a newer protocol
+/// version (`is_newer`), extra trailing fields are ignored.
 pub(crate) fn parse(body: &str, servers: u32, is_newer: bool) -> Option<Message> {
     let mut words = Words::new(body, servers);
     let w = &mut words;

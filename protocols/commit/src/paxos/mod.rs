@@ -75,7 +75,8 @@ use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 /// stays empty.
 pub(crate) type Value = Option<Decision>;
 
-/// Answers that are sent at the end of a call of the driver, one message for many slots.
+/// Answers buffered until the current batch of input is handled, so that one message covers many
+/// slots.
 #[derive(Clone, Debug, Default, Hash)]
 struct QueuedAnswers {
     /// Votes, for all acceptors.
@@ -88,7 +89,7 @@ struct QueuedAnswers {
     applied: Servers,
 }
 
-/// The state of one server.
+/// One server of a playlist that is replicated with Paxos Commit.
 #[derive(Clone, Debug, Hash)]
 pub struct PaxosCommit<R = Sound> {
     id: u32,
@@ -100,9 +101,10 @@ pub struct PaxosCommit<R = Sound> {
     refusal: Refusal,
     /// The number of acceptors when the log was begun.
     stored_acceptors: Option<u32>,
-    /// Whether this acceptor neither promises nor accepts, because it has [lost its files](forgetting).
+    /// Whether this acceptor neither promises nor accepts, because it has [lost its
+    /// disk](forgetting).
     abstains: bool,
-    /// Whether a peer has told this incarnation so.
+    /// Whether this process has already learned from a peer that its disk was lost.
     knows_of_loss: bool,
 
     /// The playlist after all slots below `next`.
@@ -114,9 +116,10 @@ pub struct PaxosCommit<R = Sound> {
     learned: BTreeMap<u64, Value>,
     /// Decisions that were applied and have no record yet.
     unrecorded: VecDeque<Unrecorded>,
-    /// When they get one, if no value is accepted before.
+    /// When to write `unrecorded` to the log, unless an accepted value flushes it sooner.
     record_deadline: Option<Instant>,
-    /// Whether earlier ones were dropped because the disk was slow. Then only a snapshot helps.
+    /// Whether decisions were dropped from `unrecorded` because the disk was overloaded. The log
+    /// then has a gap, which only a snapshot closes.
     lacks_records: bool,
     /// A playlist that is being received, and the server it was requested from.
     incoming: Option<Incoming>,
@@ -131,43 +134,45 @@ pub struct PaxosCommit<R = Sound> {
     votes: BTreeMap<Txn, Votes>,
     /// Actions that wait for a record to be durable, in order.
     deferred: VecDeque<(u64, Deferred)>,
-    /// Empty between calls.
+    /// Outgoing answers, which every `flush` sends.
     queued: QueuedAnswers,
 
     role: Role,
-    /// Whether masters take it for the coordinator, or are about to be told; reset when the role
-    /// passes on.
+    /// Whether this server has told its clients that it is the coordinator, or is about to. Reset
+    /// when it loses the role.
     announced: bool,
     masters: Masters,
-    /// The servers it has sessions with, itself included, and their last statuses.
+    /// This server and the servers connected to it.
     linked: Servers,
     statuses: BTreeMap<u32, Status>,
-    /// The status it last sent to its peers.
+    /// The status that this server last sent to its peers.
     last_status: Status,
     times: Times,
-    /// Since when it has waited for progress of its ballot (promises, or the first open slot), or for
-    /// another leader, and until when.
+    /// The start and the deadline of the current wait: for promises, for the decision of the oldest
+    /// open slot, or for another server to lead.
     waits: Option<(Instant, Instant)>,
-    /// How long it last waited until its ballot made progress.
+    /// How long the last successful wait took. The ballot timeout adapts to it.
     waited: Duration,
-    /// How often it waited in vain since it last applied a decision, or led with no open
-    /// slots.
+    /// The number of ballot timeouts since this server last applied a decision or became a leader
+    /// without open slots.
     attempts: u32,
 
-    /// Client requests that have not begun: at most [`REQUESTS_MAX`](crate::REQUESTS_MAX). Those
-    /// that another server passed on may begin only in the ballot that comes with them.
+    /// Client requests that have not started, each with a ballot: at most
+    /// [`REQUESTS_MAX`](crate::REQUESTS_MAX) per server. A forwarded request may start only in its
+    /// ballot.
     requests: VecDeque<(u64, Request)>,
-    /// The unanswered requests that were begun here, by slot: at most as many as run together.
+    /// The unanswered transactions that this server started, by slot: at most
+    /// [`Options::pipeline`].
     unanswered: BTreeMap<u64, ClientTxn>,
-    /// Requests passed on, with the server and the client of each; they share the limit of
-    /// `requests`.
+    /// The leader and the client of each forwarded request, by sequence number. They count towards
+    /// the limit of `requests`.
     forwarded: BTreeMap<u64, (u32, Conn)>,
     forwards: u64,
 
     armed: ArmedCrashes,
-    /// Whether its next vote is NO.
+    /// Whether a client has asked this server to vote NO next time.
     vote_no: bool,
-    /// Whether an armed crash was triggered: it then only sends what was queued before.
+    /// Whether an armed crash was triggered. The server then only flushes output already queued.
     crashing: bool,
 }
 
@@ -185,7 +190,8 @@ impl<R: Rules> PaxosCommit<R> {
         self.playlist.iter()
     }
 
-    /// Returns the first transaction that it voted YES on and whose decision it does not know.
+    /// Returns the first transaction on which this server has voted YES without knowing the
+    /// decision yet.
     #[must_use]
     pub fn undecided(&self) -> Option<Txn> {
         let mut votes = self.votes.iter();
@@ -200,7 +206,7 @@ impl<R: Rules> PaxosCommit<R> {
         (ballot % self.servers as u64) as u32
     }
 
-    /// Returns the number of acceptors, which are the servers with lower ids.
+    /// Returns the number of acceptors, 2F + 1. They are the servers with the lowest ids.
     const fn acceptors(&self) -> u32 {
         2 * self.faults + 1
     }
@@ -299,7 +305,7 @@ impl<R: Rules> PaxosCommit<R> {
             Message::Accept(ballot, seq, value) => self.accept(cx, from, ballot, seq, value),
             Message::Stored(stored) => {
                 for seq in stored.slots() {
-                    // The outcome of one may be where a crash was armed.
+                    // Deciding the previous slot may have triggered an armed crash.
                     if self.crashing {
                         return;
                     }
@@ -329,7 +335,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
         kind: VolumeKind::Log,
     }];
 
-    /// Terms and ballots belong to servers by their number modulo N.
+    /// The number of servers is fixed, because a ballot's owner is the ballot modulo that number.
     const GROWS: bool = false;
     const GREETS: bool = true;
 
@@ -486,7 +492,8 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
             None if is_newer => return Ok(Receipt::Kept),
             None => return Err(CloseReason::Malformed),
         };
-        // With another number of acceptors, its quorums need not intersect those of this server.
+        // A peer with another number of acceptors has quorums that need not intersect this
+        // server's.
         if matches!(&message, Message::Status(status) if status.faults != self.faults) {
             return Err(CloseReason::OtherProtocol);
         }
@@ -507,7 +514,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
         match command {
             Command::Change(op) => {
                 self.request(cx, client, op);
-                // What follows, such as `vote NO`, is for later transactions.
+                // Start at once, so that a following `vote NO` affects only later transactions.
                 self.pump(cx);
             }
             Command::Get(song) => {
@@ -516,7 +523,8 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
                 self.reply(cx, client, &reply);
             }
             Command::Alive => {
-                // Until it knows the leader it lists no servers, unless none can lead.
+                // List no servers until the leader is known, unless there is no quorum to elect
+                // one.
                 let is_settled = self.last_status.follows && !self.masters.are_waiting();
                 let reply = match is_settled || !self.has_quorum() {
                     true => format!("alive {}", self.linked),
@@ -525,7 +533,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
                 self.reply(cx, client, &reply);
             }
             Command::VoteNo => self.vote_no = true,
-            // An idle server stores its last decision before it ends.
+            // An idle server stores its last decision before it exits.
             Command::Crash if self.journal.is_durable() => {
                 self.record_decisions(cx);
                 self.when_durable(cx, Deferred::Crash);
@@ -548,7 +556,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
     fn flush(&mut self, cx: &mut Cx<'_>) {
         loop {
             self.make_progress(cx);
-            // What this server answers to itself may be the last that a transaction waits for.
+            // An answer that this server sends to itself may complete a transaction, so repeat.
             if !self.send_queued(cx) {
                 return;
             }

@@ -151,9 +151,10 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Requests a server's whole playlist, unless that one is already arriving.
+    /// Requests the whole playlist from `from`, unless a transfer from that server or from the
+    /// current leader is in progress.
     pub(super) fn pull(&mut self, cx: &mut Cx<'_>, from: u32) {
-        // A deposed leader may be behind.
+        // Prefer the current leader's playlist, since a deposed leader may be behind.
         let current = self.pulling == Some(self.server_of(self.ballot));
         if self.pulling != Some(from) && !current {
             (self.pulling, self.incoming) = (Some(from), None);
@@ -219,7 +220,7 @@ impl<R: Rules> PaxosCommit<R> {
         let (seq, term) = (self.next, 0);
         self.votes = self.votes.split_off(&Txn { seq, term });
         match self.is_disk_slow(cx) {
-            // Each lost connection could add another playlist to what waits for the disk.
+            // Skip the snapshot, or each reconnect could add a whole playlist to the write backlog.
             true => self.drop_records(),
             false => self.store_state(cx),
         }
