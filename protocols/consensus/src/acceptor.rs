@@ -22,7 +22,7 @@ pub(crate) struct Acceptor<V> {
     accepted: BTreeMap<u64, (Ballot, V)>,
     /// For each record that is not durable yet, in order, the reply to send once it is. The caller
     /// bounds this queue by setting [`is_full`](Self::is_full).
-    unsaved: VecDeque<Option<Answer>>,
+    unsynced: VecDeque<Option<Answer>>,
     /// Whether the disk's write backlog is at its limit. New proposals are ignored meanwhile, and
     /// the leader resends them.
     pub(crate) is_full: bool,
@@ -82,16 +82,16 @@ impl<V: Value> Acceptor<V> {
 
     /// Returns whether others decided a slot before this server's record of it was durable.
     pub(crate) fn is_overtaken(&self, frontier: u64) -> bool {
-        let mut answers = self.unsaved.iter().flatten();
+        let mut answers = self.unsynced.iter().flatten();
         answers.any(|answer| matches!(answer, Answer::P2b { slot, .. } if *slot < frontier))
     }
 
     pub(crate) fn shrink_to(&mut self, capacity: usize) {
-        self.unsaved.shrink_to(capacity);
+        self.unsynced.shrink_to(capacity);
     }
 
     fn store(&mut self, out: &mut Outbox<V>, record: Record<V>, answer: Option<Answer>) {
-        self.unsaved.push_back(answer);
+        self.unsynced.push_back(answer);
         out.push(Output::Store(record));
     }
 
@@ -157,9 +157,10 @@ impl<V: Value> Acceptor<V> {
         }
         let (frontier, promised) = (log.frontier(), self.promised);
         // Others may need this server for a majority before it has learned everything.
-        let max_ahead = match self.accepted.len() as u64 >= MAX_AHEAD_WHEN_FULL {
-            true => MAX_AHEAD_WHEN_FULL,
-            false => MAX_AHEAD,
+        let max_ahead = if self.accepted.len() as u64 >= MAX_AHEAD_WHEN_FULL {
+            MAX_AHEAD_WHEN_FULL
+        } else {
+            MAX_AHEAD
         };
         if slot < log.first() || slot > frontier + max_ahead {
             return out.send(to, Message::Tip(frontier));
@@ -173,10 +174,14 @@ impl<V: Value> Acceptor<V> {
             slot,
             count: 1,
         };
-        if { self.accepted.get(&slot) }.is_some_and(|(accepted, _)| *accepted == ballot) {
+        if self
+            .accepted
+            .get(&slot)
+            .is_some_and(|(accepted, _)| *accepted == ballot)
+        {
             // A retransmission. A ballot has only one value for a slot, so storing it again would
             // only add load to a slow disk.
-            if !self.unsaved.contains(&Some(answer)) {
+            if !self.unsynced.contains(&Some(answer)) {
                 self.answer(out, log, answer);
             }
         } else if !self.is_full {
@@ -189,13 +194,13 @@ impl<V: Value> Acceptor<V> {
 
     /// Sends the answers that waited for the next `count` records.
     pub(crate) fn handle_stored(&mut self, out: &mut Outbox<V>, log: &Log<V>, count: usize) {
-        let count = count.min(self.unsaved.len());
-        let mut due = self.unsaved.range(..count).flatten().copied().peekable();
+        let count = count.min(self.unsynced.len());
+        let mut due = self.unsynced.range(..count).flatten().copied().peekable();
         while let Some(mut answer) = due.next() {
             while due.next_if(|next| answer.join(*next)).is_some() {}
             self.answer(out, log, answer);
         }
-        self.unsaved.drain(..count);
+        self.unsynced.drain(..count);
     }
 
     fn answer(&self, out: &mut Outbox<V>, log: &Log<V>, answer: Answer) {

@@ -7,7 +7,7 @@ use chatroom_machine::{Duration, Instant};
 const MAX_DOUBLINGS: u32 = 8;
 
 /// Returns `pause` doubled once for each failure, up to [`MAX_DOUBLINGS`] times.
-pub(crate) fn doubled(pause: Duration, failures: u32) -> Duration {
+pub(crate) fn with_backoff(pause: Duration, failures: u32) -> Duration {
     pause.times(1 << failures.min(MAX_DOUBLINGS))
 }
 
@@ -45,7 +45,7 @@ impl Attempt {
     /// interval.
     #[must_use]
     pub fn is_late(&self, now: Instant, pause: Duration) -> bool {
-        now.since(self.at) >= doubled(pause, self.repeated)
+        now.since(self.at) >= with_backoff(pause, self.repeated)
     }
 }
 
@@ -67,6 +67,6 @@ mod tests {
             assert!(attempt.is_late(now, pause), "{expected}");
             attempt.repeat(now);
         }
-        assert_eq!(doubled(pause, u32::MAX), ms(25_600));
+        assert_eq!(with_backoff(pause, u32::MAX), ms(25_600));
     }
 }

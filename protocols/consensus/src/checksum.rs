@@ -1,7 +1,8 @@
 //! The checksum with which `chatroom-paxos` and `chatroom-agents` detect diverged replicas, and the
 //! schedule for comparing states.
 
-/// A state is compared while it has at most this many bytes: serialising a larger one would take too long.
+/// A state is compared while it has at most this many bytes: serialising a larger one would take
+/// too long.
 pub const MAX_STATE: usize = 1 << 20;
 /// A state of up to this many bytes is compared at every opportunity.
 const SMALL_STATE: usize = 4 << 10;
@@ -19,7 +20,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Returns whether to compare a state of at least `size` bytes, after `applied` bytes of the log.
+    /// Returns whether to compare a state of at least `size` bytes, after `applied` bytes of the
+    /// log.
     #[must_use]
     pub fn is_due(self, size: usize, applied: u64) -> bool {
         let size = size.max(self.size);

@@ -7,7 +7,7 @@ use crate::ballot::Ballot;
 use crate::election::Election;
 use crate::group::{Group, Peer};
 use crate::leader::{Leader, Promises, Role, Scout};
-use crate::learner::{Learner, teach};
+use crate::learner::{Learner, send_decided};
 use crate::log::{Learned, Log};
 use crate::members::{Change, Members, Memberships, Quorums, Votes};
 use crate::output::{Message, Outbox, Output, Record, Status};
@@ -25,14 +25,14 @@ const MAX_DISTANCE: u64 = 1 << 20;
 /// doubles with every failed ballot, so that one of several candidates gets enough time to win.
 pub const PAUSE: Duration = Duration::from_millis(200);
 /// How long a server lets a peer with a lower id campaign first, in multiples of [`Config::pause`].
-const DEFERRAL: u64 = 3;
+const CANDIDACY_DELAY: u64 = 3;
 /// How long a proposal may stay undecided before it is resent to the acceptors that have not
 /// acknowledged it, in multiples of [`Config::pause`]. The interval doubles with each retry.
-const RESEND: u64 = 5;
+const RESEND_TIMEOUT: u64 = 5;
 /// How long a peer may stay silent during catch-up before another peer is asked, in multiples of
 /// [`Config::pause`]. A slow link can need this long for one message, and each retry makes it carry
 /// the same slots again, so the timeout doubles. A disconnect cancels the request at once.
-const LEARN: u64 = 15;
+const CATCH_UP_TIMEOUT: u64 = 15;
 
 /// The configuration of a server.
 #[derive(Clone, Debug)]
@@ -304,7 +304,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Reports that the next `count` records from [`Output::Store`] are durable, in order. This
     /// releases the replies that waited for them.
     pub fn handle_stored(&mut self, count: usize) {
-        { &mut self.acceptor }.handle_stored(&mut self.out, &self.log, count);
+        self.acceptor.handle_stored(&mut self.out, &self.log, count);
     }
 
     /// Reports a new connection to `peer`. Unanswered requests are resent, since messages on
@@ -324,7 +324,9 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Reports that the connection to `peer` is lost.
     pub fn handle_peer_down(&mut self, peer: u32) {
         self.group.peers[peer as usize] = Peer::default();
-        { &mut self.election.supported }.take_if(|(candidate, _)| *candidate == peer);
+        self.election
+            .supported
+            .take_if(|(candidate, _)| *candidate == peer);
         self.learner.forget(peer);
     }
 
@@ -345,12 +347,12 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             // The leader uses this to report how far each server is.
             self.out.send(leader, status);
         }
-        self.learner.tick(now, self.pause.times(LEARN));
+        self.learner.tick(now, self.pause.times(CATCH_UP_TIMEOUT));
         // A server connected to the leader receives every decision, unless a link broke or an
         // earlier request got no answer.
         if !self.knows_leader() || self.log.has_gap() || stalled && self.is_behind() {
             let peers = &self.group.peers;
-            if let Some(peer) = { &mut self.learner }.next(peers.len(), |peer| peers[peer].up) {
+            if let Some(peer) = self.learner.next(peers.len(), |peer| peers[peer].up) {
                 self.request_slots(now, peer);
             }
         }
@@ -366,8 +368,9 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             }
             Message::PreVoteGranted(number) => self.handle_pre_vote_granted(now, from, number),
             Message::P1a(ballot, slot) => {
-                self.election.saw(ballot);
-                { &mut self.acceptor }.prepare(&mut self.out, &self.log, from, ballot, slot);
+                self.election.observe(ballot);
+                self.acceptor
+                    .prepare(&mut self.out, &self.log, from, ballot, slot);
                 if from != self.group.id && self.acceptor.promised() == ballot {
                     self.election.supported = Some((from, now));
                 }
@@ -377,8 +380,9 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             }
             Message::P1b(ballot) => self.handle_p1b(from, ballot),
             Message::P2a(ballot, slot, value) => {
-                self.election.saw(ballot);
-                { &mut self.acceptor }.accept(&mut self.out, &self.log, from, ballot, slot, value);
+                self.election.observe(ballot);
+                self.acceptor
+                    .accept(&mut self.out, &self.log, from, ballot, slot, value);
             }
             Message::P2b(ballot, slot, count) => {
                 self.handle_p2b(now, from, ballot, slot..slot.saturating_add(count))
@@ -393,7 +397,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 if slot < self.log.first() {
                     self.out.push(Output::SendSnapshot(from));
                 } else {
-                    teach(&mut self.out, &self.log, from, slot);
+                    send_decided(&mut self.out, &self.log, from, slot);
                 }
                 let frontier = self.log.frontier();
                 self.out.send(from, Message::Tip(frontier));
@@ -423,7 +427,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     fn handle_status(&mut self, now: Instant, peer: u32, status: Status) {
         self.group.peers[peer as usize].status = status;
         if let Some(ballot) = status.leading {
-            self.election.saw(ballot);
+            self.election.observe(ballot);
             let promised = self.acceptor.promised();
             if ballot < promised {
                 self.out.send(peer, Message::Nack(promised));
@@ -506,7 +510,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             return;
         }
         let since = *self.election.leaderless_since.get_or_insert(now);
-        let waits = self.should_defer() && now.since(since) < self.pause.times(DEFERRAL);
+        let waits = self.should_defer() && now.since(since) < self.pause.times(CANDIDACY_DELAY);
         if waits || now < self.election.next_attempt || self.supports_another(now, self.group.id) {
             return;
         }
@@ -550,7 +554,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
 
     /// Begins phase 1 with a ballot above every one seen so far.
     fn start_scout(&mut self, now: Instant, takes_over: bool) {
-        self.election.saw(self.acceptor.promised());
+        self.election.observe(self.acceptor.promised());
         let ballot = self.election.next_ballot(self.group.id);
         let from = self.log.frontier();
         self.role = Role::Scouting(Scout {
@@ -567,7 +571,11 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     #[cold]
     fn handle_p1b(&mut self, peer: u32, ballot: Ballot) {
         let vote = self.group.disk_of(peer);
-        if let Some(leader) = self.role.leader_mut().filter(|it| it.ballot == ballot) {
+        if let Some(leader) = self
+            .role
+            .leader_mut()
+            .filter(|leader| leader.ballot == ballot)
+        {
             leader.promises.votes.insert(peer, vote);
         }
         let Role::Scouting(scout) = &mut self.role else {
@@ -598,7 +606,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// server's was promised.
     #[cold]
     fn handle_nack(&mut self, now: Instant, promised: Ballot) {
-        self.election.saw(promised);
+        self.election.observe(promised);
         if self.role.ballot().is_some_and(|own| own < promised) {
             self.step_down(now);
             let other = self.group.peers.get(promised.server as usize);
@@ -633,7 +641,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
             && leader.advance(&self.group, &self.log, waits)
         {
             if !leader.has_promises(&self.group, leader.next) {
-                if leader.asks(now, self.pause.times(RESEND)) {
+                if leader.should_request_promises(now, self.pause.times(RESEND_TIMEOUT)) {
                     let (ballot, from) = (leader.ballot, self.log.frontier());
                     self.out.broadcast(Message::P1a(ballot, from));
                 }
@@ -649,8 +657,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.announce();
     }
 
-    /// Proposes a change of the members, if this server leads, none is in progress, and the change is
-    /// based on the latest members.
+    /// Proposes a change of the members, if this server leads, none is in progress, and the change
+    /// is based on the latest members.
     #[cold]
     pub fn propose_change(&mut self, change: Change) {
         let (since, frontier) = (self.group.memberships.since(), self.log.frontier());
@@ -685,7 +693,10 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         ballot: Ballot,
         slots: core::ops::Range<u64>,
     ) {
-        let leader = self.role.leader_mut().filter(|it| it.ballot == ballot);
+        let leader = self
+            .role
+            .leader_mut()
+            .filter(|leader| leader.ballot == ballot);
         let decided = leader.map(|leader| leader.count(&self.group, peer, slots));
         for (slot, value) in decided.unwrap_or_default() {
             self.out.broadcast(Message::Decide(ballot, slot));
@@ -786,10 +797,11 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Resends overdue requests. A leader resends proposals, which a lagging acceptor may have
     /// refused. A candidate resends its phase 1 request once it has caught up further.
     fn resend_late(&mut self, now: Instant) {
-        let (frontier, pause) = (self.log.frontier(), self.pause.times(RESEND));
+        let (frontier, pause) = (self.log.frontier(), self.pause.times(RESEND_TIMEOUT));
         let late = match &mut self.role {
             Role::Follower | Role::PreVoting { .. } => false,
-            // Acceptors that have only a snapshot of some of these slots refused, and may promise now.
+            // Acceptors that have only a snapshot of some of these slots refused, and may promise
+            // now.
             Role::Scouting(scout) => {
                 let has_learned = scout.sent && scout.from < frontier;
                 let late = has_learned && scout.asked.is_late(now, pause);
@@ -799,7 +811,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
                 }
                 late
             }
-            Role::Leading(leader) => leader.repeats(now, pause),
+            Role::Leading(leader) => leader.should_resend(now, pause),
         };
         let up: Vec<_> = self.group.up().map(|(id, _)| id).collect();
         for peer in up.into_iter().filter(|_| late) {
@@ -810,7 +822,10 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     /// Returns all records that a snapshot of the slots below `slot` does not replace.
     pub fn records_after(&self, slot: u64) -> impl Iterator<Item = Record<V>> {
         let promised = [Record::Promised(self.acceptor.promised())].into_iter();
-        let accepted = { self.acceptor.accepted().iter() }
+        let accepted = self
+            .acceptor
+            .accepted()
+            .iter()
             .map(|(slot, (ballot, value))| Record::Accepted(*slot, *ballot, value.clone()));
         let decided = self.log.range(slot);
         let decided = decided.map(|(slot, value)| Record::Learned(slot, value.clone()));

@@ -1,7 +1,7 @@
 //! Election state and the backoff between attempts. The [crate documentation](crate) explains who
 //! may campaign.
 
-use crate::attempt::doubled;
+use crate::attempt::with_backoff;
 use crate::ballot::Ballot;
 use crate::output::Status;
 use chatroom_machine::{Duration, Instant};
@@ -26,7 +26,7 @@ pub(crate) struct Election {
 
 impl Election {
     /// Records a ballot seen in a message, so that this server's next ballot is higher.
-    pub(crate) fn saw(&mut self, ballot: Ballot) {
+    pub(crate) fn observe(&mut self, ballot: Ballot) {
         self.max_round = self.max_round.max(ballot.round);
     }
 
@@ -46,14 +46,14 @@ impl Election {
 
     /// Caps the remaining backoff, which may have been computed while the disk was much slower.
     pub(crate) fn shorten_back_off(&mut self, now: Instant, pause: Duration) {
-        let longest = doubled(pause, self.failed_ballots).times(4);
+        let longest = with_backoff(pause, self.failed_ballots).times(4);
         self.next_attempt = self.next_attempt.min(now + longest);
     }
 
     /// Schedules the next election attempt. The delay depends on the server's id, or two servers
     /// could keep deposing each other.
     pub(crate) fn back_off(&mut self, now: Instant, pause: Duration, id: u32, servers: usize) {
-        let pause = doubled(pause, self.failed_ballots);
+        let pause = with_backoff(pause, self.failed_ballots);
         let share = Duration::from_micros(pause.as_micros() / servers as u64);
         self.next_attempt = now + pause + share.times(id.into());
     }

@@ -49,9 +49,10 @@ impl<Q: Quorums> Group<Q> {
     /// Returns the identity of a server's current disk; 0 if it is not known yet.
     #[must_use]
     pub fn disk_of(&self, id: u32) -> u64 {
-        match id == self.id {
-            true => self.disk,
-            false => self.peers[id as usize].disk,
+        if id == self.id {
+            self.disk
+        } else {
+            self.peers[id as usize].disk
         }
     }
 

@@ -225,7 +225,7 @@ impl<V: Value> Leader<V> {
     /// Returns whether to send or resend the request for missing promises now, and records the
     /// attempt if so.
     #[cold]
-    pub(crate) fn asks(&mut self, now: Instant, pause: Duration) -> bool {
+    pub(crate) fn should_request_promises(&mut self, now: Instant, pause: Duration) -> bool {
         match &mut self.p1a_sent {
             Some(sent) if !sent.is_late(now, pause) => return false,
             Some(sent) => sent.repeat(now),
@@ -257,7 +257,10 @@ impl<V: Value> Leader<V> {
         let has_begun = group.quorums.has_begun(group.memberships.at(slot));
         let has_room = has_begun && self.commanders.len() < WINDOW;
         let fills = slot < group.memberships.since() && !(is_reserved && has_begun);
-        { has_room.then(next).flatten() }.or_else(|| fills.then(V::default))
+        has_room
+            .then(next)
+            .flatten()
+            .or_else(|| fills.then(V::default))
     }
 
     /// Begins phase 2 of the next slot, and returns the request.
@@ -273,8 +276,8 @@ impl<V: Value> Leader<V> {
         Message::P2a(ballot, slot, value)
     }
 
-    /// Notes a change of the members to propose, if none is in progress and it is based on the latest
-    /// members.
+    /// Notes a change of the members to propose, if none is in progress and it is based on the
+    /// latest members.
     pub(crate) fn queue_change(&mut self, since: u64, frontier: u64, change: Change) {
         let is_free = self.change.is_none() && self.change_barrier.max(since) <= frontier;
         if is_free && change.after == since {
@@ -290,13 +293,17 @@ impl<V: Value> Leader<V> {
         slots: Range<u64>,
     ) -> Vec<(u64, V)> {
         let mut decided = Vec::new();
-        for it in { self.commanders.iter_mut() }.filter(|it| slots.contains(&it.slot)) {
-            let members = group.memberships.at(it.slot);
-            if group.votes(members, server) && !it.accepted.contains(&server) {
-                it.accepted.push(server);
+        for commander in self
+            .commanders
+            .iter_mut()
+            .filter(|commander| slots.contains(&commander.slot))
+        {
+            let members = group.memberships.at(commander.slot);
+            if group.votes(members, server) && !commander.accepted.contains(&server) {
+                commander.accepted.push(server);
             }
-            if it.accepted.len() >= group.quorum(members) {
-                decided.push((it.slot, it.value.clone()));
+            if commander.accepted.len() >= group.quorum(members) {
+                decided.push((commander.slot, commander.value.clone()));
             }
         }
         decided
@@ -305,7 +312,10 @@ impl<V: Value> Leader<V> {
     /// Finishes phase 2 of a decided slot. Returns `true` if this leader had proposed a different
     /// value.
     pub(crate) fn end(&mut self, slot: u64, decided: &V) -> bool {
-        let at = self.commanders.iter().position(|it| it.slot == slot);
+        let at = self
+            .commanders
+            .iter()
+            .position(|commander| commander.slot == slot);
         let commander = at.and_then(|at| self.commanders.remove(at));
         commander.is_some_and(|commander| commander.value != *decided)
     }
@@ -313,15 +323,22 @@ impl<V: Value> Leader<V> {
     /// Returns the requests that a server may not have received.
     pub(crate) fn requests_to(&self, server: u32, from: u64) -> impl Iterator<Item = Message<V>> {
         let ballot = self.ballot;
-        let open = { self.commanders.iter() }.filter(move |it| !it.accepted.contains(&server));
-        let open = open.map(move |it| Message::P2a(ballot, it.slot, it.value.clone()));
+        let open = self
+            .commanders
+            .iter()
+            .filter(move |commander| !commander.accepted.contains(&server));
+        let open = open
+            .map(move |commander| Message::P2a(ballot, commander.slot, commander.value.clone()));
         open.chain(self.p1a_sent.map(|_| Message::P1a(ballot, from)))
     }
 
     /// Returns whether any proposal is due for retransmission, and restarts the timers of those
     /// that are.
-    pub(crate) fn repeats(&mut self, now: Instant, pause: Duration) -> bool {
-        let sent = self.commanders.iter_mut().map(|it| &mut it.sent);
+    pub(crate) fn should_resend(&mut self, now: Instant, pause: Duration) -> bool {
+        let sent = self
+            .commanders
+            .iter_mut()
+            .map(|commander| &mut commander.sent);
         let late = sent.filter(|sent| sent.is_late(now, pause));
         late.map(|sent| sent.repeat(now)).count() > 0
     }

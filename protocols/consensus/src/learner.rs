@@ -4,7 +4,7 @@
 //! ahead, requests ranges of slots until it has caught up. While it is not connected to a leader,
 //! it polls its peers round-robin. Compacted slots arrive as a snapshot.
 
-use crate::attempt::doubled;
+use crate::attempt::with_backoff;
 use crate::log::Log;
 use crate::output::{Message, Outbox};
 use crate::value::Value;
@@ -60,7 +60,7 @@ impl Learner {
 
     /// Abandons the catch-up request if it has timed out. `pause` is the timeout before backoff.
     pub(crate) fn tick(&mut self, now: Instant, pause: Duration) {
-        let pause = doubled(pause, self.failures);
+        let pause = with_backoff(pause, self.failures);
         if self
             .asked
             .is_some_and(|(_, since)| now.since(since) >= pause)
@@ -78,10 +78,10 @@ impl Learner {
     }
 }
 
-/// Sends decided slots, up to a limit, to a peer that requests them. The peer then requests the next
-/// ones.
+/// Sends decided slots, up to a limit, to a peer that requests them. The peer then requests the
+/// next ones.
 #[cold]
-pub(crate) fn teach<V: Value>(out: &mut Outbox<V>, log: &Log<V>, peer: u32, from: u64) {
+pub(crate) fn send_decided<V: Value>(out: &mut Outbox<V>, log: &Log<V>, peer: u32, from: u64) {
     let mut bytes = 0;
     let whole = log.range(from).zip(from..log.frontier());
     for ((slot, value), _) in whole {

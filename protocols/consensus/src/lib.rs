@@ -11,11 +11,11 @@
 //! the first slot that it does not know to be decided.
 //!
 //! # Parts
-//! The roles are those of van Renesse and Altinbuken. Each part owns its state, and is handed what else
-//! it needs:
+//! The roles are those of van Renesse and Altinbuken. Each part owns its state, and is handed what
+//! else it needs:
 //! - an *acceptor* promises ballots and accepts values. It answers once both are durable;
-//! - a *leader* has a scout, which runs phase 1 once for all open slots, and a commander for each slot
-//!   that it has proposed. It proposes a slot without waiting for earlier ones to be decided;
+//! - a *leader* has a scout, which runs phase 1 once for all open slots, and a commander for each
+//!   slot that it has proposed. It proposes a slot without waiting for earlier ones to be decided;
 //! - the *election* decides who may stand for leader;
 //! - the *log* has the decided slots, and a *learner* requests missing ones;
 //! - the *members* are determined by the log.

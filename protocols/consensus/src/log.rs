@@ -85,9 +85,10 @@ impl<V: Value> Log<V> {
             return Learned::Ignored;
         }
         if let Some(known) = self.get(slot) {
-            return match *known == value {
-                true => Learned::Ignored,
-                false => Learned::Differs,
+            return if *known == value {
+                Learned::Ignored
+            } else {
+                Learned::Differs
             };
         }
         self.bytes += value.size();

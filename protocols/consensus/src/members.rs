@@ -2,9 +2,9 @@
 //!
 //! A promise is only as durable as the disk that stores it. So a vote belongs to a server *and its
 //! disk*: an empty disk is assigned an identity when it is first used, the log records the identity
-//! for each member, and a server's votes from any other disk do not count. Such a server learns, and
-//! votes again once a change with its new disk is decided. Chandra et al. (2007, section 5.1) use a
-//! marker outside of the group for the same purpose.
+//! for each member, and a server's votes from any other disk do not count. Such a server learns,
+//! and votes again once a change with its new disk is decided. Chandra et al. (2007, section 5.1)
+//! use a marker outside of the group for the same purpose.
 //!
 //! The log also determines who the members are. A change in slot S is in force from slot S +
 //! [`ALPHA`], and a slot is proposed only once all slots that are [`ALPHA`] or more below it are
@@ -80,15 +80,16 @@ impl Quorums for InitialQuorum {
     }
 
     fn size(&self, members: &Members) -> usize {
-        match self.has_begun(members) {
-            true => members.0.len() / 2 + 1,
-            false => members.0.len(),
+        if self.has_begun(members) {
+            members.0.len() / 2 + 1
+        } else {
+            members.0.len()
         }
     }
 }
 
-/// The servers that vote, in ascending order, each with the identity of its disk. For initial members
-/// this may be 0, which means that it is not known yet.
+/// The servers that vote, in ascending order, each with the identity of its disk. For initial
+/// members this may be 0, which means that it is not known yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Members(pub(crate) Vec<(u32, u64)>);
 
@@ -207,9 +208,10 @@ impl Memberships {
     /// Returns the members of an open slot.
     #[must_use]
     pub const fn at(&self, slot: u64) -> &Arc<Members> {
-        match slot < self.since {
-            true => &self.previous,
-            false => &self.latest,
+        if slot < self.since {
+            &self.previous
+        } else {
+            &self.latest
         }
     }
 

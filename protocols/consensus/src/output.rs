@@ -95,8 +95,8 @@ pub enum Output<V> {
     Disagreement(u64, u32),
 }
 
-/// The outputs that the caller has not taken yet: at most those of one call, or the decided slots that a
-/// server recovered.
+/// The outputs that the caller has not taken yet: at most those of one call, or the decided slots
+/// that a server recovered.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Outbox<V>(pub(crate) VecDeque<Output<V>>);
 

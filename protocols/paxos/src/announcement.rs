@@ -15,10 +15,10 @@ use core::ops::Range;
 
 /// The maximum delay of an announcement. Only a decision that follows the previous one within this
 /// time is delayed, so an isolated command is announced at once.
-const HOLD: Duration = Duration::from_millis(4);
+const MAX_DELAY: Duration = Duration::from_millis(4);
 /// The maximum number of buffered announcements. If the leader dies, its successor must propose
 /// these slots again.
-const MAX_HELD: u64 = 16;
+const MAX_BUFFERED: u64 = 16;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Announcements {
@@ -26,55 +26,57 @@ pub(crate) struct Announcements {
     until: Instant,
     /// The slots whose announcements are buffered. They were decided with `ballot`, and must be
     /// announced by `due`.
-    held: Range<u64>,
+    buffered: Range<u64>,
     ballot: Ballot,
     due: Instant,
 }
 
 impl Announcements {
     pub(crate) fn due(&self) -> Option<Instant> {
-        (!self.held.is_empty()).then_some(self.due)
+        (!self.buffered.is_empty()).then_some(self.due)
     }
 
     /// Broadcasts all buffered announcements.
-    pub(crate) fn release(&mut self, cx: &mut Cx<'_>) {
-        for slot in &mut self.held {
+    pub(crate) fn flush(&mut self, cx: &mut Cx<'_>) {
+        for slot in &mut self.buffered {
             cx.broadcast(&Message::Paxos(PaxosMessage::Decide(self.ballot, slot)).encode());
         }
     }
 
     /// Flushes the buffered announcements unless `message` is a proposal. Must be called before any
     /// message is sent to a peer.
-    pub(crate) fn precede(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) {
+    pub(crate) fn flush_before(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) {
         if !matches!(message, Message::Paxos(PaxosMessage::P2a(..))) {
-            self.release(cx);
+            self.flush(cx);
         }
     }
 
-    fn hold(&mut self, cx: &mut Cx<'_>, ballot: Ballot, slot: u64) {
-        let is_next = (ballot, slot) == (self.ballot, self.held.end);
-        if !is_next || !(1..MAX_HELD).contains(&(slot - self.held.start)) {
-            self.release(cx);
-            (self.held.start, self.ballot, self.due) = (slot, ballot, cx.now() + HOLD);
+    fn buffer(&mut self, cx: &mut Cx<'_>, ballot: Ballot, slot: u64) {
+        let is_next = (ballot, slot) == (self.ballot, self.buffered.end);
+        if !is_next || !(1..MAX_BUFFERED).contains(&(slot - self.buffered.start)) {
+            self.flush(cx);
+            (self.buffered.start, self.ballot, self.due) = (slot, ballot, cx.now() + MAX_DELAY);
         }
-        self.held.end = slot + 1;
+        self.buffered.end = slot + 1;
     }
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Buffers an outgoing broadcast if it is a `Decide` that may be delayed. Returns `true` if the
     /// message was buffered, in which case the caller must not send it.
-    pub(crate) fn holds(&mut self, cx: &mut Cx<'_>, message: &PaxosMessage) -> bool {
+    pub(crate) fn buffer_announcement(&mut self, cx: &mut Cx<'_>, message: &PaxosMessage) -> bool {
         let (&PaxosMessage::Decide(ballot, slot), true) = (message, S::REPLIES_FIRST) else {
             return false;
         };
-        let follows = cx.now() < core::mem::replace(&mut self.announcements.until, cx.now() + HOLD);
+        let follows =
+            cx.now() < core::mem::replace(&mut self.announcements.until, cx.now() + MAX_DELAY);
         let is_own = self.value_of(slot).is_some_and(|value| {
             let mut commands = value.commands();
-            commands.next().is_some_and(|it| it.server == self.id) && commands.next().is_none()
+            commands.next().is_some_and(|entry| entry.server == self.id)
+                && commands.next().is_none()
         });
         if follows && is_own {
-            self.announcements.hold(cx, ballot, slot);
+            self.announcements.buffer(cx, ballot, slot);
         }
         follows && is_own
     }

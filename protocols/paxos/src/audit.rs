@@ -6,7 +6,7 @@
 //! mismatch, the follower serves no linearizable reads while the leader determines which side is in
 //! the minority.
 
-use crate::message::{Message, Sums};
+use crate::message::{Checksums, Message};
 use crate::rules::Rules;
 use crate::state_machine::StateMachine;
 use crate::{Cx, Paxos};
@@ -19,7 +19,7 @@ use chatroom_consensus::checksum::{Schedule, add};
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Audit {
     /// The leader's id and checksums, kept until this server has applied the log equally far.
-    pending: Option<(u32, Sums)>,
+    pending: Option<(u32, Checksums)>,
     /// The latest slot at which this server's checksums matched a leader's.
     agreed: u64,
     /// The first slot at which this server's checksums differed from the leader's.
@@ -28,7 +28,7 @@ pub(crate) struct Audit {
     verdicts: BTreeMap<u32, bool>,
     schedule: Schedule,
     /// The latest slot whose checksums were sent to all peers.
-    told: u64,
+    last_sent: u64,
 }
 
 impl Audit {
@@ -48,7 +48,7 @@ impl Audit {
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the checksum of the applied log, and that of the state if `with_state` is set.
-    fn sums(&mut self, with_state: bool) -> Sums {
+    fn checksums(&mut self, with_state: bool) -> Checksums {
         let state = with_state.then(|| {
             let snapshot = self.state.snapshot();
             self.audit.schedule = Schedule {
@@ -57,9 +57,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             };
             add(0, &snapshot)
         });
-        Sums {
+        Checksums {
             slot: self.state.next,
-            log: self.state.sum,
+            log: self.state.checksum,
             state,
         }
     }
@@ -75,24 +75,24 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// On the leader, sends its checksums to the peer `to`. With `None`, sends them to all peers if
     /// more slots were applied since the last time.
-    pub(crate) fn send_sums(&mut self, cx: &mut Cx<'_>, to: Option<u32>) {
-        let has_new = to.is_some() || self.audit.told != self.state.next;
+    pub(crate) fn send_checksums(&mut self, cx: &mut Cx<'_>, to: Option<u32>) {
+        let has_new = to.is_some() || self.audit.last_sent != self.state.next;
         if self.consensus.leads().is_none() || !has_new {
             return;
         }
         let peers = self.consensus.group().up().map(|(id, _)| id);
-        let peers = peers.filter(|id| to.is_none_or(|to| to == *id) && knows_sums(cx, *id));
+        let peers = peers.filter(|id| to.is_none_or(|to| to == *id) && supports_checksums(cx, *id));
         let peers: Vec<u32> = peers.collect();
         if peers.is_empty() {
             return;
         }
-        let sums = self.sums(self.compares_state());
+        let checksums = self.checksums(self.compares_state());
         if to.is_none() {
-            self.audit.told = sums.slot;
+            self.audit.last_sent = checksums.slot;
         }
         for peer in peers {
             let release = RELEASE;
-            self.send(cx, peer, &Message::Sums(sums, release));
+            self.send(cx, peer, &Message::Checksums(checksums, release));
         }
     }
 
@@ -101,27 +101,27 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     #[cold]
     pub(crate) fn audit_followers(&mut self, cx: &mut Cx<'_>) {
         (self.audit.verdicts, self.audit.pending) = (BTreeMap::new(), None);
-        self.audit.told = u64::MAX;
-        self.send_sums(cx, None);
+        self.audit.last_sent = u64::MAX;
+        self.send_checksums(cx, None);
     }
 
     /// Keeps the leader's checksums until this server has applied the log equally far. Newer ones
     /// are ignored meanwhile, so that a lagging server cannot postpone the comparison forever and
     /// serve reads from an unchecked state.
     #[cold]
-    pub(crate) fn handle_sums(
+    pub(crate) fn handle_checksums(
         &mut self,
         cx: &mut Cx<'_>,
         peer: u32,
-        mut sums: Sums,
+        mut checksums: Checksums,
         release: &str,
     ) {
         if release != RELEASE {
-            sums.state = None;
+            checksums.state = None;
         }
         let waits = self.audit.pending.is_some_and(|(from, _)| from == peer);
-        if !waits && sums.slot >= self.state.next {
-            self.audit.pending = Some((peer, sums));
+        if !waits && checksums.slot >= self.state.next {
+            self.audit.pending = Some((peer, checksums));
             self.compare(cx);
         }
     }
@@ -129,19 +129,23 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Compares this server's state with the leader's, if it has applied the log exactly as far.
     pub(crate) fn compare(&mut self, cx: &mut Cx<'_>) {
         let slot = self.state.next;
-        let Some((peer, theirs)) = self.audit.pending.take_if(|(_, sums)| sums.slot <= slot) else {
+        let Some((peer, theirs)) = self
+            .audit
+            .pending
+            .take_if(|(_, checksums)| checksums.slot <= slot)
+        else {
             return;
         };
         if theirs.slot < slot {
             return;
         }
-        let own = self.sums(theirs.state.is_some());
+        let own = self.checksums(theirs.state.is_some());
         let comparable = own.log.from == theirs.log.from;
         let same = own.state == theirs.state && (!comparable || own.log == theirs.log);
         if theirs.log.from < own.log.from {
             // Adopt the leader's log checksum, which covers more slots. If the states are equal,
             // both servers extend it with the same values from here on.
-            self.state.sum = theirs.log;
+            self.state.checksum = theirs.log;
         }
         if same {
             (self.audit.agreed, self.audit.differs) = (slot, None);
@@ -160,7 +164,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let verdicts = &mut self.audit.verdicts;
         verdicts.insert(peer, same);
-        let wrong: Vec<u32> = { &*verdicts }
+        let wrong: Vec<u32> = verdicts
             .iter()
             .filter_map(|(id, same)| (!same).then_some(*id))
             .collect();
@@ -174,7 +178,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 _ if id == self.id => with += 1,
                 Some(true) => with += 1,
                 Some(false) => against += 1,
-                None => is_open |= knows_sums(cx, id),
+                None => is_open |= supports_checksums(cx, id),
             }
         }
         let majority = members.ids().count() / 2 + 1;
@@ -182,25 +186,25 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return;
         }
         if against > with {
-            return self.end_outvoted(cx, slot);
+            return self.exit_diverged(cx, slot);
         }
         for peer in wrong {
-            self.send(cx, peer, &Message::Outvoted(slot));
+            self.send(cx, peer, &Message::Diverged(slot));
         }
     }
 
     /// Exits because this server's state has diverged from the majority's.
     #[cold]
-    pub(crate) fn end_outvoted(&mut self, cx: &mut Cx<'_>, slot: u64) {
+    pub(crate) fn exit_diverged(&mut self, cx: &mut Cx<'_>, slot: u64) {
         let slot = self.audit.differs.unwrap_or(slot);
         let since = self.audit.agreed;
-        self.refusal.refuse(outvoted(since, slot));
+        self.refusal.refuse(divergence_error(since, slot));
         cx.crash();
     }
 }
 
 /// Returns whether a peer is connected and its protocol version supports checksums.
-fn knows_sums(cx: &Cx<'_>, peer: u32) -> bool {
+fn supports_checksums(cx: &Cx<'_>, peer: u32) -> bool {
     cx.version_of(peer) >= 1
 }
 
@@ -208,7 +212,7 @@ fn knows_sums(cx: &Cx<'_>, peer: u32) -> bool {
 /// format changes. State checksums are compared only between equal builds.
 const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "+1");
 
-fn outvoted(from: u64, to: u64) -> String {
+fn divergence_error(from: u64, to: u64) -> String {
     format!(
         "this server's state differs from that of most others since a slot from {from} to {to}, \
          because an older copy of some server's files was brought back or the service is not \

@@ -8,19 +8,20 @@
 use crate::escape::to_text;
 use crate::rules::Rules;
 use crate::state_machine::{Consistency, Request, StateMachine};
-use crate::{Cx, ErrorCode, Paxos, flaws};
+use crate::{Cx, ErrorCode, Paxos, injected_bugs};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_consensus::ALPHA;
 use chatroom_machine::{Conn, Duration, Instant};
 
 /// The prefix that marks a query as a backup request. It cannot clash with the state machine's
 /// queries, which contain no newline.
 pub(crate) const QUERY: &str = "\nbackup ";
 /// The target size of a chunk, in bytes.
-const PART: usize = 128 << 10;
+const CHUNK_SIZE: usize = 128 << 10;
 /// How long the server keeps a backup while its client requests no further chunk.
-const PATIENCE: Duration = Duration::from_millis(30_000);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(30_000);
 
 /// A backup that a client is downloading. A server allows only one at a time, because each pins an
 /// old copy of the state in memory.
@@ -49,16 +50,17 @@ pub(crate) fn parse(arguments: &str) -> Result<Request<'static, [u8]>, String> {
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Drops the backup if its client has disconnected or timed out.
     pub(crate) fn tick_backup(&mut self, cx: &Cx<'_>) {
-        { &mut self.backup }
-            .take_if(|it| !cx.is_open(it.client) || cx.now().since(it.asked) >= PATIENCE);
+        self.backup.take_if(|backup| {
+            !cx.is_open(backup.client) || cx.now().since(backup.asked) >= IDLE_TIMEOUT
+        });
     }
 
     /// Answers a `backup` request, and returns the length of the reply in bytes.
     pub(crate) fn answer_backup(&mut self, cx: &mut Cx<'_>, client: Conn, query: &str) -> usize {
         self.tick_backup(cx);
-        let is_own = self.backup.as_ref().map(|it| it.client == client);
+        let is_own = self.backup.as_ref().map(|backup| backup.client == client);
         let answer = match (query, is_own) {
-            ("more", Some(true)) => Ok(self.next_part(cx)),
+            ("more", Some(true)) => Ok(self.next_chunk(cx)),
             ("more", _) => Err((
                 ErrorCode::Expired,
                 "no backup is being read on this connection: begin one with backup",
@@ -83,10 +85,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// backup includes them, up to the first missing slot.
     fn begin_backup(&mut self, cx: &Cx<'_>, client: Conn, alone: bool) -> String {
         let mut state = self.state.clone();
+        let window = injected_bugs::inject_short_window(&self.rules, ALPHA);
         let (mut undecided, mut skipped) = (0, 0);
         for (slot, value) in self.consensus.accepted().filter(|_| alone) {
             if slot == state.next {
-                state.apply(flaws::window(&self.rules), value, |_, _| undecided += 1);
+                state.apply(window, value, |_, _| undecided += 1);
             } else if slot > state.next {
                 skipped += value.commands().count();
             }
@@ -101,11 +104,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         format!("backup commands={commands} undecided={undecided} skipped={skipped}")
     }
 
-    fn next_part(&mut self, cx: &Cx<'_>) -> String {
+    fn next_chunk(&mut self, cx: &Cx<'_>) -> String {
         let mut part = Vec::new();
         let is_last = self.backup.take_if(|backup| {
             backup.asked = cx.now();
-            { &backup.machine }.write_snapshot(&mut backup.from, PART, &mut part)
+            backup
+                .machine
+                .write_snapshot(&mut backup.from, CHUNK_SIZE, &mut part)
         });
         let kind = if is_last.is_some() { "last" } else { "part" };
         format!("{kind} {}", to_text(&part))

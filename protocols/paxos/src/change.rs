@@ -109,11 +109,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let up = members.ids().filter(|id| group.disk_of(*id) != 0).count();
         let all = members.ids().count();
-        match up > all / 2 {
-            true => Ok(Some(members)),
-            false => Err(format!(
+        if up > all / 2 {
+            Ok(Some(members))
+        } else {
+            Err(format!(
                 "only {up} of the {all} new members are up: expected a majority"
-            )),
+            ))
         }
     }
 
@@ -178,7 +179,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return;
         };
         let (now, client, sent) = (cx.now(), pending.client, pending.sent);
-        let timeout = self.client_patience(TIMEOUT);
+        let timeout = self.client_timeout(TIMEOUT);
         let late = now.since(pending.since) >= timeout;
         let after = self.state.memberships.since();
         let reply = match self.resulting_members(pending.request) {

@@ -6,7 +6,7 @@ use crate::reads::Query;
 use crate::requests::OVERHEAD;
 use crate::rules::Rules;
 use crate::state_machine::{Consistency, Request, StateMachine};
-use crate::{BYTES_KNOWN, Cx, ErrorCode, Paxos};
+use crate::{BINARY_VERSION, Cx, ErrorCode, Paxos};
 use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -45,17 +45,16 @@ fn for_service(request: Request<'_, [u8]>) -> Command<'_> {
             return Command::Service(Request::Read(consistency, query));
         }
         Request::Command(Cow::Borrowed(bytes)) if is_text(bytes) => {
-            str::from_utf8(bytes).map_or_else(|_| letters(bytes), Cow::Borrowed)
+            str::from_utf8(bytes).map_or_else(|_| encode_binary(bytes), Cow::Borrowed)
         }
-        Request::Command(Cow::Owned(bytes)) if is_text(&bytes) => {
-            String::from_utf8(bytes).map_or_else(|error| letters(error.as_bytes()), Cow::Owned)
-        }
-        Request::Command(bytes) => letters(&bytes),
+        Request::Command(Cow::Owned(bytes)) if is_text(&bytes) => String::from_utf8(bytes)
+            .map_or_else(|error| encode_binary(error.as_bytes()), Cow::Owned),
+        Request::Command(bytes) => encode_binary(&bytes),
     };
     Command::Service(Request::Command(command))
 }
 
-fn letters(bytes: &[u8]) -> Cow<'static, str> {
+fn encode_binary(bytes: &[u8]) -> Cow<'static, str> {
     let mut text = alloc::vec![b'\n'; 1 + 2 * bytes.len()];
     for (pair, byte) in text[1..].as_chunks_mut().0.iter_mut().zip(bytes) {
         *pair = [b'@' | byte >> 4, b'@' | byte & 15];
@@ -65,10 +64,10 @@ fn letters(bytes: &[u8]) -> Cow<'static, str> {
 
 /// Returns the bytes of the command in a [`Command::Service`].
 fn bytes_of(command: &str) -> Cow<'_, [u8]> {
-    let Some(letters) = command.strip_prefix('\n') else {
+    let Some(encoded) = command.strip_prefix('\n') else {
         return command.as_bytes().into();
     };
-    let pairs = letters.as_bytes().as_chunks().0.iter();
+    let pairs = encoded.as_bytes().as_chunks().0.iter();
     Vec::from_iter(pairs.map(|[high, low]| high << 4 | low & 15)).into()
 }
 
@@ -183,11 +182,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             }
             Command::Watch => cx.subscribe(client),
             Command::Service(Request::Read(consistency, query)) => {
-                let consistency = self.consistency(consistency);
+                let consistency = self.inject_local_read(consistency);
                 self.handle_query(cx, client, consistency, Query::Service(query), since);
             }
             Command::Service(Request::Command(command)) => {
-                match self.for_all_peers(&bytes_of(&command)) {
+                match self.encode_for_peers(&bytes_of(&command)) {
                     Ok(command) => self.handle_command(cx, client, &command, since),
                     Err((code, reason)) => {
                         let refused = Query::Refused(format!("{} {reason}", code.name()));
@@ -201,17 +200,17 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Encodes a command so that every server can read it: as escaped text if a server may run a
     /// release without binary commands. Fails if that text is too long, or if the command needs a
     /// feature that a server is not known to support.
-    pub(crate) fn for_all_peers<'a>(
+    pub(crate) fn encode_for_peers<'a>(
         &self,
         command: &'a [u8],
     ) -> Result<Cow<'a, [u8]>, (ErrorCode, String)> {
-        if self.all_know_bytes() || !command.contains(&b'\n') {
+        if self.all_support_binary() || !command.contains(&b'\n') {
             return Ok(command.into());
         }
         if self.state.machine.needs_upgrade(command) {
             let up = self.consensus.group().up().map(|(id, _)| id);
             let mut concerned = self.state.memberships.latest().ids().chain(up);
-            return match concerned.find(|id| self.versions[*id as usize] < Some(BYTES_KNOWN)) {
+            return match concerned.find(|id| self.versions[*id as usize] < Some(BINARY_VERSION)) {
                 None => Ok(command.into()),
                 Some(id) => Err((
                     ErrorCode::Unavailable,

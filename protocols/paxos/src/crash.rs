@@ -42,7 +42,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Exits once the queued output is sent, and ignores all input until then.
     #[cold]
     fn exit(&mut self, cx: &mut Cx<'_>) {
-        self.announcements.release(cx);
+        self.announcements.flush(cx);
         self.crashes.exiting = true;
         cx.shut_down();
     }

@@ -112,9 +112,10 @@ fn escaped_char_len(char: char) -> usize {
 
 /// Returns the length of `bytes` after escaping, spaces included.
 pub(crate) fn escaped_len(bytes: &[u8]) -> usize {
-    match is_plain(bytes) {
-        true => bytes.len(),
-        false => count_escaped(bytes),
+    if is_plain(bytes) {
+        bytes.len()
+    } else {
+        count_escaped(bytes)
     }
 }
 

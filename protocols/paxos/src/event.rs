@@ -133,13 +133,12 @@ impl fmt::Display for PaxosEvent {
                  server"
             ),
             Self::VotesLost { servers, durable } => {
-                let advice = match durable {
-                    true => {
-                        "If most members lost their files for good, the group must begin again, \
+                let advice = if *durable {
+                    "If most members lost their files for good, the group must begin again, \
                          with empty directories on all servers: `chatroom backup --alone` first \
                          saves what a key-value store has left"
-                    }
-                    false => "If all are up already, stop all servers and start them again",
+                } else {
+                    "If all are up already, stop all servers and start them again"
                 };
                 write!(
                     f,

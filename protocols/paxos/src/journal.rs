@@ -9,7 +9,7 @@ use chatroom_machine::Instant;
 
 /// The maximum backlog of unsynced records in bytes, not counting snapshots. Above it, the server
 /// stops accepting, learning and leading until the backlog is down to half of this limit.
-const UNSAVED_MAX: usize = 32 << 20;
+const MAX_UNSYNCED: usize = 32 << 20;
 
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Journal {
@@ -21,15 +21,16 @@ pub(crate) struct Journal {
     pub(crate) recorded: u64,
     /// When `recorded` was last brought up to date.
     recorded_at: Instant,
-    /// Whether the backlog has exceeded [`UNSAVED_MAX`] and not yet drained to half of it.
+    /// Whether the backlog has exceeded [`MAX_UNSYNCED`] and not yet drained to half of it.
     is_full: bool,
 }
 
 /// Stores a record, and returns its number.
 pub(crate) fn store(cx: &mut Cx<'_>, record: &Record) -> u64 {
-    let record = match cx.is_ephemeral() {
-        true => Vec::new(),
-        false => record.encode(),
+    let record = if cx.is_ephemeral() {
+        Vec::new()
+    } else {
+        record.encode()
     };
     cx.store(LOG, record)
 }
@@ -74,9 +75,10 @@ impl Journal {
 
     /// Returns the disk's current latency and health, for the consensus module.
     pub(crate) fn check_disk(&mut self, cx: &Cx<'_>) -> Disk {
-        let max = match self.is_full {
-            true => UNSAVED_MAX / 2,
-            false => UNSAVED_MAX,
+        let max = if self.is_full {
+            MAX_UNSYNCED / 2
+        } else {
+            MAX_UNSYNCED
         };
         self.is_full = cx.unsaved() > max;
         Disk {

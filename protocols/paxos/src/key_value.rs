@@ -313,8 +313,8 @@ impl StateMachine for KeyValue {
 
     /// Writes each key and value as `LENGTH-BYTES`.
     fn frame(line: &str) -> Cow<'_, [u8]> {
-        // How many words are copied unchanged at first, and how many words there are at most: a value may
-        // contain spaces.
+        // How many words are copied unchanged at first, and how many words there are at most: a
+        // value may contain spaces.
         let (mut plain, most, is_changes) = match line.split_once(' ') {
             Some(("value", _)) => (1, 2, false),
             Some(("pairs", _)) => (4, usize::MAX, false),
@@ -354,7 +354,11 @@ impl StateMachine for KeyValue {
             Some(_) => Some(Cow::Borrowed(line)),
             None => update::from_line(line).transpose()?.map(Cow::Owned),
         };
-        if change.is_some() && command.as_ref().is_some_and(|it| it.len() > max_len) {
+        if change.is_some()
+            && command
+                .as_ref()
+                .is_some_and(|command| command.len() > max_len)
+        {
             // A length prefix can be longer than the few escapes that it replaces.
             let text = to_text(line).into_owned().into_bytes();
             command = command
@@ -386,9 +390,10 @@ impl StateMachine for KeyValue {
             return Ok(Request::Read(Consistency::Linearizable, line.into_owned()));
         }
         let echo: String = line.chars().take(40).collect();
-        let hint = match line.contains('%') {
-            true => "; a % must be followed by two hexadecimal digits, and %25 is a literal %",
-            false => "",
+        let hint = if line.contains('%') {
+            "; a % must be followed by two hexadecimal digits, and %25 is a literal %"
+        } else {
+            ""
         };
         Err(format!("{echo:?}: {EXPECTED}{hint}"))
     }
@@ -430,7 +435,9 @@ impl StateMachine for KeyValue {
 
     fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
         let running = self.restoration.is_none().then(|| self.leases.timers());
-        { running.into_iter().flatten() }
+        running
+            .into_iter()
+            .flatten()
             .map(|(timer, millis)| (timer, Duration::from_millis(millis)))
     }
 
@@ -463,7 +470,7 @@ impl StateMachine for KeyValue {
     }
 
     fn write_snapshot(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
-        self.write_part(from, end, out)
+        self.write_chunk(from, end, out)
     }
 
     fn restore(snapshot: &str) -> Option<Self> {
@@ -475,7 +482,7 @@ impl StateMachine for KeyValue {
     }
 
     fn restore_part(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
-        self.read_part(snapshot, at, size)
+        self.read_chunk(snapshot, at, size)
     }
 
     fn size(&self) -> (u64, u64) {
@@ -562,7 +569,7 @@ mod tests {
         assert_eq!(snapshot_of(&restored), whole);
         assert_eq!(restored.size(), before.size());
         assert_eq!(
-            KeyValue::restore(&whole).map(|it| it.size),
+            KeyValue::restore(&whole).map(|store| store.size),
             Some(before.size)
         );
     }

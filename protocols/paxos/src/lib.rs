@@ -21,10 +21,10 @@
 //!
 //! # Guarantees
 //! No two servers ever learn different values for one slot. A command is applied once on every
-//! server, however often its client or server resends it. What was acknowledged is durable on a
-//! majority. All of this holds even if messages are lost, links break, and processes stop or lose
-//! power, as long as disks keep what they reported as durable. While a majority of servers is up
-//! and connected, commands are decided.
+//! server, however often servers resend it; [`Sessions`] extends this to retries by clients. An
+//! acknowledged command is durable on a majority. All of this holds even if messages are lost,
+//! links break, and processes stop or lose power, as long as disks keep what they reported as
+//! durable. While a majority of servers is up and connected, commands are decided.
 //!
 //! # Limits
 //! The log is bounded in memory and on disk: a snapshot of the state replaces the applied part, and
@@ -62,8 +62,8 @@ mod crash;
 mod escape;
 mod event;
 mod first_id;
-mod flaws;
 mod framing;
+mod injected_bugs;
 mod journal;
 mod key_value;
 mod line;
@@ -110,7 +110,7 @@ use crate::audit::Audit;
 use crate::backup::Backup;
 use crate::change::{PendingChange, Reported};
 use crate::crash::Crashes;
-use crate::flaws::Electorate;
+use crate::injected_bugs::QuorumsWithInjectedBugs;
 use crate::journal::Journal;
 use crate::message::{Message, PaxosMessage};
 use crate::proposals::Proposals;
@@ -123,7 +123,7 @@ use crate::value::OVERHEAD;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_consensus::Consensus;
+use chatroom_consensus::{Consensus, PAUSE};
 use chatroom_machine::{Conn, Duration, Instant, Volume, VolumeId, VolumeKind};
 
 /// One server of a replicated chat room.
@@ -145,14 +145,14 @@ pub const SUM: VolumeId = VolumeId(2);
 /// The interval of the timer while any work is pending.
 const TICK: Duration = Duration::from_millis(100);
 /// The factor by which client timeouts grow while a leader is known.
-const WITH_LEADER: u64 = 16;
+const TIMEOUT_FACTOR_WITH_LEADER: u64 = 16;
 /// The minimum space for a command, in bytes: enough for `session`, for example.
-const SHORTEST: usize = 16;
+const MIN_COMMAND_LEN: usize = 16;
 /// Additional space in a line for white space around its command.
 const SLACK: usize = 64;
 
 /// The first protocol version that supports binary commands, leases and revisions.
-const BYTES_KNOWN: u32 = 2;
+const BINARY_VERSION: u32 = 2;
 
 /// Returns the maximum length of a command, in bytes.
 const fn max_command_len(limits: &Limits) -> usize {
@@ -189,7 +189,7 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     /// The membership change in progress.
     pending_change: Option<PendingChange>,
     /// Decides the slots of the log.
-    consensus: Consensus<Value, Electorate<R>>,
+    consensus: Consensus<Value, QuorumsWithInjectedBugs<R>>,
     journal: Journal,
     /// The batches of commands that this server has yet to propose as the leader.
     proposals: Proposals,
@@ -204,7 +204,7 @@ pub struct Paxos<S: StateMachine, R = Sound> {
     backup: Option<Backup<S>>,
     ticks_at: Option<Instant>,
     /// When to resume answering reads, if the last pass used up its byte budget.
-    turns_at: Option<Instant>,
+    next_read_pass: Option<Instant>,
     crashes: Crashes,
 }
 
@@ -234,21 +234,22 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// `limit` is the timeout under the default settings. It grows with the failure detector's
     /// timeout, so that a silent leader is detected first. It is multiplied while a leader is
     /// known, because a delay then only means slow disks or links.
-    pub(crate) fn client_patience(&self, limit: Duration) -> Duration {
+    pub(crate) fn client_timeout(&self, limit: Duration) -> Duration {
         let suspicion = self.times.suspicion.as_micros();
         let longer = suspicion.saturating_sub(SUSPICION.as_micros());
         let limit = limit + Duration::from_micros(longer);
-        match self.consensus.knows_leader() {
-            true => limit.times(WITH_LEADER),
-            false => limit,
+        if self.consensus.knows_leader() {
+            limit.times(TIMEOUT_FACTOR_WITH_LEADER)
+        } else {
+            limit
         }
     }
 
     /// Returns whether every server is known to support binary commands.
-    pub(crate) fn all_know_bytes(&self) -> bool {
+    pub(crate) fn all_support_binary(&self) -> bool {
         self.versions
             .iter()
-            .all(|version| *version >= Some(BYTES_KNOWN))
+            .all(|version| *version >= Some(BINARY_VERSION))
     }
 
     /// Sends a message to a server. A message to this server is handled immediately.
@@ -259,15 +260,15 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if to == self.id {
             self.handle(cx, to, message.clone());
         } else {
-            self.announcements.precede(cx, message);
+            self.announcements.flush_before(cx, message);
             cx.send(to, &message.encode());
         }
     }
 
     /// Sends a message to every peer that is up.
     pub(crate) fn broadcast(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) {
-        if !self.crashes.exiting && !self.confirms_itself(cx, message) {
-            self.announcements.precede(cx, message);
+        if !self.crashes.exiting && !self.inject_unconfirmed_read(cx, message) {
+            self.announcements.flush_before(cx, message);
             cx.broadcast(&message.encode());
         }
     }
@@ -284,25 +285,32 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     fn handle(&mut self, cx: &mut Cx<'_>, peer: u32, message: Message<'_>) {
         match message {
             Message::Paxos(message) => self.receive(cx, peer, message),
-            Message::Piece(slot, length, at, bytes) => {
+            Message::SnapshotChunk {
+                slot,
+                length,
+                offset,
+                bytes,
+            } => {
                 self.consensus.handle_snapshot_part(cx.now(), peer);
-                self.handle_piece(cx, (slot, length), at, bytes);
+                self.handle_snapshot_chunk(cx, slot, length, offset, bytes);
             }
-            Message::Fetch(slot, at) => {
-                self.send_snapshot(cx, peer, slot, at);
+            Message::FetchSnapshot { slot, offset } => {
+                self.send_snapshot(cx, peer, slot, offset);
                 self.send_paxos(cx, peer, PaxosMessage::Tip(self.frontier()));
             }
             Message::Request(hops, entries) => self.handle_request(cx, peer, hops, entries),
             Message::Change(hops, value) => self.handle_change(cx, peer, hops, value),
-            Message::Read(hops, question) => self.handle_read(cx, peer, hops, question),
-            Message::ReadAt(question, slot) => self.handle_read_at(cx, question, slot),
+            Message::Read(hops, read_id) => self.handle_read(cx, peer, hops, read_id),
+            Message::ReadIndex(read_id, slot) => self.handle_read_index(cx, read_id, slot),
             Message::Confirm(ballot, number) => self.handle_confirm(cx, peer, ballot, number),
             Message::Confirmed(ballot, number) => {
                 self.handle_confirmed(cx, peer, ballot, number);
             }
-            Message::Sums(sums, release) => self.handle_sums(cx, peer, sums, release),
+            Message::Checksums(checksums, release) => {
+                self.handle_checksums(cx, peer, checksums, release)
+            }
             Message::Compared(slot, same) => self.handle_compared(cx, peer, slot, same),
-            Message::Outvoted(slot) => self.end_outvoted(cx, slot),
+            Message::Diverged(slot) => self.exit_diverged(cx, slot),
         }
     }
 }
@@ -329,7 +337,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     } else if S::INDEXES_PAST {
         past_index::VERSION
     } else {
-        BYTES_KNOWN
+        BINARY_VERSION
     };
     const BYTES: bool = true;
     const FRAMES: bool = S::FRAMES;
@@ -341,16 +349,16 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
 
     fn new(config: &chatroom_core::Config<Options<R>>) -> Self {
         let (servers, options) = (config.servers as usize, &config.protocol);
-        let first = match options.members.is_empty() {
-            true => Members::initial(0..config.servers),
-            false => {
-                let ids = options.members.iter().copied();
-                Members::initial(ids.filter(|id| *id < config.servers))
-            }
+        let first = if options.members.is_empty() {
+            Members::initial(0..config.servers)
+        } else {
+            let ids = options.members.iter().copied();
+            Members::initial(ids.filter(|id| *id < config.servers))
         };
-        let initial = match config.ephemeral {
-            true => InitialQuorum::All,
-            false => options.initial_quorum,
+        let initial = if config.ephemeral {
+            InitialQuorum::All
+        } else {
+            options.initial_quorum
         };
         Self {
             id: config.id,
@@ -360,11 +368,14 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
                 id: config.id,
                 servers: config.servers,
                 members: first.clone(),
-                quorums: Electorate {
+                quorums: QuorumsWithInjectedBugs {
                     rules: options.rules.clone(),
                     initial,
                 },
-                pause: flaws::pause(&options.rules, &config.times),
+                pause: injected_bugs::inject_fixed_pause(
+                    &options.rules,
+                    config.times.patience(PAUSE),
+                ),
             }),
             journal: Journal::new(),
             proposals: Proposals::default(),
@@ -392,7 +403,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             timers: Timers::new(),
             backup: None,
             ticks_at: None,
-            turns_at: None,
+            next_read_pass: None,
             crashes: Crashes::default(),
         }
     }
@@ -406,7 +417,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn longest_message() -> usize {
-        OVERHEAD + Entry::<str>::OVERHEAD + SHORTEST
+        OVERHEAD + Entry::<str>::OVERHEAD + MIN_COMMAND_LEN
     }
 
     fn longest_published(limits: &Limits) -> usize {
@@ -429,7 +440,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {
         match volume {
             SNAPSHOT => self.recover_snapshot(record),
-            SUM => self.recover_sum(record),
+            SUM => self.recover_checksum(record),
             _ => self.recover(number, record),
         }
     }
@@ -448,7 +459,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     fn stored(&mut self, cx: &mut Cx<'_>, volume: VolumeId, next: u64) {
         self.snapshot_stored(cx, volume, next);
         if volume == LOG {
-            if { &mut self.requests.storing }
+            if self
+                .requests
+                .storing
                 .take_if(|number| *number < next)
                 .is_some()
             {
@@ -471,7 +484,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
 
     fn peer_version(&mut self, cx: &mut Cx<'_>, peer: u32, version: u32) {
         self.versions[peer as usize] = Some(version);
-        self.send_sums(cx, Some(peer));
+        self.send_checksums(cx, Some(peer));
         self.max_value_len = cx.safe_text().saturating_sub(OVERHEAD);
     }
 
@@ -534,12 +547,12 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn unready(&self, _: u32, _: u32) -> Option<String> {
-        self.lacks()
+        self.unready_reason()
     }
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
         if self.announcements.due().is_some_and(|at| at <= cx.now()) {
-            self.announcements.release(cx);
+            self.announcements.flush(cx);
         }
         // The timeout may instead be for the backlog of reads, which `flush` answers.
         if self.ticks_at.take_if(|at| *at <= cx.now()).is_some() && !self.crashes.exiting {
@@ -582,7 +595,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             self.ticks_at = Some(cx.now() + TICK);
         }
         let soonest = cx.now() + Duration::from_micros(1);
-        self.turns_at = self.reads.is_behind.then_some(soonest);
+        self.next_read_pass = self.reads.has_backlog.then_some(soonest);
     }
 
     fn is_full(&self) -> bool {
@@ -595,9 +608,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
 
     fn next_timeout(&self) -> Option<Instant> {
         let moments = [
-            self.turns_at,
+            self.next_read_pass,
             self.ticks_at,
-            self.snapshots.next_part(),
+            self.snapshots.next_chunk(),
             self.announcements.due(),
         ];
         moments.into_iter().flatten().min()

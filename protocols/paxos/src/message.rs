@@ -1,5 +1,5 @@
-//! Messages between servers: a word and its fields, with a space between them. The last field may have
-//! any bytes.
+//! Messages between servers: a word and its fields, with a space between them. The last field may
+//! have any bytes.
 
 use crate::escape::split_word;
 use crate::line::{Field, line};
@@ -18,9 +18,14 @@ pub(crate) enum Message<'a> {
     Paxos(PaxosMessage),
     /// A chunk of a snapshot, for a peer that needs compacted slots. The snapshot covers all slots
     /// below `slot` and has `length` bytes in total; `bytes` start at `offset`.
-    Piece(u64, u64, u64, &'a [u8]),
+    SnapshotChunk {
+        slot: u64,
+        length: u64,
+        offset: u64,
+        bytes: &'a [u8],
+    },
     /// Requests the snapshot taken at `slot`, from the byte `offset` on.
-    Fetch(u64, u64),
+    FetchSnapshot { slot: u64, offset: u64 },
     /// Asks the leader to propose commands. Holds the remaining number of forwarding hops, and the
     /// commands, each an encoded [`Entry`](crate::Entry).
     Request(u8, &'a [u8]),
@@ -29,10 +34,10 @@ pub(crate) enum Message<'a> {
     Change(u8, Value),
     /// Asks the leader for a read index. Holds the remaining number of forwarding hops, and the
     /// request's id.
-    Read(u8, Question),
+    Read(u8, ReadId),
     /// The leader's read index: the requester may serve its reads once it has applied all slots
     /// below this one.
-    ReadAt(Question, u64),
+    ReadIndex(ReadId, u64),
     /// Checks leadership for a read index: asks the receiver to confirm that it has promised no
     /// higher ballot. The reply echoes the round number.
     Confirm(Ballot, u64),
@@ -40,15 +45,23 @@ pub(crate) enum Message<'a> {
     Confirmed(Ballot, u64),
     /// The leader's checksums and release. Like the next two messages, it requires protocol version
     /// 1.
-    Sums(Sums, &'a str),
+    Checksums(Checksums, &'a str),
     /// A follower's report of whether its checksums matched the leader's at this slot.
     Compared(u64, bool),
     /// The state of the receiver differs from that of most servers at this slot.
-    Outvoted(u64),
+    Diverged(u64),
 }
 
-/// Identifies a read index request: the requesting server, its epoch, and a sequence number.
-pub(crate) type Question = (u32, u64, u64);
+/// Identifies a read index request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReadId {
+    /// The requesting server.
+    pub(crate) server: u32,
+    /// The epoch of `server`, so that it ignores replies from before a restart.
+    pub(crate) epoch: u64,
+    /// The request's sequence number within the epoch.
+    pub(crate) number: u64,
+}
 
 /// The encoding of an absent optional field.
 const NONE: &[u8] = b"-";
@@ -150,9 +163,10 @@ impl<'a> Fields<'a> {
 
     /// Checks that `server` is the id of a configured server.
     fn server(&self, server: u32) -> Result<u32, CloseReason> {
-        match (server as usize) < self.servers {
-            true => Ok(server),
-            false => Err(CloseReason::OutsideGrid),
+        if (server as usize) < self.servers {
+            Ok(server)
+        } else {
+            Err(CloseReason::OutsideGrid)
         }
     }
 
@@ -174,9 +188,13 @@ impl<'a> Fields<'a> {
         Ok(ballot)
     }
 
-    fn question(&mut self) -> Result<Question, CloseReason> {
+    fn read_id(&mut self) -> Result<ReadId, CloseReason> {
         let server = self.read()?;
-        Ok((self.server(server)?, self.read()?, self.read()?))
+        Ok(ReadId {
+            server: self.server(server)?,
+            epoch: self.read()?,
+            number: self.read()?,
+        })
     }
 
     fn flag(&mut self) -> Result<bool, CloseReason> {
@@ -213,32 +231,35 @@ pub(crate) fn parse(
     let mut fields = Fields { rest, servers };
     let word = fields.next()?;
     let message = match word {
-        b"piece" => Message::Piece(
-            fields.read()?,
-            fields.read()?,
-            fields.read()?,
-            fields.rest()?,
-        ),
-        b"fetch" => Message::Fetch(fields.read()?, fields.read()?),
+        b"piece" => Message::SnapshotChunk {
+            slot: fields.read()?,
+            length: fields.read()?,
+            offset: fields.read()?,
+            bytes: fields.rest()?,
+        },
+        b"fetch" => Message::FetchSnapshot {
+            slot: fields.read()?,
+            offset: fields.read()?,
+        },
         b"request" => Message::Request(fields.read()?, fields.entries()?),
         b"change" => Message::Change(fields.read()?, fields.value()?),
-        b"read" => Message::Read(fields.read()?, fields.question()?),
-        b"readat" => Message::ReadAt(fields.question()?, fields.read()?),
+        b"read" => Message::Read(fields.read()?, fields.read_id()?),
+        b"readat" => Message::ReadIndex(fields.read_id()?, fields.read()?),
         b"confirm" => Message::Confirm(fields.ballot()?, fields.read()?),
         b"confirmed" => Message::Confirmed(fields.ballot()?, fields.read()?),
-        b"sums" => Message::Sums(
-            Sums {
+        b"sums" => Message::Checksums(
+            Checksums {
                 slot: fields.read()?,
-                log: LogSum {
+                log: LogChecksum {
                     from: fields.read()?,
-                    sum: fields.read()?,
+                    checksum: fields.read()?,
                 },
                 state: fields.optional(Fields::read)?,
             },
             fields.text()?,
         ),
         b"compared" => Message::Compared(fields.read()?, fields.flag()?),
-        b"outvoted" => Message::Outvoted(fields.read()?),
+        b"outvoted" => Message::Diverged(fields.read()?),
         _ => match parse_paxos(word, &mut fields)? {
             Some(message) => Message::Paxos(message),
             None if is_newer && core::str::from_utf8(word).is_ok() => return Ok(None),
@@ -287,31 +308,51 @@ impl Message<'_> {
         use Field::{Ballot, Bytes, Number};
         match *self {
             Self::Paxos(ref message) => encode_paxos(message),
-            Self::Piece(slot, length, at, bytes) => line(
+            Self::SnapshotChunk {
+                slot,
+                length,
+                offset,
+                bytes,
+            } => line(
                 "piece",
-                &[Number(slot), Number(length), Number(at), Bytes(bytes)],
+                &[Number(slot), Number(length), Number(offset), Bytes(bytes)],
             ),
-            Self::Fetch(slot, at) => line("fetch", &[Number(slot), Number(at)]),
+            Self::FetchSnapshot { slot, offset } => line("fetch", &[Number(slot), Number(offset)]),
             Self::Request(hops, entries) => line("request", &[Number(hops.into()), Bytes(entries)]),
             Self::Change(hops, ref value) => {
                 line("change", &[Number(hops.into()), Bytes(value.bytes())])
             }
-            Self::Read(hops, (server, epoch, number)) => line(
+            Self::Read(
+                hops,
+                ReadId {
+                    server,
+                    epoch,
+                    number,
+                },
+            ) => line(
                 "read",
                 &[hops.into(), server.into(), epoch, number].map(Number),
             ),
-            Self::ReadAt((server, epoch, number), slot) => {
-                line("readat", &[server.into(), epoch, number, slot].map(Number))
-            }
+            Self::ReadIndex(
+                ReadId {
+                    server,
+                    epoch,
+                    number,
+                },
+                slot,
+            ) => line("readat", &[server.into(), epoch, number, slot].map(Number)),
             Self::Confirm(ballot, number) => line("confirm", &[Ballot(ballot), Number(number)]),
             Self::Confirmed(ballot, number) => line("confirmed", &[Ballot(ballot), Number(number)]),
-            Self::Sums(Sums { slot, log, state }, release) => {
-                let [slot, from, sum] = [slot, log.from, log.sum].map(Number);
+            Self::Checksums(Checksums { slot, log, state }, release) => {
+                let [slot, from, checksum] = [slot, log.from, log.checksum].map(Number);
                 let state = state.map_or(Bytes(NONE), Number);
-                line("sums", &[slot, from, sum, state, Bytes(release.as_bytes())])
+                line(
+                    "sums",
+                    &[slot, from, checksum, state, Bytes(release.as_bytes())],
+                )
             }
             Self::Compared(slot, same) => line("compared", &[slot, same.into()].map(Number)),
-            Self::Outvoted(slot) => line("outvoted", &[Number(slot)]),
+            Self::Diverged(slot) => line("outvoted", &[Number(slot)]),
         }
     }
 
@@ -326,7 +367,7 @@ impl Message<'_> {
         | Self::Change(_, value) = self
         {
             value.bytes()
-        } else if let Self::Request(_, bytes) | Self::Piece(_, _, _, bytes) = self {
+        } else if let Self::Request(_, bytes) | Self::SnapshotChunk { bytes, .. } = self {
             bytes
         } else {
             &[]
@@ -336,19 +377,19 @@ impl Message<'_> {
 
 /// A running checksum over the values of consecutive slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct LogSum {
+pub(crate) struct LogChecksum {
     /// The first slot covered. It is not 0 if the state was restored without a checksum, from the
     /// snapshot of a peer or of an earlier release.
     pub(crate) from: u64,
-    pub(crate) sum: u64,
+    pub(crate) checksum: u64,
 }
 
 /// The checksums of a server's log and state at one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Sums {
+pub(crate) struct Checksums {
     /// The first slot that is not applied.
     pub(crate) slot: u64,
-    pub(crate) log: LogSum,
+    pub(crate) log: LogChecksum,
     /// The checksum of the serialised state, if it was computed. It is comparable only within one
     /// release, since the serialisation may change.
     pub(crate) state: Option<u64>,
@@ -405,26 +446,45 @@ mod tests {
         ];
         let mut all = vec![
             Message::Change(hops, change),
-            Message::Piece(slot, length, u64::MAX, bytes),
-            Message::Fetch(slot, 7),
+            Message::SnapshotChunk {
+                slot,
+                length,
+                offset: u64::MAX,
+                bytes,
+            },
+            Message::FetchSnapshot { slot, offset: 7 },
             Message::Request(hops, entries.as_bytes()),
-            Message::Read(hops, (server, epoch, number)),
-            Message::ReadAt((server, epoch, number), slot),
+            Message::Read(
+                hops,
+                ReadId {
+                    server,
+                    epoch,
+                    number,
+                },
+            ),
+            Message::ReadIndex(
+                ReadId {
+                    server,
+                    epoch,
+                    number,
+                },
+                slot,
+            ),
             Message::Confirm(ballot, number),
             Message::Confirmed(ballot, number),
-            Message::Sums(
-                Sums {
+            Message::Checksums(
+                Checksums {
                     slot,
-                    log: LogSum {
+                    log: LogChecksum {
                         from: u64::MAX,
-                        sum: u64::MAX,
+                        checksum: u64::MAX,
                     },
                     state: None,
                 },
                 "10.20.30",
             ),
             Message::Compared(slot, true),
-            Message::Outvoted(slot),
+            Message::Diverged(slot),
         ];
         all.extend(paxos.map(Message::Paxos));
         for message in all {

@@ -19,17 +19,13 @@ pub(crate) fn number(bytes: &mut &[u8]) -> Option<u64> {
         if digit > 9 {
             return None;
         }
-        number = match at < SAFE_DIGITS {
-            true => number * 10 + u64::from(digit),
-            false => number.checked_mul(10)?.checked_add(digit.into())?,
+        number = if at < SAFE_DIGITS {
+            number * 10 + u64::from(digit)
+        } else {
+            number.checked_mul(10)?.checked_add(digit.into())?
         };
     }
     None
-}
-
-/// Like [`number`], for those that may be long: one loop for all of them is already in the processor's caches.
-pub(crate) fn long_number(bytes: &mut &[u8]) -> Option<u64> {
-    number(bytes)
 }
 
 /// Parses a field that has only digits.
@@ -91,7 +87,7 @@ mod tests {
     fn numbers_of_every_length_round_trip() {
         let powers = (0..20).map(|power| 10u64.pow(power));
         for value in powers
-            .flat_map(|it| [it - 1, it, it + it / 3])
+            .flat_map(|power| [power - 1, power, power + power / 3])
             .chain([u64::MAX])
         {
             let mut bytes = Vec::new();

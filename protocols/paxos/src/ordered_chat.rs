@@ -12,8 +12,10 @@ use core::hash::{Hash, Hasher};
 /// The maximum size of the log, in bytes. Beyond it the log is full, on all servers at the same
 /// slot.
 const MAX_SIZE: usize = 48 << 20;
-/// The most history that `watch COUNT` replays: a number of messages, and their size in bytes.
-const MAX_PAST: (usize, usize) = (10_000, 4 << 20);
+/// The maximum number of messages that `watch COUNT` replays.
+const MAX_REPLAY: usize = 10_000;
+/// The maximum total size of the messages that `watch COUNT` replays, in bytes.
+const MAX_REPLAY_BYTES: usize = 4 << 20;
 
 /// The state machine of a totally ordered chat. It keeps all messages, joined by commas, up to 48
 /// MiB.
@@ -40,7 +42,7 @@ impl OrderedChat {
     fn parse_index(&self, mut index: &str) -> Option<VecDeque<(u32, usize)>> {
         let (mut latest, mut counts) = (VecDeque::new(), self.counts.clone());
         let mut rest = self.text.as_str();
-        while !index.is_empty() && latest.len() < MAX_PAST.0 {
+        while !index.is_empty() && latest.len() < MAX_REPLAY {
             let server = u32::try_from(number_text(&mut index)?).ok()?;
             let length = usize::try_from(number_text(&mut index)?).ok()?;
             let count = counts.get_mut(server as usize)?;
@@ -106,7 +108,7 @@ impl StateMachine for OrderedChat {
             self.counts.resize(server + 1, 0);
         }
         self.counts[server] += 1;
-        if self.latest.len() == MAX_PAST.0 {
+        if self.latest.len() == MAX_REPLAY {
             self.latest.pop_front();
         }
         self.latest.push_back((origin.server, command.len()));
@@ -116,11 +118,11 @@ impl StateMachine for OrderedChat {
     /// Replays recent messages for `watch COUNT`. Messages restored from an earlier release's
     /// snapshot have no index, and are reported as gaps.
     fn past(&self, query: &str) -> Option<Vec<String>> {
-        let wanted = count_of(query)?.min(MAX_PAST.0);
+        let wanted = count_of(query)?.min(MAX_REPLAY);
         let (mut lines, mut before, mut end) = (Vec::new(), self.counts.clone(), self.text.len());
         for (server, length) in self.latest.iter().rev().take(wanted) {
             let begin = end - length;
-            if self.text.len() - begin > MAX_PAST.1 {
+            if self.text.len() - begin > MAX_REPLAY_BYTES {
                 break;
             }
             lines.push(format!("delivered {server} {}", &self.text[begin..end]));
@@ -228,9 +230,9 @@ mod tests {
             past(&chat, "watch 9"),
             ["gap 0 1", "gap 1 1", "delivered 1 c"]
         );
-        (0..=MAX_PAST.0).for_each(|_| say(&mut chat, 0, "d"));
-        assert_eq!(past(&chat, "watch 999999999").len(), MAX_PAST.0);
-        (0..5).for_each(|_| say(&mut chat, 0, &"e".repeat(MAX_PAST.1 / 4 - 1)));
+        (0..=MAX_REPLAY).for_each(|_| say(&mut chat, 0, "d"));
+        assert_eq!(past(&chat, "watch 999999999").len(), MAX_REPLAY);
+        (0..5).for_each(|_| say(&mut chat, 0, &"e".repeat(MAX_REPLAY_BYTES / 4 - 1)));
         assert_eq!(past(&chat, "watch 9").len(), 4);
         for line in ["watch x", "watch +1", "watch 1000000000"] {
             assert!(OrderedChat::parse(line, 9).is_err(), "{line}");

@@ -1,6 +1,6 @@
-//! The pairs of the key-value store: a B-tree that also knows how many pairs each subtree has. So the
-//! number of keys in a range costs no more than a lookup, however many there are. Clones share all nodes
-//! until one of them changes, so a clone costs nothing either.
+//! The pairs of the key-value store: a B-tree that also knows how many pairs each subtree has. So
+//! the number of keys in a range costs no more than a lookup, however many there are. Clones share
+//! all nodes until one of them changes, so a clone costs nothing either.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -338,8 +338,8 @@ mod tests {
         hasher.finish()
     }
 
-    /// Compares with the standard library's map, while the tree grows and shrinks to nothing. Clones stay
-    /// as they were.
+    /// Compares with the standard library's map, while the tree grows and shrinks to nothing.
+    /// Clones stay as they were.
     #[test]
     fn behaves_like_a_btree_map() {
         let (mut pairs, mut model) = (Pairs::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());

@@ -5,9 +5,10 @@
 //! read snapshots. Also, servers compare checksums of their snapshots, but their indexes may
 //! differ: a server that started from a snapshot without an index has a shorter one for a while.
 //!
-//! - On disk, the index follows the log's checksum in the [`SUM`](crate::SUM) record, where earlier releases
-//!   ignore it. Volumes become durable in any order, so that record is stored before the snapshot, and has
-//!   an entry for the previous snapshot too. After a crash, one of the entries fits.
+//! - On disk, the index follows the log's checksum in the [`SUM`](crate::SUM) record, where earlier
+//!   releases ignore it. Volumes become durable in any order, so that record is stored before the
+//!   snapshot, and has an entry for the previous snapshot too. After a crash, one of the entries
+//!   fits.
 //! - In a transfer to a peer that knows it, `~LENGTH INDEX` precedes the snapshot.
 
 use crate::numbers::number;
@@ -41,18 +42,18 @@ pub(crate) fn split(transfer: &[u8]) -> Option<(&str, &[u8])> {
     Some((str::from_utf8(index).ok()?, snapshot))
 }
 
-/// The contents of the [`SUM`](crate::SUM) volume: an entry `SLOT FROM SUM [INDEX]` for the durable snapshot,
-/// and one for each snapshot that is on its way to the disk.
+/// The contents of the [`SUM`](crate::SUM) volume: an entry `SLOT FROM SUM [INDEX]` for the durable
+/// snapshot, and one for each snapshot that is on its way to the disk.
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct SumRecord(String);
+pub(crate) struct ChecksumRecord(String);
 
-impl SumRecord {
-    /// Returns the record of one snapshot. `sum` is from [`State::write_sum`].
-    pub(crate) fn new(sum: String, index: &str) -> Self {
+impl ChecksumRecord {
+    /// Returns the record of one snapshot. `checksum` is from [`State::write_checksum`].
+    pub(crate) fn new(checksum: String, index: &str) -> Self {
         if index.is_empty() {
-            return Self(sum);
+            return Self(checksum);
         }
-        Self(format!("{sum} {index}"))
+        Self(format!("{checksum} {index}"))
     }
 
     /// Restores the log checksum and history index of a state just loaded from its snapshot.
@@ -61,7 +62,7 @@ impl SumRecord {
         let slot = format!("{} ", state.next);
         let mut entries = str::from_utf8(record).ok()?.split(SEPARATOR);
         let entry = entries.find(|entry| entry.starts_with(&slot))?;
-        state.recover_sum(entry.as_bytes());
+        state.recover_checksum(entry.as_bytes());
         let index = entry.splitn(4, ' ').nth(3).unwrap_or_default();
         state.machine.restore_past_index(index);
         Some(Self(entry.into()))

@@ -9,7 +9,7 @@
 //! between clients, in passes with a byte budget, so that large replies cannot starve other work.
 
 use crate::change::MembershipRequest;
-use crate::message::{Message, PaxosMessage, Question};
+use crate::message::{Message, PaxosMessage, ReadId};
 use crate::requests::{OVERHEAD, RETRY};
 use crate::rules::Rules;
 use crate::state_machine::{Consistency, Request, StateMachine};
@@ -29,10 +29,10 @@ const MAX_HELD: usize = 4 << 20;
 /// it, the server stops reading from its clients.
 const MAX_DUE: usize = 32 << 10;
 /// How many bytes of replies one pass writes before the server turns to other input.
-const TURN: usize = 128 << 10;
+const PASS_BUDGET: usize = 128 << 10;
 /// How long a watch [waits for a change](StateMachine::has_no_news). The empty reply after this
 /// time tells the client that the server is alive and has a quorum.
-const NEWS: Duration = Duration::from_millis(1_000);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// The error for a query that has timed out.
 const NO_QUORUM: &str = "no quorum: try again later, or use another server";
 /// The error for a command that timed out before it was sent to the leader.
@@ -53,7 +53,7 @@ pub(crate) struct Reads {
     /// The number of unanswered queries for which the log is applied far enough.
     due: usize,
     /// Whether the last pass used up its byte budget and left queries unanswered.
-    pub(crate) is_behind: bool,
+    pub(crate) has_backlog: bool,
     /// The client served last; the next round-robin pass starts after it.
     last: Option<Conn>,
     /// The bytes of replies written in the current pass.
@@ -155,7 +155,7 @@ struct Round {
 
 impl Reads {
     pub(crate) const fn are_full(&self) -> bool {
-        self.size >= MAX_HELD || self.is_behind && self.due >= MAX_DUE
+        self.size >= MAX_HELD || self.has_backlog && self.due >= MAX_DUE
     }
 
     /// Returns whether a client waits for an answer.
@@ -167,9 +167,11 @@ impl Reads {
 impl Read {
     /// Returns whether this query is a long poll that should keep waiting for a change. The state
     /// machine may rewrite the query, which changes its size.
-    fn awaits_news(&mut self, now: Instant, machine: &impl StateMachine) -> bool {
+    fn awaits_change(&mut self, now: Instant, machine: &impl StateMachine) -> bool {
         match &mut self.query {
-            Query::Service(query) => machine.has_no_news(query) && now.since(self.since) < NEWS,
+            Query::Service(query) => {
+                machine.has_no_news(query) && now.since(self.since) < LONG_POLL_TIMEOUT
+            }
             Query::Alive | Query::Status | Query::Refused(_) | Query::Change(_) => false,
         }
     }
@@ -276,22 +278,33 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if waits || self.reads.answered == self.reads.sent.0 {
             return;
         }
-        let question = (self.id, self.requests.epoch, self.reads.sent.0);
+        let read_id = ReadId {
+            server: self.id,
+            epoch: self.requests.epoch,
+            number: self.reads.sent.0,
+        };
         if let Some((to, hops)) = self.route_to_leader() {
-            self.send(cx, to, &Message::Read(hops, question));
+            self.send(cx, to, &Message::Read(hops, read_id));
         }
     }
 
     /// Queues a server's [`Message::Read`] for the next round, or forwards it.
-    pub(crate) fn handle_read(&mut self, cx: &mut Cx<'_>, peer: u32, hops: u8, question: Question) {
-        let (server, epoch, number) = question;
+    pub(crate) fn handle_read(&mut self, cx: &mut Cx<'_>, peer: u32, hops: u8, read_id: ReadId) {
+        let ReadId {
+            server,
+            epoch,
+            number,
+        } = read_id;
         if self.consensus.leads().is_some() {
-            { &mut self.reads.rounds.waiting }.insert(server, (peer, epoch, number));
+            self.reads
+                .rounds
+                .waiting
+                .insert(server, (peer, epoch, number));
             return self.begin_round(cx);
         }
         let leader = self.consensus.group().leader();
         if let Some(leader) = leader.filter(|leader| *leader != peer && hops > 0) {
-            self.send(cx, leader, &Message::Read(0, question));
+            self.send(cx, leader, &Message::Read(0, read_id));
         }
     }
 
@@ -345,9 +358,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         number: u64,
     ) {
         let promised = self.consensus.promised();
-        let answer = match promised > ballot {
-            true => Message::Paxos(PaxosMessage::Nack(promised)),
-            false => Message::Confirmed(ballot, number),
+        let answer = if promised > ballot {
+            Message::Paxos(PaxosMessage::Nack(promised))
+        } else {
+            Message::Confirmed(ballot, number)
         };
         self.send(cx, peer, &answer);
     }
@@ -365,28 +379,36 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         {
             round.confirmed.insert(peer, group.disk_of(peer));
             if group.is_quorum(&round.members, &round.confirmed) {
-                self.end_round(cx);
+                self.complete_round(cx);
             }
         }
     }
 
-    pub(crate) fn end_round(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn complete_round(&mut self, cx: &mut Cx<'_>) {
         let Some(round) = self.reads.rounds.open.take() else {
             return;
         };
         let slot = round.slot;
         for (server, (peer, epoch, number)) in round.requests {
-            let question = (server, epoch, number);
-            self.send(cx, peer, &Message::ReadAt(question, slot));
+            let read_id = ReadId {
+                server,
+                epoch,
+                number,
+            };
+            self.send(cx, peer, &Message::ReadIndex(read_id, slot));
         }
         self.begin_round(cx);
     }
 
     /// Handles the leader's answer, or forwards it to a server that cannot see the leader.
-    pub(crate) fn handle_read_at(&mut self, cx: &mut Cx<'_>, question: Question, slot: u64) {
-        let (server, epoch, number) = question;
+    pub(crate) fn handle_read_index(&mut self, cx: &mut Cx<'_>, read_id: ReadId, slot: u64) {
+        let ReadId {
+            server,
+            epoch,
+            number,
+        } = read_id;
         if server != self.id {
-            return self.send(cx, server, &Message::ReadAt(question, slot));
+            return self.send(cx, server, &Message::ReadIndex(read_id, slot));
         }
         if epoch != self.requests.epoch || number != self.reads.sent.0 {
             return;
@@ -420,8 +442,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 break;
             };
             self.reads.size -= read.query.size();
-            let waits =
-                self.reads.written >= TURN || read.awaits_news(cx.now(), &self.state.machine);
+            let waits = self.reads.written >= PASS_BUDGET
+                || read.awaits_change(cx.now(), &self.state.machine);
             let blocked = self.reads.blocked.get_mut(&read.client);
             if let Some(Blocked { due, .. }) = blocked
                 && (waits || !due.is_empty() || cx.is_backpressured(read.client))
@@ -429,16 +451,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 self.reads.due += 1;
                 due.push_back(read);
             } else {
-                self.end_read(cx, &read, None);
+                self.complete_read(cx, &read, None);
             }
         }
         let is_due = self.reads.due > 0 && self.audit.is_trusted();
-        self.reads.is_behind = is_due && self.answer_in_turn(cx);
+        self.reads.has_backlog = is_due && self.answer_round_robin(cx);
     }
 
     /// Makes one round-robin pass over the clients with queries ready to answer. Returns `true` if
     /// the pass stopped because its byte budget ran out.
-    fn answer_in_turn(&mut self, cx: &mut Cx<'_>) -> bool {
+    fn answer_round_robin(&mut self, cx: &mut Cx<'_>) -> bool {
         self.reads.written = 0;
         let waits = |(_, blocked): &(&Conn, &Blocked)| !blocked.due.is_empty();
         let clients = self.reads.blocked.iter().filter(waits);
@@ -449,18 +471,19 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             if cx.is_backpressured(client) {
                 continue;
             }
-            if self.reads.written >= TURN {
+            if self.reads.written >= PASS_BUDGET {
                 return true;
             }
             let blocked = self.reads.blocked.get_mut(&client);
             if let Some(Blocked { due, .. }) = blocked
-                && !{ due.front_mut() }
-                    .is_some_and(|it| it.awaits_news(cx.now(), &self.state.machine))
+                && !due
+                    .front_mut()
+                    .is_some_and(|read| read.awaits_change(cx.now(), &self.state.machine))
                 && let Some(read) = due.pop_front()
             {
                 self.reads.due -= 1;
                 self.reads.last = Some(client);
-                self.end_read(cx, &read, None);
+                self.complete_read(cx, &read, None);
                 clients.push_back(client);
             }
         }
@@ -516,7 +539,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Answers a query, or fails it with `error`. After the client's last query, runs its held
     /// commands. The caller must have dequeued the query and subtracted its size.
-    fn end_read(&mut self, cx: &mut Cx<'_>, read: &Read, error: Option<&str>) {
+    fn complete_read(&mut self, cx: &mut Cx<'_>, read: &Read, error: Option<&str>) {
         let mut held = VecDeque::new();
         if let Some(blocked) = self.reads.blocked.get_mut(&read.client) {
             blocked.queries -= 1;
@@ -558,18 +581,18 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             // Progress restarts the timeout, so that a long pipeline does not fail in a healthy
             // group.
             let since = arrived.max(self.reads.progress);
-            match self.is_late(cx, since) && command.needs_quorum() {
-                true if matches!(command, Command::Service(Request::Command(_))) => {
-                    cx.refuse_with(client, ErrorCode::Unavailable, NOT_SENT);
-                }
-                true => cx.refuse_with(client, ErrorCode::Unavailable, NO_QUORUM),
-                false => self.perform(cx, client, command, since),
+            if self.is_late(cx, since) && command.needs_quorum() {
+                let is_write = matches!(command, Command::Service(Request::Command(_)));
+                let reason = if is_write { NOT_SENT } else { NO_QUORUM };
+                cx.refuse_with(client, ErrorCode::Unavailable, reason);
+            } else {
+                self.perform(cx, client, command, since);
             }
         }
     }
 
     fn is_late(&self, cx: &Cx<'_>, since: Instant) -> bool {
-        let timeout = S::COMMAND_TIMEOUT.map(|timeout| self.client_patience(timeout));
+        let timeout = S::COMMAND_TIMEOUT.map(|timeout| self.client_timeout(timeout));
         timeout.is_some_and(|timeout| cx.now().since(since) >= timeout)
     }
 
@@ -604,7 +627,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         // A query that was held back may be older than those before it.
         let queue = core::mem::take(&mut self.reads.queue);
         let blocked = &self.reads.blocked;
-        let waits = |client: &Conn| blocked.get(client).is_some_and(|it| !it.due.is_empty());
+        let waits = |client: &Conn| {
+            blocked
+                .get(client)
+                .is_some_and(|blocked| !blocked.due.is_empty())
+        };
         let is_late = |read: &Read| self.is_late(cx, read.since) && !waits(&read.client);
         let (late, queue) = queue.into_iter().partition(is_late);
         self.reads.queue = queue;
@@ -614,7 +641,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             // Other queries need no quorum and were queued only to keep replies in order, so they
             // get their normal answer.
             let needs_log = matches!(read.query, Query::Service(_) | Query::Change(_));
-            self.end_read(cx, &read, needs_log.then_some(NO_QUORUM));
+            self.complete_read(cx, &read, needs_log.then_some(NO_QUORUM));
         }
     }
 

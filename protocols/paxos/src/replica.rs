@@ -13,8 +13,8 @@ use crate::record::Record;
 use crate::rules::Rules;
 use crate::state_machine::{Reply, StateMachine};
 use crate::value::Value;
-use crate::{Cx, Paxos, flaws};
-use chatroom_consensus::Output;
+use crate::{Cx, Paxos, injected_bugs};
+use chatroom_consensus::{ALPHA, Output};
 
 /// The startup error for a data directory that lacks a decided slot.
 const MISSING: &str = "files are missing, because the log refers to a snapshot or to records that \
@@ -25,19 +25,19 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Handles the outputs of the consensus module until none is left.
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>) {
         while let Some(output) = self.consensus.poll() {
-            self.carry_out(cx, output);
+            self.handle_output(cx, output);
         }
         self.exit_if_due(cx);
     }
 
-    fn carry_out(&mut self, cx: &mut Cx<'_>, output: Output<Value>) {
-        if self.crashes_at(cx, &output) || self.spoils(cx, &output) {
+    fn handle_output(&mut self, cx: &mut Cx<'_>, output: Output<Value>) {
+        if self.crashes_at(cx, &output) || self.inject_output_bugs(cx, &output) {
             return;
         }
         match output {
             Output::Send(to, message) => self.send_paxos(cx, to, message),
             Output::Broadcast(message) => {
-                if !self.holds(cx, &message) {
+                if !self.buffer_announcement(cx, &message) {
                     self.broadcast(cx, &Message::Paxos(message));
                 }
             }
@@ -95,7 +95,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let tells_disk = matches!(message, PaxosMessage::Disk(_));
         let old_route = matches!(message, PaxosMessage::Status(_)).then(|| self.route_to_leader());
-        if let Some(message) = self.falsify(cx, peer, message) {
+        if let Some(message) = self.inject_input_bugs(cx, peer, message) {
             self.consensus.handle_message(cx.now(), peer, message);
         }
         if old_route.is_some_and(|old| old != self.route_to_leader()) {
@@ -130,7 +130,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             Record::Paxos(record) => {
                 if !self
                     .consensus
-                    .recover(flaws::recovered(&self.rules, record))
+                    .recover(injected_bugs::inject_forgotten_promise(&self.rules, record))
                 {
                     self.refusal.refuse(MISSING);
                 }
@@ -141,7 +141,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Proposes queued values as far as the window allows.
     pub(crate) fn propose(&mut self, cx: &mut Cx<'_>) {
-        self.before_proposals(cx.now());
+        self.inject_forged_promises(cx.now());
         let waits = !self.proposals.are_empty() || self.reads.rounds.waits();
         let first_id = self.choose_first_id(cx.now());
         self.consensus
@@ -154,10 +154,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.tick_reads(cx);
         self.tick_timers(cx);
         self.tick_backup(cx);
-        self.give_up(cx.now());
+        self.inject_election_timeout(cx.now());
         self.consensus.handle_tick(cx.now());
         self.run(cx);
-        self.send_sums(cx, None);
+        self.send_checksums(cx, None);
         // Record the commit index only once the snapshot is durable. If a crash lost a snapshot
         // from a peer, recovery would mistake the values accepted here for the decided ones.
         if self.snapshots.are_durable() {
@@ -168,7 +168,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the decided value of a slot, or else the value that this server has accepted for it.
     pub(crate) fn value_of(&self, slot: u64) -> Option<&Value> {
         let decided = self.consensus.log().get(slot);
-        let accepted = || { self.consensus.accepted() }.find(|(open, _)| *open == slot);
+        let accepted = || self.consensus.accepted().find(|(open, _)| *open == slot);
         decided.or_else(|| accepted().map(|(_, value)| value))
     }
 
@@ -177,10 +177,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.snapshots.since += value.bytes().len();
         let (id, framing) = (self.id, self.framing);
         let (requests, progress) = (&mut self.requests, &mut self.reads.progress);
-        flaws::rewind(&self.rules, &mut self.state.streams, || {
+        injected_bugs::inject_double_apply(&self.rules, &mut self.state.streams, || {
             value.commands().next()
         });
-        let window = flaws::window(&self.rules);
+        let window = injected_bugs::inject_short_window(&self.rules, ALPHA);
         self.state.apply(window, value, |entry, reply| {
             let own = entry.server == id && entry.epoch == requests.epoch;
             let sender = if own {

@@ -155,11 +155,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             is_known.then(|| decided.saturating_sub(peer.status.frontier))
         };
         Report {
-            role: match consensus.has_vote() {
-                _ if leads => "leader",
-                _ if consensus.is_candidate() => "candidate",
-                true => "follower",
-                false => "learner",
+            role: if leads {
+                "leader"
+            } else if consensus.is_candidate() {
+                "candidate"
+            } else if consensus.has_vote() {
+                "follower"
+            } else {
+                "learner"
             },
             leader,
             ballot: consensus.promised(),
@@ -177,14 +180,15 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Returns why this server is not ready, or `None` if it is. A ready server knows a leader,
     /// lags by at most [`ALPHA`] slots, and, if it is a member, has its current disk registered.
-    pub(crate) fn lacks(&self) -> Option<String> {
+    pub(crate) fn unready_reason(&self) -> Option<String> {
         let (id, next, group) = (self.id, self.frontier(), self.consensus.group());
         let members = group.memberships().at(next);
         if !self.consensus.knows_leader() {
             let (voters, all) = (group.voters_up(members), members.ids().count());
-            return Some(match voters < group.quorum(members) {
-                true => format!("no quorum: {voters} of {all} members are up with a vote"),
-                false => "no leader is known".into(),
+            return Some(if voters < group.quorum(members) {
+                format!("no quorum: {voters} of {all} members are up with a vote")
+            } else {
+                "no leader is known".into()
             });
         }
         let ahead = group.up().map(|(_, peer)| peer.status.frontier);

@@ -15,7 +15,7 @@ use crate::record::Record;
 use crate::rules::Rules;
 use crate::state_machine::StateMachine;
 use crate::value::{Batch, Entries, Entry, push_next};
-use crate::{Cx, ErrorCode, Paxos, first_id, flaws};
+use crate::{Cx, ErrorCode, Paxos, first_id, injected_bugs};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
@@ -126,9 +126,9 @@ impl Hash for Requests {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.epoch, self.storing, self.last, self.last_sent).hash(state);
         (self.last_resend, self.full, self.pending.len()).hash(state);
-        for it in &self.pending {
-            let command = self.commands.get(it.at..it.end());
-            (it.number, it.client, it.since, command).hash(state);
+        for pending in &self.pending {
+            let command = self.commands.get(pending.at..pending.end());
+            (pending.number, pending.client, pending.since, command).hash(state);
         }
     }
 }
@@ -144,7 +144,9 @@ impl Requests {
 
     /// Returns whether any command up to `number` is pending.
     pub(crate) fn waits_for(&self, number: u64) -> bool {
-        self.pending.front().is_some_and(|it| it.number <= number)
+        self.pending
+            .front()
+            .is_some_and(|pending| pending.number <= number)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -165,7 +167,8 @@ impl Requests {
     }
 
     fn position(&self, number: u64) -> Result<usize, usize> {
-        self.pending.binary_search_by_key(&number, |it| it.number)
+        self.pending
+            .binary_search_by_key(&number, |pending| pending.number)
     }
 
     /// Adds a command of a client.
@@ -189,23 +192,24 @@ impl Requests {
 
     /// Removes a command. Returns the client that sent it, if it was still pending.
     pub(crate) fn remove(&mut self, number: u64) -> Option<Conn> {
-        let Pending { client, length, .. } = match self.pending.front()?.number == number {
-            true => self.pending.pop_front()?,
-            false => self.pending.remove(self.position(number).ok()?)?,
+        let Pending { client, length, .. } = if self.pending.front()?.number == number {
+            self.pending.pop_front()?
+        } else {
+            self.pending.remove(self.position(number).ok()?)?
         };
         self.size -= length + OVERHEAD;
         self.last_resend.reset();
         self.commands
-            .forget_below(self.pending.front().map(|it| it.at));
-        let last = self.pending.back().map(|it| it.client);
+            .forget_below(self.pending.front().map(|pending| pending.at));
+        let last = self.pending.back().map(|pending| pending.client);
         if last != Some(client) && self.latest.get(&client) == Some(&number) {
             self.latest.remove(&client);
         }
         Some(client)
     }
 
-    /// Returns the next commands to send to the leader, at most `max_len` bytes or a single one; empty
-    /// if there are none. Each directly follows the one before it.
+    /// Returns the next commands to send to the leader, at most `max_len` bytes or a single one;
+    /// empty if there are none. Each directly follows the one before it.
     fn next_entries(&mut self, server: u32, max_len: usize) -> Batch {
         if self.last_sent == self.last {
             return Batch::default();
@@ -273,7 +277,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         command: &[u8],
         since: Instant,
     ) {
-        self.answer_early(cx, client, command);
+        self.inject_early_ack(cx, client, command);
         self.requests.push(client, command, since);
     }
 
@@ -284,7 +288,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return Some((self.id, 0));
         }
         let group = self.consensus.group();
-        let relay = || { group.up() }.find(|(_, peer)| peer.status.knows_leader);
+        let relay = || group.up().find(|(_, peer)| peer.status.knows_leader);
         let to = group.leader().or_else(|| relay().map(|(id, _)| id));
         to.map(|to| (to, 1))
     }
@@ -314,7 +318,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// On the leader, queues encoded commands for proposal. `end` is the last sequence number, if
     /// the commands are known to be consecutive.
     fn queue_entries(&mut self, entries: &[u8], end: Option<u64>) {
-        flaws::rewind(&self.rules, &mut self.proposals.streams, || {
+        injected_bugs::inject_double_apply(&self.rules, &mut self.proposals.streams, || {
             Entries::of(entries).next()
         });
         let reserved = if self.may_set_first_id() {
@@ -341,7 +345,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Sends all pending commands again. The leader may have changed.
     #[cold]
     pub(crate) fn resend_all(&mut self, cx: &mut Cx<'_>) {
-        if self.never_retries() {
+        if self.injected_bug_skips_retries() {
             return;
         }
         (self.requests.last_resend, self.requests.last_sent) = (Attempt::first(cx.now()), 0);
@@ -361,10 +365,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         // A command that was held back may be older than those before it.
         let late: Vec<_> = S::COMMAND_TIMEOUT.map_or_else(Vec::new, |timeout| {
-            let timeout = self.client_patience(timeout);
+            let timeout = self.client_timeout(timeout);
             let pending = self.requests.pending.iter();
-            let late = pending.filter(|it| now.since(it.since) >= timeout);
-            late.map(|it| (it.number, timeout)).collect()
+            let late = pending.filter(|pending| now.since(pending.since) >= timeout);
+            late.map(|pending| (pending.number, timeout)).collect()
         });
         for (number, timeout) in late {
             if let Some(client) = self.requests.remove(number) {
@@ -389,9 +393,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Completes the pending commands that a peer's snapshot already includes. Their results are
     /// unknown, so their clients get an `Uncertain` error.
-    pub(crate) fn end_skipped(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn complete_skipped(&mut self, cx: &mut Cx<'_>) {
         let last = self.state.streams.last(self.id, self.requests.epoch);
-        while let Some(number) = self.requests.pending.front().map(|it| it.number)
+        while let Some(number) = self.requests.pending.front().map(|pending| pending.number)
             && number <= last
         {
             if let Some(client) = self.requests.remove(number) {

@@ -131,9 +131,10 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     }
 
     fn error_code(reason: &str) -> ErrorCode {
-        match reason.starts_with(NO_SESSION) {
-            true => ErrorCode::Expired,
-            false => S::error_code(reason),
+        if reason.starts_with(NO_SESSION) {
+            ErrorCode::Expired
+        } else {
+            S::error_code(reason)
         }
     }
 

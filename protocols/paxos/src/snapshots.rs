@@ -10,7 +10,7 @@ use crate::escape::to_text;
 use crate::event::PaxosEvent;
 use crate::journal;
 use crate::message::{Message, PaxosMessage};
-use crate::past_index::{self, SumRecord};
+use crate::past_index::{self, ChecksumRecord};
 use crate::record::Record;
 use crate::rules::Rules;
 use crate::state::State;
@@ -25,9 +25,9 @@ use chatroom_consensus::MAX_ANSWER;
 use chatroom_machine::{Duration, Instant, RECORD_MAX, VolumeId};
 
 /// The delay between serialising two chunks of a snapshot.
-const PAUSE: Duration = Duration::from_millis(1);
+const CHUNK_DELAY: Duration = Duration::from_millis(1);
 /// The size of a chunk is the snapshot interval, in bytes, divided by this number.
-const PARTS: usize = 16;
+const CHUNKS_PER_INTERVAL: usize = 16;
 
 /// The newest snapshot, and those that are being written, stored or received.
 #[derive(Clone, Debug, Hash)]
@@ -36,7 +36,7 @@ pub(crate) struct Snapshots<S> {
     /// The state machine's history index at the newest snapshot.
     past_index: String,
     /// The last record of the volume [`SUM`].
-    sums: SumRecord,
+    checksums: ChecksumRecord,
     /// The first slot that the previous snapshot does not cover. The log is kept from there, for
     /// servers that are slightly behind.
     previous: u64,
@@ -74,7 +74,7 @@ struct Writing<S> {
 struct Draft {
     /// The first slot that the snapshot does not cover.
     slot: u64,
-    sum: String,
+    checksum: String,
     past_index: String,
     bytes: Vec<u8>,
     /// The state machine's cursor for the next chunk.
@@ -86,7 +86,7 @@ struct Draft {
 struct Saving {
     /// The snapshot's record number, once its write has started, and its checksum record. `None`
     /// once the snapshot is durable.
-    snapshot: Option<(Option<u64>, SumRecord)>,
+    snapshot: Option<(Option<u64>, ChecksumRecord)>,
     /// The record number of the history index, and the snapshot to write once that record is
     /// durable.
     held: Option<(u64, Arc<Vec<u8>>)>,
@@ -109,7 +109,7 @@ impl<S> Default for Snapshots<S> {
         Self {
             newest: None,
             past_index: String::new(),
-            sums: SumRecord::default(),
+            checksums: ChecksumRecord::default(),
             previous: 0,
             since: 0,
             writing: None,
@@ -142,7 +142,7 @@ impl<S> Snapshots<S> {
     }
 
     /// Returns when to serialise the next chunk, if a snapshot is in progress.
-    pub(crate) fn next_part(&self) -> Option<Instant> {
+    pub(crate) fn next_chunk(&self) -> Option<Instant> {
         self.writing.as_ref().map(|writing| writing.at)
     }
 }
@@ -151,20 +151,20 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the request for the next chunks of the incoming snapshot.
     pub(crate) fn next_fetch(&self) -> Option<Message<'static>> {
         let incoming = self.snapshots.incoming.as_ref()?;
-        let (slot, at) = (incoming.slot, incoming.bytes.len() as u64);
-        Some(Message::Fetch(slot, at))
+        let (slot, offset) = (incoming.slot, incoming.bytes.len() as u64);
+        Some(Message::FetchSnapshot { slot, offset })
     }
 
     /// Serialises the next chunk of the snapshot in progress, or starts a snapshot if one is due.
     /// The log must first grow by at least the last snapshot's size, which keeps the cost of
     /// snapshots proportional to that of the log.
     pub(crate) fn take_snapshot(&mut self, cx: &mut Cx<'_>) {
-        let end = self.interval / PARTS;
+        let end = self.interval / CHUNKS_PER_INTERVAL;
         if let Some(Writing { draft, machine, at }) = &mut self.snapshots.writing {
             if cx.now() < *at {
                 return;
             }
-            *at = cx.now() + PAUSE;
+            *at = cx.now() + CHUNK_DELAY;
             let Draft { from, bytes, .. } = draft;
             if machine.write_snapshot(from, bytes.len() + end, bytes)
                 && let Some(Writing { draft, .. }) = self.snapshots.writing.take()
@@ -197,13 +197,17 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let size = usize::try_from(self.state.machine.size().1).unwrap_or(0);
         draft.bytes.reserve(size.min(RECORD_MAX));
         let Draft { from, bytes, .. } = &mut draft;
-        if { &self.state.machine }.write_snapshot(from, self.interval / PARTS, bytes) {
+        if self
+            .state
+            .machine
+            .write_snapshot(from, self.interval / CHUNKS_PER_INTERVAL, bytes)
+        {
             return self.finish(cx, draft);
         }
         self.snapshots.writing = Some(Writing {
             draft,
             machine: self.state.machine.clone(),
-            at: cx.now() + PAUSE,
+            at: cx.now() + CHUNK_DELAY,
         });
     }
 
@@ -211,7 +215,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     fn draft(&self, bytes: Vec<u8>) -> Draft {
         Draft {
             slot: self.state.next,
-            sum: self.state.write_sum(),
+            checksum: self.state.write_checksum(),
             past_index: self.state.machine.past_index(),
             bytes,
             from: Vec::new(),
@@ -223,28 +227,28 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     fn finish(&mut self, cx: &mut Cx<'_>, draft: Draft) {
         let Draft {
             slot,
-            sum,
+            checksum,
             past_index,
             mut bytes,
             ..
         } = draft;
-        if !self.all_know_bytes() && bytes.contains(&b'\n') {
+        if !self.all_support_binary() && bytes.contains(&b'\n') {
             bytes = to_text(&bytes).into_owned().into_bytes();
         }
         let bytes = Arc::new(bytes);
         if let Some(saving) = &mut self.snapshots.saving {
-            let sum = SumRecord::new(sum, &past_index);
+            let checksum = ChecksumRecord::new(checksum, &past_index);
             let number = if past_index.is_empty() {
                 Some(cx.store_aside(SNAPSHOT, Arc::clone(&bytes)))
             } else {
-                self.snapshots.sums.append(&sum);
-                let record = Arc::new(self.snapshots.sums.as_bytes().to_vec());
+                self.snapshots.checksums.append(&checksum);
+                let record = Arc::new(self.snapshots.checksums.as_bytes().to_vec());
                 saving.held = Some((cx.store_aside(SUM, record), Arc::clone(&bytes)));
                 None
             };
-            saving.snapshot = Some((number, sum));
+            saving.snapshot = Some((number, checksum));
             let first = saving.first;
-            self.truncate_early(cx, first);
+            self.inject_early_truncation(cx, first);
         }
         self.snapshots.past_index = past_index;
         let previous = self.snapshots.previous;
@@ -287,13 +291,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         for record in self
             .consensus
             .records_after(slot)
-            .filter(|it| self.keeps(it))
+            .filter(|record| !self.injected_bug_drops_record(record))
         {
             last = journal::store(cx, &Record::Paxos(record));
         }
         self.journal.recorded = self.consensus.frontier();
         self.snapshots.saving = Some(Saving {
-            snapshot: Some((None, SumRecord::default())),
+            snapshot: Some((None, ChecksumRecord::default())),
             held: None,
             last: Some(last),
             first,
@@ -309,12 +313,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if volume == LOG {
             saving.last.take_if(|number| is_over(*number));
         } else if volume == SNAPSHOT
-            && let Some((_, sum)) = saving
+            && let Some((_, checksum)) = saving
                 .snapshot
                 .take_if(|(number, _)| number.is_some_and(is_over))
         {
-            cx.store(SUM, sum.as_bytes());
-            self.snapshots.sums = sum;
+            cx.store(SUM, checksum.as_bytes());
+            self.snapshots.checksums = checksum;
         } else if volume == SUM
             && let Some((number, _)) = &mut saving.snapshot
             && let Some((_, bytes)) = saving.held.take_if(|(awaited, _)| is_over(*awaited))
@@ -354,19 +358,26 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             size: bytes.len(),
             bytes: Some(Arc::new(bytes.to_vec())),
         });
-        self.state = self.restored(state);
+        self.state = self.inject_lost_dedup_state(state);
     }
 
     /// Restores the log checksum and history index that were stored beside the snapshot.
-    pub(crate) fn recover_sum(&mut self, record: &[u8]) {
-        self.snapshots.sums = SumRecord::recover(record, &mut self.state).unwrap_or_default();
+    pub(crate) fn recover_checksum(&mut self, record: &[u8]) {
+        self.snapshots.checksums =
+            ChecksumRecord::recover(record, &mut self.state).unwrap_or_default();
         self.snapshots.past_index = self.state.machine.past_index();
     }
 
     /// Sends a peer the next chunks of the newest snapshot, serialising it first if needed. Resumes
-    /// at the offset `at` if the snapshot's slot is `wanted`, and starts from 0 otherwise.
+    /// at `offset` if the snapshot's slot is `wanted_slot`, and starts from 0 otherwise.
     #[cold]
-    pub(crate) fn send_snapshot(&mut self, cx: &mut Cx<'_>, peer: u32, wanted: u64, at: u64) {
+    pub(crate) fn send_snapshot(
+        &mut self,
+        cx: &mut Cx<'_>,
+        peer: u32,
+        wanted_slot: u64,
+        offset: u64,
+    ) {
         let Some(newest) = &self.snapshots.newest else {
             return;
         };
@@ -378,34 +389,40 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return;
         };
         let slot = newest.slot;
-        let at = usize::try_from(at).unwrap_or(usize::MAX);
+        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
         let prefix = past_index::prefix(&self.snapshots.past_index, cx.version_of(peer));
         let length = prefix.len() + bytes.len();
-        let known = wanted == slot && at < length;
-        let mut at = if known { at } else { 0 };
-        let end = length.min(at + MAX_ANSWER);
-        while at < end {
-            let rest = match at.checked_sub(prefix.len()) {
+        let known = wanted_slot == slot && offset < length;
+        let mut offset = if known { offset } else { 0 };
+        let end = length.min(offset + MAX_ANSWER);
+        while offset < end {
+            let rest = match offset.checked_sub(prefix.len()) {
                 Some(offset) => &bytes[offset..],
-                None => &prefix[at..],
+                None => &prefix[offset..],
             };
             // Earlier releases require each chunk to end on a UTF-8 character boundary.
             let cuts = |to: &usize| rest.get(*to).is_some_and(|byte| byte & 0xc0 == 0x80);
             let most = rest.len().min(self.max_value_len);
             let to = (most.saturating_sub(3).max(1)..=most).rfind(|to| !cuts(to));
             let to = to.unwrap_or(most);
-            let piece = Message::Piece(slot, length as u64, at as u64, &rest[..to]);
-            self.send(cx, peer, &piece);
-            at += to;
+            let chunk = Message::SnapshotChunk {
+                slot,
+                length: length as u64,
+                offset: offset as u64,
+                bytes: &rest[..to],
+            };
+            self.send(cx, peer, &chunk);
+            offset += to;
         }
     }
 
     #[cold]
-    pub(crate) fn handle_piece(
+    pub(crate) fn handle_snapshot_chunk(
         &mut self,
         cx: &mut Cx<'_>,
-        (slot, length): (u64, u64),
-        at: u64,
+        slot: u64,
+        length: u64,
+        offset: u64,
         bytes: &[u8],
     ) {
         if slot <= self.state.next || length > RECORD_MAX as u64 {
@@ -422,7 +439,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.snapshots.incoming.take_if(differs);
         // A repeated answer must not discard what has arrived of the same snapshot.
         let is_new = (self.snapshots.incoming.as_ref()).is_none_or(|known| known.slot != slot);
-        if at == 0 && is_new {
+        if offset == 0 && is_new {
             let bytes = Vec::new();
             self.snapshots.incoming = Some(Incoming {
                 slot,
@@ -433,7 +450,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let Some(incoming) = &mut self.snapshots.incoming else {
             return;
         };
-        if (incoming.slot, incoming.bytes.len() as u64) != (slot, at) {
+        if (incoming.slot, incoming.bytes.len() as u64) != (slot, offset) {
             return;
         }
         incoming.bytes.extend_from_slice(bytes);
@@ -466,7 +483,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let members = state.memberships.clone();
         self.consensus.restore(cx.now(), slot, members);
-        self.state = self.restored(state);
+        self.state = self.inject_lost_dedup_state(state);
         cx.emit(PaxosEvent::Restored { slot });
         (self.snapshots.since, self.snapshots.writing) = (0, None);
         if !cx.is_ephemeral() {
@@ -474,7 +491,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         let snapshot = self.draft(bytes);
         self.finish(cx, snapshot);
-        self.end_skipped(cx);
+        self.complete_skipped(cx);
         self.report_members(cx);
     }
 }

@@ -2,7 +2,7 @@
 //! commands.
 
 use crate::first_id;
-use crate::message::LogSum;
+use crate::message::LogChecksum;
 use crate::numbers::number;
 use crate::state_machine::{Origin, Reply, StateMachine, write_all};
 use crate::value::{Entry, Value};
@@ -85,7 +85,7 @@ pub(crate) struct State<S> {
     /// The bytes of values applied since this state was created or restored.
     pub(crate) bytes: u64,
     /// The running checksum of the values below `next`.
-    pub(crate) sum: LogSum,
+    pub(crate) checksum: LogChecksum,
     pub(crate) streams: Streams,
     pub(crate) memberships: Memberships,
     /// The number from which the service counts its ids, unless an earlier release began the log.
@@ -99,7 +99,7 @@ impl<S: StateMachine> State<S> {
             next: 0,
             index: 0,
             bytes: 0,
-            sum: LogSum::default(),
+            checksum: LogChecksum::default(),
             streams: Streams::new(servers),
             memberships: Memberships::new(first),
             first_id: None,
@@ -127,7 +127,8 @@ impl<S: StateMachine> State<S> {
         }
         self.next += 1;
         self.bytes += value.bytes().len() as u64;
-        self.sum.sum = chatroom_consensus::checksum::add(self.sum.sum, value.bytes());
+        self.checksum.checksum =
+            chatroom_consensus::checksum::add(self.checksum.checksum, value.bytes());
         for entry in value.commands() {
             let origin = Origin {
                 index: self.index,
@@ -162,20 +163,23 @@ impl<S: StateMachine> State<S> {
     }
 
     /// Encodes the log checksum as `SLOT FROM SUM`, to be stored beside a snapshot of this state.
-    pub(crate) fn write_sum(&self) -> String {
-        format!("{} {} {}", self.next, self.sum.from, self.sum.sum)
+    pub(crate) fn write_checksum(&self) -> String {
+        format!(
+            "{} {} {}",
+            self.next, self.checksum.from, self.checksum.checksum
+        )
     }
 
-    /// Restores the output of [`write_sum`](Self::write_sum), if it belongs to the snapshot from
-    /// which this state was restored.
-    pub(crate) fn recover_sum(&mut self, record: &[u8]) {
+    /// Restores the output of [`write_checksum`](Self::write_sum), if it belongs to the snapshot
+    /// from which this state was restored.
+    pub(crate) fn recover_checksum(&mut self, record: &[u8]) {
         let text = core::str::from_utf8(record).unwrap_or_default();
         let mut numbers = text.split(' ').map_while(|word| word.parse().ok());
-        if let (Some(slot), Some(from), Some(sum)) =
+        if let (Some(slot), Some(from), Some(checksum)) =
             (numbers.next(), numbers.next(), numbers.next())
             && slot == self.next
         {
-            self.sum = LogSum { from, sum };
+            self.checksum = LogChecksum { from, checksum };
         }
     }
 
@@ -211,7 +215,10 @@ impl<S: StateMachine> State<S> {
             next,
             index,
             bytes: 0,
-            sum: LogSum { from: next, sum: 0 },
+            checksum: LogChecksum {
+                from: next,
+                checksum: 0,
+            },
             streams,
             memberships,
             first_id,

@@ -13,8 +13,8 @@ use core::hash::Hash;
 /// A deterministic service: every server applies the same commands in the same order, each once,
 /// and so has the same state.
 ///
-/// Commands, queries and snapshots are text without newlines, unless the service implements the methods
-/// for bytes. This service adds numbers:
+/// Commands, queries and snapshots are text without newlines, unless the service implements the
+/// methods for bytes. This service adds numbers:
 /// ```
 /// use chatroom_paxos::{Answer, Origin, Request, Consistency, Reply, StateMachine};
 ///
@@ -26,8 +26,12 @@ use core::hash::Hash;
 ///
 ///     fn parse(line: &str, _max_len: usize) -> Result<Request<'_>, String> {
 ///         match line.split_once(' ') {
-///             Some(("add", number)) if number.parse::<u64>().is_ok() => Ok(Request::Command(number.into())),
-///             None if line == "get" => Ok(Request::Read(Consistency::Linearizable, String::new())),
+///             Some(("add", number)) if number.parse::<u64>().is_ok() => {
+///                 Ok(Request::Command(number.into()))
+///             }
+///             None if line == "get" => {
+///                 Ok(Request::Read(Consistency::Linearizable, String::new()))
+///             }
 ///             _ => Err(format!("unknown command {line:?}: expected add NUMBER or get")),
 ///         }
 ///     }
@@ -75,8 +79,8 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// another server misses the acknowledged command.
     const REPLIES_FIRST: bool = false;
 
-    /// Whether clients may let a server crash at a certain [step](crate::CrashPoint) of the protocol,
-    /// as the lab does.
+    /// Whether clients may let a server crash at a certain [step](crate::CrashPoint) of the
+    /// protocol, as the lab does.
     const CRASH_POINTS: bool = false;
 
     /// Whether clients may send frames: see [`Protocol::FRAMES`](chatroom_core::Protocol::FRAMES).
@@ -86,8 +90,9 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// [shared](Self::shared) bytes.
     const FRAMES: bool = false;
 
-    /// The reason in the reply `error REASON` to a command for which there is no room. By default it has
-    /// the [code](Self::error_code) [`Full`](ErrorCode::Full), and other errors [`Rejected`](ErrorCode::Rejected).
+    /// The reason in the reply `error REASON` to a command for which there is no room. By default
+    /// it has the [code](Self::error_code) [`Full`](ErrorCode::Full), and other errors
+    /// [`Rejected`](ErrorCode::Rejected).
     const FULL: &'static str = "";
 
     /// Whether clients may download a [snapshot](Self::write_snapshot) with the command `backup`.
@@ -101,7 +106,8 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// index along with each snapshot.
     const INDEXES_PAST: bool = false;
 
-    /// Whether the service hands out ids that clients keep, and so needs a [first id](Self::set_first_id).
+    /// Whether the service hands out ids that clients keep, and so needs a [first
+    /// id](Self::set_first_id).
     const ISSUES_IDS: bool = false;
 
     /// Sets the number, below 2<sup>61</sup>, from which the service counts the ids that it issues.
@@ -118,9 +124,10 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// Returns the code of the reply `error REASON`.
     #[must_use]
     fn error_code(reason: &str) -> ErrorCode {
-        match reason == Self::FULL {
-            true => ErrorCode::Full,
-            false => ErrorCode::Rejected,
+        if reason == Self::FULL {
+            ErrorCode::Full
+        } else {
+            ErrorCode::Rejected
         }
     }
 
@@ -197,8 +204,8 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         String::new()
     }
 
-    /// Restores the output of [`past_index`](Self::past_index), right after its snapshot. An index that is
-    /// empty or invalid must have no effect.
+    /// Restores the output of [`past_index`](Self::past_index), right after its snapshot. An index
+    /// that is empty or invalid must have no effect.
     fn restore_past_index(&mut self, index: &str) {
         let _ = index;
     }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
 
 /// The client of the commands that a server sends by itself. No connection has this handle.
-const NOBODY: Conn = Conn::new(u32::MAX, u32::MAX);
+const INTERNAL_CLIENT: Conn = Conn::new(u32::MAX, u32::MAX);
 /// The maximum number of timers that fire in one tick. The rest wait for a later tick.
 const MAX_AT_ONCE: usize = 2_048;
 
@@ -22,13 +22,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.state.machine.timers().next().is_some()
     }
 
-    /// Notes the timers that are new, and as the leader proposes the commands of those that are due.
+    /// Notes the timers that are new, and as the leader proposes the commands of those that are
+    /// due.
     pub(crate) fn tick_timers(&mut self, cx: &mut Cx<'_>) {
         let (now, known) = (cx.now(), &self.timers);
         let timers = self.state.machine.timers();
         let due = |(timer, after)| (timer, known.get(&timer).copied().unwrap_or(now + after));
         self.timers = timers.map(due).collect();
-        if self.consensus.leads().is_none() || self.requests.last_of(NOBODY).is_some() {
+        if self.consensus.leads().is_none() || self.requests.last_of(INTERNAL_CLIENT).is_some() {
             return;
         }
         let due = self.timers.iter().filter(|(_, at)| **at <= now);
@@ -36,8 +37,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             .take(MAX_AT_ONCE)
             .map(|(timer, _)| S::timer_command(*timer));
         for command in commands.collect::<Vec<_>>() {
-            if let Ok(command) = self.for_all_peers(&command) {
-                self.handle_command(cx, NOBODY, &command, now);
+            if let Ok(command) = self.encode_for_peers(&command) {
+                self.handle_command(cx, INTERNAL_CLIENT, &command, now);
             }
         }
     }

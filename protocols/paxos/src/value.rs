@@ -3,7 +3,7 @@
 
 use crate::escape::to_text;
 use crate::first_id;
-use crate::numbers::{long_number, number, push_number};
+use crate::numbers::{number, push_number};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -207,7 +207,7 @@ impl<'a> Iterator for Entries<'a> {
             _ => {
                 let mut fields = [0; 4];
                 for field in &mut fields {
-                    *field = long_number(&mut rest)?;
+                    *field = number(&mut rest)?;
                 }
                 let [server, epoch, number, after] = fields;
                 (u32::try_from(server).ok()?, epoch, number, after)
@@ -456,8 +456,8 @@ mod tests {
         #[test]
         fn parsing_never_panics(text in "[-+:0-9 aä]{0,40}") {
             if let Some(value) = Value::parse(&text) {
-                let holds = value.entries().count() > 0;
-                prop_assert!(value.is_noop() || holds != value.change().is_some());
+                let buffer_announcement = value.entries().count() > 0;
+                prop_assert!(value.is_noop() || buffer_announcement != value.change().is_some());
             }
         }
     }

@@ -46,7 +46,8 @@ impl Leader {
         self.settle()
     }
 
-    /// Stores everything, lets the peer accept it, and returns the proposals and announcements that it got.
+    /// Stores everything, lets the peer accept it, and returns the proposals and announcements that
+    /// it got.
     fn settle(&mut self) -> Vec<String> {
         while self.server.poll().is_some() {}
         let count = (0..).take_while(|at| self.server.unsaved(LOG, *at).is_some());

@@ -5,8 +5,8 @@
 use chatroom_machine::{Instant, Machine, VolumeId};
 use chatroom_paxos::{LOG, SNAPSHOT, SUM};
 
-/// The newest snapshot and its sum, if any, and the records of the log that were not discarded, each with its
-/// number.
+/// The newest snapshot and its checksum, if any, and the records of the log that were not
+/// discarded, each with its number.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     snapshot: Option<(u64, Vec<u8>)>,

@@ -1,5 +1,5 @@
 //! Messages that a server may send only after a sync, checked line by line by a test that plays its
-//! peer. Servers with a defect that send them too early must fail.
+//! peer. Servers with an injected bug that send them too early must fail.
 
 use crate::disk::Disk;
 use chatroom_core::{Config, LINKS, MASTERS, Node};
@@ -64,9 +64,9 @@ impl LinkedServer {
             }
         }
         let mut output = Vec::new();
-        while let piece @ [_, ..] = self.server.pending(self.link, 0) {
-            output.extend_from_slice(piece);
-            let count = piece.len();
+        while let chunk @ [_, ..] = self.server.pending(self.link, 0) {
+            output.extend_from_slice(chunk);
+            let count = chunk.len();
             let sent = self.server.handle_sent(Instant::ZERO, self.link, count);
             sent.expect("it was pending");
         }
@@ -433,18 +433,18 @@ fn reads_wait_for_confirmation_by_a_majority() {
     }
 }
 
-/// A link may be somebody else's without TLS.
+/// Without TLS, anyone can pose as a peer.
 #[test]
 fn impossible_messages_do_not_end_a_server() {
     let most = u64::MAX - 1;
-    let piece = |state: String| {
+    let chunk = |state: String| {
         let length = state.len();
         format!("paxos 1 piece {most} {length} 0 {state}\n")
     };
     for line in [
         format!("paxos 1 chosen {most} -\n"),
-        piece(format!("{most} 0 3 0 0 0 0 0 0 0 ")),
-        piece(format!("+40 0:0,9:0 0:0,9:0 {most} 0 3 0 0 0 0 0 0 0 ")),
+        chunk(format!("{most} 0 3 0 0 0 0 0 0 0 ")),
+        chunk(format!("+40 0:0,9:0 0:0,9:0 {most} 0 3 0 0 0 0 0 0 0 ")),
     ] {
         let mut server = LinkedServer::new(None);
         server.receive(&format!("{line}paxos 1 yes 1\n"));

@@ -75,9 +75,9 @@ impl Server {
             assert!(!matches!(action, Action::Halt(_)), "it ends");
         }
         let mut output = Vec::new();
-        while let piece @ [_, ..] = self.node.pending(to, 0) {
-            output.extend_from_slice(piece);
-            let count = piece.len();
+        while let chunk @ [_, ..] = self.node.pending(to, 0) {
+            output.extend_from_slice(chunk);
+            let count = chunk.len();
             let sent = self.node.handle_sent(Instant::ZERO, to, count);
             sent.expect("it was pending");
         }

@@ -1,4 +1,4 @@
-//! The ordered chat's past texts outlive snapshots: in a crash at any moment, and in a transfer.
+//! The ordered chat's past messages outlive snapshots: in a crash at any moment, and in a transfer.
 
 use crate::disk::Disk;
 use chatroom_machine::{Conn, Incoming, Instant, ListenerId, Machine};
@@ -63,7 +63,7 @@ fn past_texts_survive_a_crash_between_any_two_syncs() {
 }
 
 #[test]
-fn pieces_of_transfers_with_and_without_an_index_are_not_mixed() {
+fn chunks_of_transfers_with_and_without_an_index_are_not_mixed() {
     let plain = "5 2 0 1 2 a,b,c";
     let indexed = format!("~8 0 3 0 1 {plain}");
     let mut server = start(3, &mut Disk::default());
@@ -78,8 +78,8 @@ fn pieces_of_transfers_with_and_without_an_index_are_not_mixed() {
         (new, &indexed, 10..plain.len()),
         (new, &indexed, 0..indexed.len()),
     ] {
-        let (length, at, piece) = (transfer.len(), range.start, &transfer[range]);
-        let line = format!("order {peer} piece 5 {length} {at} {piece}\n");
+        let (length, at, chunk) = (transfer.len(), range.start, &transfer[range]);
+        let line = format!("order {peer} piece 5 {length} {at} {chunk}\n");
         send(&mut server, link, &line);
     }
     assert_eq!(past(&mut server), "delivered 0 a\ndelivered 0 b,c\n");

@@ -42,8 +42,8 @@ fn additions_of_a_newer_peer_are_skipped() {
     );
 }
 
-/// Returns what a server sends to the leader, server 1, for a client that puts these bytes, if its peers
-/// announce these versions.
+/// Returns what a server sends to the leader, server 1, for a client that puts these bytes, if its
+/// peers announce these versions.
 fn request(versions: [u32; 2], value: &[u8]) -> Vec<u8> {
     let (now, mut disk) = (Instant::ZERO, Disk::default());
     let mut server = server(3, &disk);
@@ -69,10 +69,10 @@ fn request(versions: [u32; 2], value: &[u8]) -> Vec<u8> {
     );
     while server.poll().is_some() {}
     let mut sent = Vec::new();
-    while let piece @ [_, ..] = server.pending(links[0], sent.len()) {
-        sent.extend_from_slice(piece);
+    while let chunk @ [_, ..] = server.pending(links[0], sent.len()) {
+        sent.extend_from_slice(chunk);
     }
-    let at = sent.windows(8).position(|it| it == b"request ");
+    let at = sent.windows(8).position(|window| window == b"request ");
     sent.split_off(at.expect("it knows the leader"))
 }
 
@@ -83,7 +83,7 @@ fn earlier_releases_receive_text() {
     let (text, bytes) = ("%0a".repeat(20), [&b"put a \n20 "[..], &value].concat());
     let ends = |sent: &[u8], with: &[u8]| {
         sent.strip_suffix(b"\n")
-            .is_some_and(|it| it.ends_with(with))
+            .is_some_and(|request| request.ends_with(with))
     };
     for versions in [[0, 0], [1, 2], [2, 1]] {
         let sent = request(versions, &value);

@@ -78,9 +78,9 @@ impl SingleServer {
 
     fn read(&mut self) -> String {
         let mut read = Vec::new();
-        while let piece @ [_, ..] = self.server.pending(self.client, 0) {
-            let count = piece.len();
-            read.extend_from_slice(piece);
+        while let chunk @ [_, ..] = self.server.pending(self.client, 0) {
+            let count = chunk.len();
+            read.extend_from_slice(chunk);
             let sent = self.server.handle_sent(self.now, self.client, count);
             sent.expect("it was pending");
             self.drain();

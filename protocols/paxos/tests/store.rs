@@ -1,5 +1,5 @@
-//! What a server adds to the key-value store: the time of leases and of clients that watch, backups, and
-//! commands that earlier releases don't know.
+//! What a server adds to the key-value store: the time of leases and of clients that watch,
+//! backups, and commands that earlier releases don't know.
 
 use crate::disk::Disk;
 use chatroom_core::{Config, LINKS, MASTERS, Node};
@@ -26,7 +26,9 @@ impl Server {
     }
 
     fn accept(&mut self, listener: ListenerId) -> Conn {
-        let conn = { &mut self.node }.handle_accepted(self.now, listener, Incoming::default());
+        let conn = self
+            .node
+            .handle_accepted(self.now, listener, Incoming::default());
         conn.expect("there is room")
     }
 
@@ -46,7 +48,7 @@ impl Server {
     /// Lets time pass, and calls the server only when it asks for that.
     fn wait(&mut self, millis: u64) {
         let end = self.now + Duration::from_millis(millis);
-        while let Some(timeout) = self.node.poll_timeout().filter(|it| it.at <= end) {
+        while let Some(timeout) = self.node.poll_timeout().filter(|timeout| timeout.at <= end) {
             self.now = self.now.max(timeout.at);
             self.node.handle_timeout(self.now);
             self.settle();
@@ -56,10 +58,10 @@ impl Server {
 
     fn read(&mut self, conn: Conn) -> String {
         let mut all = Vec::new();
-        while let piece @ [_, ..] = self.node.pending(conn, 0) {
-            let count = piece.len();
-            all.extend_from_slice(piece);
-            { &mut self.node }
+        while let chunk @ [_, ..] = self.node.pending(conn, 0) {
+            let count = chunk.len();
+            all.extend_from_slice(chunk);
+            self.node
                 .handle_sent(self.now, conn, count)
                 .expect("it was pending");
         }
@@ -69,7 +71,7 @@ impl Server {
 
     fn ask(&mut self, conn: Conn, line: &str) -> String {
         let line = format!("{line}\n");
-        { &mut self.node }
+        self.node
             .handle_bytes(self.now, conn, line.as_bytes())
             .expect("it is open");
         self.settle();

@@ -71,9 +71,9 @@ impl<S: StateMachine> Server<S> {
     /// Takes what is sent to a client or a peer.
     fn text(&mut self, to: Conn) -> String {
         let mut text = Vec::new();
-        while let piece @ [_, ..] = self.node.pending(to, 0) {
-            text.extend_from_slice(piece);
-            let count = piece.len();
+        while let chunk @ [_, ..] = self.node.pending(to, 0) {
+            text.extend_from_slice(chunk);
+            let count = chunk.len();
             let sent = self.node.handle_sent(self.now, to, count);
             sent.expect("it was pending");
             self.drain();
@@ -100,8 +100,8 @@ fn long_answers_are_given_in_turns() {
     assert_eq!(store.replies(other), 1, "nobody else waits");
     store.pass(Duration::from_millis(5_000));
     let mut queued = 0;
-    while let piece @ [_, ..] = store.node.pending(greedy, queued) {
-        queued += piece.len();
+    while let chunk @ [_, ..] = store.node.pending(greedy, queued) {
+        queued += chunk.len();
     }
     assert!(
         queued < 1 << 20,

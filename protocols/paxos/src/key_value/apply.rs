@@ -33,7 +33,11 @@ impl KeyValue {
             Update::Restore(number, step) => self.restore_step(number, step)?,
             _ if self.restoration.is_some() => return Err(RESTORING.into()),
             Update::Transaction(all) => {
-                if { all.conditions.iter() }.any(|(key, value)| self.get(key) != *value) {
+                if all
+                    .conditions
+                    .iter()
+                    .any(|(key, value)| self.get(key) != *value)
+                {
                     return Ok("differs".into());
                 }
                 self.write_all(&all)?;
@@ -49,11 +53,11 @@ impl KeyValue {
                 let timer = self.leases.next_number();
                 self.leases.set(id, millis, timer);
             }
-            Update::Revoke(id) if self.leases.all.contains_key(&id) => self.end_lease(id),
+            Update::Revoke(id) if self.leases.all.contains_key(&id) => self.revoke_lease(id),
             Update::Revoke(id) => return Err(no_lease(id)),
             Update::Expire(timer) => {
                 if let Some(id) = self.leases.of_timer(timer) {
-                    self.end_lease(id);
+                    self.revoke_lease(id);
                 }
             }
             Update::Revision => return Ok(format!("revision {}", self.history.keep()).into()),
@@ -62,15 +66,16 @@ impl KeyValue {
     }
 
     fn check_room_for_leases(&self, count: usize) -> Result<(), String> {
-        match self.leases.all.len() + count <= MAX_LEASES {
-            true => Ok(()),
-            false => Err(format!(
+        if self.leases.all.len() + count <= MAX_LEASES {
+            Ok(())
+        } else {
+            Err(format!(
                 "{NO_ROOM}another lease: there are at most {MAX_LEASES}, and keys can share one"
-            )),
+            ))
         }
     }
 
-    fn end_lease(&mut self, id: u64) {
+    fn revoke_lease(&mut self, id: u64) {
         for key in self.leases.keys(id) {
             self.remove(&key);
         }

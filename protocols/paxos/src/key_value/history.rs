@@ -20,8 +20,8 @@ pub(super) const NO_REVISION: &str = "no revision ";
 pub(super) struct History {
     /// The current revision, which each command that changes keys increases by one.
     pub(super) revision: u64,
-    /// All changes after this revision are kept. `None` until a client asks for a revision: a store that
-    /// nobody watches does not pay for it.
+    /// All changes after this revision are kept. `None` until a client asks for a revision: a store
+    /// that nobody watches does not pay for it.
     pub(super) kept_after: Option<u64>,
     /// The retained changes, keyed by revision and key. The value is `=` and the new value for a
     /// put, and empty for a delete.
@@ -67,7 +67,8 @@ impl History {
     }
 
     fn has(&self, revision: u64) -> bool {
-        { self.kept_after }.is_some_and(|oldest| (oldest..=self.revision).contains(&revision))
+        self.kept_after
+            .is_some_and(|oldest| (oldest..=self.revision).contains(&revision))
     }
 
     /// Calls `visit` for each change after the revision `after` whose key starts with `prefix`.

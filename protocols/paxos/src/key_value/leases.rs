@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 /// How long a lease may last, in milliseconds.
-pub(super) const LIFETIMES: RangeInclusive<u64> = 100..=86_400_000;
+pub(super) const TTL_RANGE: RangeInclusive<u64> = 100..=86_400_000;
 /// The maximum number of leases. Each server looks at all of them ten times a second.
 pub(super) const MAX_LEASES: usize = 16_384;
 /// The maximum [size](held_size) of the keys of one lease, which are deleted in one step.
@@ -55,7 +55,7 @@ impl Leases {
 
     /// Creates a lease with a TTL of `millis`, or renews it by replacing its timer id.
     pub(super) fn set(&mut self, id: u64, millis: u64, timer: u64) {
-        let before = self.all.get(&id).map(|it| (it.timer, it.size));
+        let before = self.all.get(&id).map(|lease| (lease.timer, lease.size));
         let (old, size) = before.unwrap_or((timer, 0));
         self.timers.remove(&old);
         self.timers.insert(timer, id);
@@ -80,7 +80,9 @@ impl Leases {
 
     /// Returns the timer ids in ascending order, each with its lease's TTL in milliseconds.
     pub(super) fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, u64)> {
-        { self.timers.iter() }.map(|(timer, id)| (*timer, self.all[id].millis))
+        self.timers
+            .iter()
+            .map(|(timer, id)| (*timer, self.all[id].millis))
     }
 
     pub(super) fn holder(&self, key: &[u8]) -> Option<u64> {

@@ -12,7 +12,7 @@ use core::ops::ControlFlow;
 const BATCH: usize = 16 << 10;
 /// How far a restore advances revisions and lease ids. Clients of the old group may hold ids issued
 /// after the backup was taken, and the new group must not reuse those.
-const JUMP: u64 = 1 << 40;
+const ID_GAP: u64 = 1 << 40;
 
 impl KeyValue {
     /// Returns whether a restore from backup is in progress, so that keys may still be missing.
@@ -33,7 +33,9 @@ impl KeyValue {
         let mut steps = Vec::new();
         let leases: Vec<_> = self.leases.all.iter().collect();
         for some in leases.chunks(MAX_STEPS) {
-            let words = some.iter().flat_map(|(id, it)| [**id, it.millis].map(text));
+            let words = some
+                .iter()
+                .flat_map(|(id, lease)| [**id, lease.millis].map(text));
             steps.push([b"leases".to_vec()].into_iter().chain(words).collect());
         }
         let (mut count, mut size, mut encoded) = (MAX_STEPS, 0, Vec::new());
@@ -55,7 +57,7 @@ impl KeyValue {
             }
             ControlFlow::Continue(())
         });
-        let next = self.history.revision.max(self.leases.last) + JUMP;
+        let next = self.history.revision.max(self.leases.last) + ID_GAP;
         let (keys, next) = (self.pairs.len() as u64, next.min(*NUMBERS.end()));
         steps.push(vec![b"end".to_vec(), text(keys), text(next)]);
         steps

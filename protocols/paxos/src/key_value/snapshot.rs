@@ -17,14 +17,14 @@ fn read_table(rest: &mut &[u8], mut add: impl FnMut(&[u8], &[u8]) -> bool) -> Op
 impl KeyValue {
     /// Appends the next chunk of a snapshot until `out` has about `end` bytes, and returns whether
     /// the snapshot is complete. The cursor `from` holds a table's index and the next key in it.
-    pub(super) fn write_part(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
+    pub(super) fn write_chunk(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
         let tables = [&self.pairs, &self.leases.holders, &self.history.changes];
         let tables = &tables[..if self.is_upgraded { 3 } else { 1 }];
         let begun = core::mem::take(from);
         let (begun_table, begun_key) = begun.split_first().unzip();
         for (table, pairs) in (0..)
             .zip(tables)
-            .skip(begun_table.map_or(0, |it| (*it).into()))
+            .skip(begun_table.map_or(0, |table| (*table).into()))
         {
             let first = begun_key.filter(|_| begun_table == Some(&table));
             if first.is_none() {
@@ -61,7 +61,10 @@ impl KeyValue {
             leases.last,
             leases.all.len() as u64,
         ];
-        let each = { leases.all.iter() }.flat_map(|(id, lease)| [*id, lease.millis, lease.timer]);
+        let each = leases
+            .all
+            .iter()
+            .flat_map(|(id, lease)| [*id, lease.millis, lease.timer]);
         for number in numbers.into_iter().chain(each) {
             push_number(out, number);
         }
@@ -69,13 +72,13 @@ impl KeyValue {
 
     pub(super) fn read_snapshot(snapshot: &[u8]) -> Option<Self> {
         let mut store = Self::default();
-        store.read_part(snapshot, 0, usize::MAX)?;
+        store.read_chunk(snapshot, 0, usize::MAX)?;
         Some(store)
     }
 
     /// Reads about `more` bytes of a snapshot from the offset `at`. Returns the next offset, or
     /// `None` if the snapshot is invalid.
-    pub(super) fn read_part(&mut self, snapshot: &[u8], at: usize, more: usize) -> Option<usize> {
+    pub(super) fn read_chunk(&mut self, snapshot: &[u8], at: usize, more: usize) -> Option<usize> {
         let (mut pairs, end) = (snapshot, at.saturating_add(more));
         let count = number(&mut pairs)?;
         let rest = &mut if at == 0 { pairs } else { snapshot.get(at..)? };
@@ -97,7 +100,7 @@ impl KeyValue {
     fn read_upgrades(store: &mut Self, rest: &mut &[u8]) -> Option<()> {
         store.is_upgraded = true;
         let (history, leases) = (&mut store.history, &mut store.leases);
-        let mut next = || number(rest).filter(|it| it / 2 <= *NUMBERS.end());
+        let mut next = || number(rest).filter(|number| number / 2 <= *NUMBERS.end());
         history.revision = next()?;
         history.kept_after = next()?.checked_sub(1);
         store.restoration = next()?.checked_sub(1);

@@ -1,7 +1,7 @@
 //! Parses and encodes transactions and the lease, revision and restore commands, both as clients
 //! send them and as the log stores them.
 
-use super::leases::LIFETIMES;
+use super::leases::TTL_RANGE;
 use crate::escape::{last_word, next_word, push_word, split_word, to_text};
 use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
@@ -87,21 +87,24 @@ impl<'a> Rest<'a> {
     fn number(&mut self, name: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
         let word = self.word(name)?;
         let number = to_text(word).parse().ok();
-        number.filter(|it| range.contains(it)).ok_or_else(|| {
-            let (least, most) = range.into_inner();
-            match most == *NUMBERS.end() {
-                true => format!("{}: expected {name}", echo(word)),
-                false => format!("{}: expected {name} from {least} to {most}", echo(word)),
-            }
-        })
+        number
+            .filter(|number| range.contains(number))
+            .ok_or_else(|| {
+                let (least, most) = range.into_inner();
+                if most == *NUMBERS.end() {
+                    format!("{}: expected {name}", echo(word))
+                } else {
+                    format!("{}: expected {name} from {least} to {most}", echo(word))
+                }
+            })
     }
 
     fn lease(&mut self) -> Result<u64, String> {
         self.number("the number of a lease", NUMBERS)
     }
 
-    fn lifetime(&mut self) -> Result<u64, String> {
-        self.number("milliseconds", LIFETIMES)
+    fn ttl(&mut self) -> Result<u64, String> {
+        self.number("milliseconds", TTL_RANGE)
     }
 
     fn transaction(&mut self) -> Result<Transaction<'a>, String> {
@@ -142,7 +145,7 @@ impl<'a> Rest<'a> {
             b"leases" => {
                 let mut leases = Vec::new();
                 while !self.0.is_empty() {
-                    leases.push((self.lease()?, self.lifetime()?));
+                    leases.push((self.lease()?, self.ttl()?));
                 }
                 Restore::Leases(leases)
             }
@@ -162,7 +165,7 @@ impl<'a> Update<'a> {
         let rest = &mut Rest(words);
         let update = match rest.word("a command")? {
             b"txn" => Self::Transaction(rest.transaction()?),
-            b"lease" => Self::Lease(rest.lifetime()?),
+            b"lease" => Self::Lease(rest.ttl()?),
             b"renew" => Self::Renew(rest.lease()?),
             b"revoke" => Self::Revoke(rest.lease()?),
             b"expire" => Self::Expire(rest.number("a timer", NUMBERS)?),
@@ -188,7 +191,11 @@ fn split(mut bytes: &[u8]) -> Option<Words<'_>> {
 
 /// Splits a command from the log into words. Returns `None` if it is malformed or lacks [`MARK`].
 pub(super) fn decode(command: &[u8]) -> Option<Words<'_>> {
-    split({ command.strip_prefix(MARK) }.or_else(|| command.strip_prefix(TEXT_MARK))?)
+    split(
+        command
+            .strip_prefix(MARK)
+            .or_else(|| command.strip_prefix(TEXT_MARK))?,
+    )
 }
 
 /// Encodes a command for the log.

@@ -18,7 +18,8 @@ fn ask<S: StateMachine>(store: &mut S, line: impl AsRef<[u8]>) -> String {
     }
 }
 
-/// Executes lines of the form `COMMAND => REPLY`. A reply that ends with `…` is the beginning of one.
+/// Executes lines of the form `COMMAND => REPLY`. A reply that ends with `…` is the beginning of
+/// one.
 fn dialogue(store: &mut impl StateMachine, lines: &str) {
     for line in lines.lines() {
         let (line, wanted) = line.trim_start().split_once(" => ").expect("two parts");
@@ -31,7 +32,9 @@ fn dialogue(store: &mut impl StateMachine, lines: &str) {
 }
 
 fn code(reply: &str) -> Option<ErrorCode> {
-    { reply.strip_prefix("error ") }.map(Sessions::<KeyValue>::error_code)
+    reply
+        .strip_prefix("error ")
+        .map(Sessions::<KeyValue>::error_code)
 }
 
 /// Returns the store that the smallest parts of its snapshot make.
@@ -275,7 +278,8 @@ fn any_line() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// One store is restored from its snapshot after each command, and a client follows its changes.
+    /// One store is restored from its snapshot after each command, and a client follows its
+    /// changes.
     #[test]
     fn snapshots_backups_and_watchers_have_the_whole_store(
         lines in prop::collection::vec(any_line(), 1..40)

@@ -13,26 +13,26 @@ use crate::state_machine::{Consistency, Origin, Reply, StateMachine};
 use crate::value::{Entry, Value};
 use crate::{Cx, Paxos};
 use alloc::vec::Vec;
-use chatroom_consensus::{ALPHA, Ballot, InitialQuorum, Members, Output, PAUSE, Quorums};
-use chatroom_core::Times;
+use chatroom_consensus::{Ballot, InitialQuorum, Members, Output, PAUSE, Quorums};
 use chatroom_machine::{Conn, Duration, Instant};
 
 /// Delegates to the real quorum rules in `initial`, unless an injected bug overrides them.
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Electorate<R> {
+pub(crate) struct QuorumsWithInjectedBugs<R> {
     pub(crate) rules: R,
     pub(crate) initial: InitialQuorum,
 }
 
-impl<R: Rules> Quorums for Electorate<R> {
+impl<R: Rules> Quorums for QuorumsWithInjectedBugs<R> {
     fn has_begun(&self, members: &Members) -> bool {
         self.initial.has_begun(members)
     }
 
     fn size(&self, members: &Members) -> usize {
-        match self.rules.breaks(Defect::HalfIsEnough) {
-            true => members.ids().count().div_ceil(2),
-            false => self.initial.size(members),
+        if self.rules.breaks(Defect::HalfIsEnough) {
+            members.ids().count().div_ceil(2)
+        } else {
+            self.initial.size(members)
         }
     }
 
@@ -41,29 +41,31 @@ impl<R: Rules> Quorums for Electorate<R> {
     }
 
     fn window(&self) -> u64 {
-        window(&self.rules)
+        inject_short_window(&self.rules, self.initial.window())
     }
 }
 
 /// Injects [`Defect::ChangedAtOnce`]: shortens `window`, the number of slots before a membership
 /// change takes effect, to 1.
-pub(crate) fn window(rules: &impl Rules) -> u64 {
-    match rules.breaks(Defect::ChangedAtOnce) {
-        true => 1,
-        false => ALPHA,
+pub(crate) fn inject_short_window(rules: &impl Rules, window: u64) -> u64 {
+    if rules.breaks(Defect::ChangedAtOnce) {
+        1
+    } else {
+        window
     }
 }
 
 /// Injects [`Defect::Impatient`]: replaces the configured election `pause` with a fixed one.
-pub(crate) fn pause(rules: &impl Rules, times: &Times) -> Duration {
-    match rules.breaks(Defect::Impatient) {
-        true => PAUSE,
-        false => times.patience(PAUSE),
+pub(crate) fn inject_fixed_pause(rules: &impl Rules, pause: Duration) -> Duration {
+    if rules.breaks(Defect::Impatient) {
+        PAUSE
+    } else {
+        pause
     }
 }
 
 /// Injects [`Defect::PromiseForgotten`]: erases the ballot from a record read during recovery.
-pub(crate) fn recovered(rules: &impl Rules, record: PaxosRecord) -> PaxosRecord {
+pub(crate) fn inject_forgotten_promise(rules: &impl Rules, record: PaxosRecord) -> PaxosRecord {
     match record {
         _ if !rules.breaks(Defect::PromiseForgotten) => record,
         PaxosRecord::Promised(_) => PaxosRecord::Promised(Ballot::default()),
@@ -76,7 +78,7 @@ pub(crate) fn recovered(rules: &impl Rules, record: PaxosRecord) -> PaxosRecord 
 
 /// Injects [`Defect::AppliedTwice`]: rewinds the deduplication state to just before the command
 /// `first`, so that duplicates look new.
-pub(crate) fn rewind<'a>(
+pub(crate) fn inject_double_apply<'a>(
     rules: &impl Rules,
     streams: &mut Streams,
     first: impl FnOnce() -> Option<Entry<'a, [u8]>>,
@@ -93,7 +95,7 @@ pub(crate) fn rewind<'a>(
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Injects the bugs that tamper with an incoming message. Returns the message to pass to the
     /// consensus module, or `None` if a bug has consumed it.
-    pub(crate) fn falsify(
+    pub(crate) fn inject_input_bugs(
         &mut self,
         cx: &mut Cx<'_>,
         peer: u32,
@@ -128,29 +130,30 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         if matches!(message, PaxosMessage::P2b(..)) && self.rules.breaks(Defect::CountedTwice) {
             let other = (peer + 1) % cx.servers();
-            { &mut self.consensus }.handle_message(now, other, message.clone());
+            self.consensus.handle_message(now, other, message.clone());
         }
-        (!self.accepts_stale(cx, peer, &message)).then_some(message)
+        (!self.inject_stale_ballot(cx, peer, &message)).then_some(message)
     }
 
     /// Injects the bugs that tamper with an output of the consensus module. Returns `true` if a bug
     /// has consumed the output, so that the caller must skip it.
-    pub(crate) fn spoils(&mut self, cx: &mut Cx<'_>, output: &Output<Value>) -> bool {
+    pub(crate) fn inject_output_bugs(&mut self, cx: &mut Cx<'_>, output: &Output<Value>) -> bool {
         if let Output::Broadcast(message) = output {
-            self.decide_at_once(cx.now(), message);
+            self.inject_early_decision(cx.now(), message);
         } else if let Output::Store(record) = output
-            && self.reports_early(record)
+            && self.injected_bug_skips_sync(record)
         {
             self.journal.push(cx, record.clone());
-            { &mut self.consensus }.handle_stored(self.journal.take_stored(u64::MAX));
+            self.consensus
+                .handle_stored(self.journal.take_stored(u64::MAX));
             return true;
         }
-        matches!(output, Output::Send(to, message) if *to != self.id && self.loses(message))
+        matches!(output, Output::Send(to, message) if *to != self.id && self.injected_bug_drops_message(message))
     }
 
     /// Injects [`Defect::StalePromised`] and [`Defect::StaleAccepted`]: grants a request whose
     /// ballot is below the promised one. Returns whether it did.
-    fn accepts_stale(&mut self, cx: &mut Cx<'_>, peer: u32, message: &PaxosMessage) -> bool {
+    fn inject_stale_ballot(&mut self, cx: &mut Cx<'_>, peer: u32, message: &PaxosMessage) -> bool {
         let (promised, mut answers) = (self.consensus.promised(), Vec::new());
         if let PaxosMessage::P1a(ballot, from) = *message
             && ballot < promised
@@ -182,14 +185,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns whether an injected bug drops this outgoing message.
-    fn loses(&self, message: &PaxosMessage) -> bool {
+    fn injected_bug_drops_message(&self, message: &PaxosMessage) -> bool {
         matches!(message, PaxosMessage::Pvalue(..)) && self.rules.breaks(Defect::AcceptedHidden)
             || matches!(message, PaxosMessage::P2a(..)) && self.rules.breaks(Defect::NotResent)
             || matches!(message, PaxosMessage::Learn(..)) && self.rules.breaks(Defect::NeverLearns)
     }
 
     /// Injects [`Defect::DecidedAtOnce`]: forges every server's acknowledgement of a proposal.
-    fn decide_at_once(&mut self, now: Instant, message: &PaxosMessage) {
+    fn inject_early_decision(&mut self, now: Instant, message: &PaxosMessage) {
         if let PaxosMessage::P2a(ballot, slot, _) = *message
             && self.rules.breaks(Defect::DecidedAtOnce)
         {
@@ -202,7 +205,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns whether an injected bug reports this record as durable before it is.
-    fn reports_early(&self, record: &PaxosRecord) -> bool {
+    fn injected_bug_skips_sync(&self, record: &PaxosRecord) -> bool {
         self.rules.breaks(match record {
             PaxosRecord::Promised(ballot) if ballot.server == self.id => Defect::BallotReused,
             PaxosRecord::Promised(_) => Defect::PromiseUnstored,
@@ -212,14 +215,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Injects [`Defect::Impatient`]: abandons an election on the first tick.
-    pub(crate) fn give_up(&mut self, now: Instant) {
+    pub(crate) fn inject_election_timeout(&mut self, now: Instant) {
         if self.consensus.is_candidate() && self.rules.breaks(Defect::Impatient) {
             self.consensus.step_down(now);
         }
     }
 
     /// Injects [`Defect::NewMembersUnasked`]: forges promises from the latest members.
-    pub(crate) fn before_proposals(&mut self, now: Instant) {
+    pub(crate) fn inject_forged_promises(&mut self, now: Instant) {
         if let Some(ballot) = self.consensus.leads()
             && self.rules.breaks(Defect::NewMembersUnasked)
         {
@@ -235,7 +238,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 /// Bugs in commands, reads and snapshots.
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Injects [`Defect::AckEarly`]: acknowledges a client's command as soon as it arrives.
-    pub(crate) fn answer_early(&self, cx: &mut Cx<'_>, client: Conn, command: &[u8]) {
+    pub(crate) fn inject_early_ack(&self, cx: &mut Cx<'_>, client: Conn, command: &[u8]) {
         if self.rules.breaks(Defect::AckEarly) {
             let (index, server) = (self.state.index, self.id);
             let mut ahead = self.state.machine.clone();
@@ -245,44 +248,50 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    pub(crate) fn never_retries(&self) -> bool {
+    /// Returns whether [`Defect::NeverRetries`] is injected, which suppresses retransmissions.
+    pub(crate) fn injected_bug_skips_retries(&self) -> bool {
         self.rules.breaks(Defect::NeverRetries)
     }
 
     /// Injects [`Defect::ReadLocally`]: downgrades the `wanted` consistency to a local read.
-    pub(crate) fn consistency(&self, wanted: Consistency) -> Consistency {
-        match self.rules.breaks(Defect::ReadLocally) {
-            true => Consistency::Local,
-            false => wanted,
+    pub(crate) fn inject_local_read(&self, wanted: Consistency) -> Consistency {
+        if self.rules.breaks(Defect::ReadLocally) {
+            Consistency::Local
+        } else {
+            wanted
         }
     }
 
     /// Injects [`Defect::ReadUnconfirmed`] and [`Defect::LeaseTrusted`]: completes a read index
     /// round without asking the peers. Returns `true` if `message` must then not be sent.
-    pub(crate) fn confirms_itself(&mut self, cx: &mut Cx<'_>, message: &Message<'_>) -> bool {
+    pub(crate) fn inject_unconfirmed_read(
+        &mut self,
+        cx: &mut Cx<'_>,
+        message: &Message<'_>,
+    ) -> bool {
         let confirms = matches!(message, Message::Confirm(..))
             && (self.rules.breaks(Defect::ReadUnconfirmed)
                 || self.rules.breaks(Defect::LeaseTrusted) && self.consensus.has_quorum());
         if confirms {
-            self.end_round(cx);
+            self.complete_round(cx);
         }
         confirms
     }
 
     /// Returns whether an injected bug drops this record, which must survive log compaction.
-    pub(crate) fn keeps(&self, record: &PaxosRecord) -> bool {
+    pub(crate) fn injected_bug_drops_record(&self, record: &PaxosRecord) -> bool {
         match record {
-            PaxosRecord::Promised(_) => !self.rules.breaks(Defect::PromiseTruncated),
+            PaxosRecord::Promised(_) => self.rules.breaks(Defect::PromiseTruncated),
             PaxosRecord::Accepted(slot, ..) => {
-                *slot < self.consensus.frontier() || !self.rules.breaks(Defect::UndecidedTruncated)
+                *slot >= self.consensus.frontier() && self.rules.breaks(Defect::UndecidedTruncated)
             }
-            PaxosRecord::Decided(_) | PaxosRecord::Learned(..) => true,
+            PaxosRecord::Decided(_) | PaxosRecord::Learned(..) => false,
         }
     }
 
     /// Injects [`Defect::TruncatedEarly`]: discards the records below `first` before the snapshot
     /// that replaces them is durable.
-    pub(crate) fn truncate_early(&mut self, cx: &mut Cx<'_>, first: u64) {
+    pub(crate) fn inject_early_truncation(&mut self, cx: &mut Cx<'_>, first: u64) {
         if self.rules.breaks(Defect::TruncatedEarly) {
             self.truncate(cx, first);
         }
@@ -290,7 +299,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Injects [`Defect::StreamsNotKept`]: erases the deduplication state after a snapshot is
     /// restored.
-    pub(crate) fn restored(&self, mut state: State<S>) -> State<S> {
+    pub(crate) fn inject_lost_dedup_state(&self, mut state: State<S>) -> State<S> {
         if self.rules.breaks(Defect::StreamsNotKept) {
             state
                 .streams
