@@ -165,9 +165,10 @@ impl<'a> Reactor<'a> {
                 Token::Listener(listener) => driver.accept(listener),
                 Token::Conn(conn) => self.serve(driver, conn, event),
             };
-            load = match progress == Progress::More || load == Load::Busy {
-                true => Load::Busy,
-                false => Load::Light,
+            load = if progress == Progress::More || load == Load::Busy {
+                Load::Busy
+            } else {
+                Load::Light
             };
             self.apply_changes(driver);
         }

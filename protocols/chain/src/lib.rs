@@ -1,8 +1,8 @@
-//! Chain replication, after Robbert van Renesse and Fred Schneider, "Chain Replication for Supporting
-//! High Throughput and Availability" (OSDI 2004).
+//! Chain replication, after Robbert van Renesse and Fred Schneider, "Chain Replication for
+//! Supporting High Throughput and Availability" (OSDI 2004).
 //!
-//! Replicas form a line. An update enters at the head, passes through every replica, and is stable once
-//! the tail has it. Acknowledgements travel back the same way, and the tail answers queries.
+//! Replicas form a line. An update enters at the head, passes through every replica, and is stable
+//! once the tail has it. Acknowledgements travel back the same way, and the tail answers queries.
 //!
 //! - [`Replica`] implements replication and chain repair for updates of any type. It does not
 //!   handle clients or detect failures: a configuration manager, which the paper calls the master,

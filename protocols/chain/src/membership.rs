@@ -2,7 +2,7 @@
 //! separate process for it, so the tail does the job: it removes failed members, and admits new
 //! ones at the head. If the tail fails, its predecessor takes over.
 //!
-//! Each server broadcasts its [`Standing`], and all decisions are derived from the latest ones.
+//! Each server broadcasts its [`Status`], and all decisions are derived from the latest ones.
 //! This is safe only if a lost connection means that the peer has crashed. A partition can produce
 //! two chains; when they meet, the one with the shorter history dissolves.
 
@@ -21,7 +21,7 @@ pub const GRACE: Duration = Duration::from_millis(1200);
 /// Identifies one attempt of a server to be a member. It changes whenever the server restarts or
 /// leaves, so a server that rejoins counts as a new member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Life {
+pub(crate) struct Generation {
     pub(crate) incarnation: u64,
     pub(crate) attempt: u32,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Life {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Member {
     pub(crate) id: u32,
-    pub(crate) life: Life,
+    pub(crate) generation: Generation,
     /// The version of the view that admitted this member.
     pub(crate) since: u32,
 }
@@ -54,8 +54,10 @@ impl View {
         u64::from(self.tail().since) << 32 | u64::from(self.version)
     }
 
-    fn has(&self, id: u32, life: Life) -> bool {
-        self.members.iter().any(|it| (it.id, it.life) == (id, life))
+    fn has(&self, id: u32, generation: Generation) -> bool {
+        self.members
+            .iter()
+            .any(|member| (member.id, member.generation) == (id, generation))
     }
 
     pub(crate) fn configuration(&self) -> Configuration {
@@ -82,15 +84,15 @@ pub(crate) enum Role {
 
 /// What a server tells its peers about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Standing {
-    pub(crate) life: Life,
+pub(crate) struct Status {
+    pub(crate) generation: Generation,
     /// The length of the sender's history when it sent this status. Outside a chain, this is the
     /// history kept from its previous chain.
     pub(crate) length: usize,
     pub(crate) role: Role,
 }
 
-impl Standing {
+impl Status {
     const fn view(&self) -> Option<&View> {
         match &self.role {
             Role::Tail(view) => Some(view),
@@ -123,16 +125,16 @@ pub(crate) enum Change {
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Membership {
     id: u32,
-    life: Life,
+    generation: Generation,
     view: Option<View>,
     /// The highest version of any view that this server was in.
     version: u32,
     /// The tail that this server has asked for admission, and the version of that tail's view.
     asked: Option<(u32, u32)>,
     /// The connected peers, each with its status once that has arrived.
-    peers: BTreeMap<u32, Option<Standing>>,
+    peers: BTreeMap<u32, Option<Status>>,
     /// The status that this server last broadcast.
-    announced: Option<Standing>,
+    announced: Option<Status>,
     grace: Duration,
     /// Since when this server has seen no chain.
     alone_since: Option<Instant>,
@@ -144,7 +146,7 @@ impl Membership {
     pub(crate) const fn new(id: u32, incarnation: u64, grace: Duration) -> Self {
         Self {
             id,
-            life: Life {
+            generation: Generation {
                 incarnation,
                 attempt: 0,
             },
@@ -179,43 +181,47 @@ impl Membership {
         }
     }
 
-    pub(crate) fn heard(&mut self, peer: u32, standing: Standing) {
-        self.peers.insert(peer, Some(standing));
+    pub(crate) fn handle_status(&mut self, peer: u32, status: Status) {
+        self.peers.insert(peer, Some(status));
     }
 
     /// Leaves the chain or abandons the attempt to join one, and starts a new generation.
     pub(crate) fn leave(&mut self) {
-        self.life.attempt = self.life.attempt.wrapping_add(1);
+        self.generation.attempt = self.generation.attempt.wrapping_add(1);
         (self.view, self.asked, self.alone_since) = (None, None, None);
     }
 
     /// Returns this server's status if it must be broadcast, because it has changed or a peer has
     /// connected. `length` is the length of this server's history.
-    pub(crate) fn announcement(&mut self, length: usize) -> Option<&Standing> {
+    pub(crate) fn announcement(&mut self, length: usize) -> Option<&Status> {
         let role = match (&self.view, self.asked) {
             (Some(view), _) if view.tail().id == self.id => Role::Tail(view.clone()),
             (Some(_), _) => Role::Member,
             (None, Some((tail, version))) => Role::Joining { tail, version },
             (None, None) => Role::Outside,
         };
-        let life = self.life;
+        let generation = self.generation;
         let known = self.announced.as_ref();
-        if known.is_some_and(|known| known.life == life && known.role == role) {
+        if known.is_some_and(|known| known.generation == generation && known.role == role) {
             return None;
         }
-        Some(self.announced.insert(Standing { life, length, role }))
+        Some(self.announced.insert(Status {
+            generation,
+            length,
+            role,
+        }))
     }
 
     /// Makes the next membership change that is due, if any. `is_complete` tells whether this
     /// server's replica has copied the whole history.
     pub(crate) fn decide(&mut self, now: Instant, is_complete: bool) -> Option<Change> {
         self.timeout = None;
-        if let Some(view) = self.offered() {
+        if let Some(view) = self.next_view() {
             return self.install(view.clone());
         }
         let Some(view) = &self.view else {
-            self.ask();
-            return self.found(now);
+            self.request_join();
+            return self.bootstrap(now);
         };
         let mut members = view.members.clone();
         members.retain(|member| !self.is_gone(member));
@@ -229,12 +235,12 @@ impl Membership {
         }
         let version = self.version.saturating_add(1);
         if members.len() == view.members.len() {
-            let (id, life) = self.applicant(view)?;
+            let (id, generation) = self.join_request(view)?;
             members.insert(
                 0,
                 Member {
                     id,
-                    life,
+                    generation,
                     since: version,
                 },
             );
@@ -248,15 +254,15 @@ impl Membership {
         Some(Change::Configured)
     }
 
-    fn standings(&self) -> impl Iterator<Item = (u32, &Standing)> {
+    fn statuses(&self) -> impl Iterator<Item = (u32, &Status)> {
         self.peers
             .iter()
-            .filter_map(|(id, it)| Some((*id, it.as_ref()?)))
+            .filter_map(|(id, status)| Some((*id, status.as_ref()?)))
     }
 
-    fn tails(&self) -> impl Iterator<Item = (u32, &Standing, &View)> {
-        self.standings()
-            .filter_map(|(id, it)| Some((id, it, it.view()?)))
+    fn tails(&self) -> impl Iterator<Item = (u32, &Status, &View)> {
+        self.statuses()
+            .filter_map(|(id, status)| Some((id, status, status.view()?)))
     }
 
     /// Returns whether a member has failed, restarted or left. A server joins only when it is
@@ -265,8 +271,9 @@ impl Membership {
         match self.peers.get(&member.id) {
             None => member.id != self.id,
             Some(None) => false,
-            Some(Some(Standing { life, .. })) => {
-                life.incarnation != member.life.incarnation || life.attempt > member.life.attempt
+            Some(Some(Status { generation, .. })) => {
+                generation.incarnation != member.generation.incarnation
+                    || generation.attempt > member.generation.attempt
             }
         }
     }
@@ -274,14 +281,17 @@ impl Membership {
     /// Returns a newer view that includes this server, once this server has itself seen every
     /// removed member go. By then it has received all their messages, so an update that a head sent
     /// just before it died is not lost.
-    fn offered(&self) -> Option<&View> {
+    fn next_view(&self) -> Option<&View> {
         let follows = |own: &View, view: &View| {
-            let mut removed = own.members.iter().filter(|it| !view.members.contains(it));
+            let mut removed = own
+                .members
+                .iter()
+                .filter(|member| !view.members.contains(member));
             view.number() > own.number() && removed.all(|member| self.is_gone(member))
         };
         let views = self.tails().map(|(_, _, view)| view);
         views
-            .filter(|view| view.has(self.id, self.life))
+            .filter(|view| view.has(self.id, self.generation))
             .find(|view| self.view.as_ref().is_none_or(|own| follows(own, view)))
     }
 
@@ -291,41 +301,50 @@ impl Membership {
     fn is_superseded(&self, own: &View) -> bool {
         if own.tail().id == self.id {
             // Both tails compare what they have announced, so that only one of them yields.
-            let announced = self.announced.as_ref().map(|it| it.precedence(self.id));
-            let best = self.tails().map(|(id, it, _)| it.precedence(id)).max();
+            let announced = self
+                .announced
+                .as_ref()
+                .map(|status| status.precedence(self.id));
+            let best = self
+                .tails()
+                .map(|(id, status, _)| status.precedence(id))
+                .max();
             return best > announced;
         }
         self.tails().any(|(_, _, view)| {
-            let is_related = view.members.iter().any(|it| own.members.contains(it));
-            let is_next = view.number() > own.number() && view.has(self.id, self.life);
+            let is_related = view
+                .members
+                .iter()
+                .any(|member| own.members.contains(member));
+            let is_next = view.number() > own.number() && view.has(self.id, self.generation);
             is_related && view != own && !is_next
         })
     }
 
     /// Returns a server that asks this tail to join its view.
-    fn applicant(&self, view: &View) -> Option<(u32, Life)> {
+    fn join_request(&self, view: &View) -> Option<(u32, Generation)> {
         let asking = Role::Joining {
             tail: self.id,
             version: view.version,
         };
         let is_new = |id| view.members.iter().all(|member| member.id != id);
-        let (id, standing) = self
-            .standings()
-            .find(|(id, it)| it.role == asking && is_new(*id))?;
-        Some((id, standing.life))
+        let (id, status) = self
+            .statuses()
+            .find(|(id, status)| status.role == asking && is_new(*id))?;
+        Some((id, status.generation))
     }
 
     /// Asks a tail for admission. A server asks only one tail per generation, so that two chains
     /// never both count on it. It asks none while it sees two tails, since one of them is dead or
     /// about to yield.
-    fn ask(&mut self) {
+    fn request_join(&mut self) {
         let asked = self.asked.map(|(tail, _)| tail);
         if asked.is_some() && self.tails().all(|(id, ..)| Some(id) != asked) {
             self.leave();
         }
         let is_linked = |member: &Member| {
-            self.standings()
-                .any(|(id, it)| (id, it.life) == (member.id, member.life))
+            self.statuses()
+                .any(|(id, status)| (id, status.generation) == (member.id, member.generation))
         };
         if let [(tail, _, view)] = self.tails().collect::<Vec<_>>()[..]
             && view.members.iter().all(is_linked)
@@ -336,8 +355,11 @@ impl Membership {
 
     /// Starts a new chain if there has been none for the grace period, and no peer has higher
     /// precedence.
-    fn found(&mut self, now: Instant) -> Option<Change> {
-        if self.standings().any(|(_, it)| it.role != Role::Outside) {
+    fn bootstrap(&mut self, now: Instant) -> Option<Change> {
+        if self
+            .statuses()
+            .any(|(_, status)| status.role != Role::Outside)
+        {
             self.alone_since = None;
             return None;
         }
@@ -347,16 +369,18 @@ impl Membership {
             return None;
         }
         let own = self.announced.as_ref()?.precedence(self.id);
-        let prevails = |(id, it): (&u32, &Option<Standing>)| {
-            it.as_ref().is_some_and(|it| it.precedence(*id) < own)
+        let prevails = |(id, status): (&u32, &Option<Status>)| {
+            status
+                .as_ref()
+                .is_some_and(|status| status.precedence(*id) < own)
         };
         if !self.peers.iter().all(prevails) {
             return None;
         }
-        let (id, life, version) = (self.id, self.life, self.version.saturating_add(1));
+        let (id, generation, version) = (self.id, self.generation, self.version.saturating_add(1));
         let members = vec![Member {
             id,
-            life,
+            generation,
             since: version,
         }];
         self.install(View { version, members });

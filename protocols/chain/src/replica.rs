@@ -102,7 +102,9 @@ struct Downstream {
 /// let both = Configuration { number: 1, members: vec![1, 0] };
 /// replicas.iter_mut().for_each(|replica| replica.configure(&both));
 /// let deliver = |replicas: &mut [Replica<&str>; 2]| {
-///     while let Some((from, (to, message))) = (0..2).find_map(|id| Some((id, replicas[id].poll()?))) {
+///     while let Some((from, (to, message))) =
+///         (0..2).find_map(|id| Some((id, replicas[id].poll()?)))
+///     {
 ///         replicas[to as usize].receive(from as u32, message).expect("links keep the order");
 ///     }
 /// };
@@ -229,11 +231,11 @@ impl<U: Clone, R: Rules> Replica<U, R> {
             return;
         }
         let members = &configuration.members;
-        let place = members.iter().position(|id| *id == self.id);
+        let position = members.iter().position(|id| *id == self.id);
         self.configuration = configuration.number;
-        self.is_removed = place.is_none();
-        self.predecessor = place.and_then(|place| Some(members[place.checked_sub(1)?]));
-        self.successor = place.and_then(|place| members.get(place + 1).copied());
+        self.is_removed = position.is_none();
+        self.predecessor = position.and_then(|position| Some(members[position.checked_sub(1)?]));
+        self.successor = position.and_then(|position| members.get(position + 1).copied());
         (self.upstream, self.downstream) = Default::default();
         self.is_ready = !self.is_removed && self.successor.is_none() && self.is_complete;
         if self.is_ready && !self.rules.breaks(Defect::SentUnacknowledged) {

@@ -14,6 +14,6 @@ chatroom_core::defects! {
     SentUnacknowledged "sent-unacknowledged",
     /// The head acknowledges an update to its client before it is stable.
     AcknowledgedAtOnce "acknowledged-at-once",
-    /// A server starts a new chain without waiting for connections to an existing one.
+    /// A server founds a chain without waiting for links to an existing one.
     FoundedAtOnce "founded-at-once",
 }

@@ -68,13 +68,14 @@ impl<R: Rules> Chain<R> {
     /// Returns the ids of the chain from the head to the tail; none if this server is not in it.
     fn members(&self) -> Vec<u32> {
         let configuration = self.membership.view().map(View::configuration);
-        configuration.map_or_else(Vec::new, |it| it.members)
+        configuration.map_or_else(Vec::new, |configuration| configuration.members)
     }
 
     fn framed(&self, reply: &str) -> Vec<u8> {
-        match self.options.frames_replies {
-            true => format!("{}-{reply}", reply.len()).into(),
-            false => format!("{reply}\n").into(),
+        if self.options.frames_replies {
+            format!("{}-{reply}", reply.len()).into()
+        } else {
+            format!("{reply}\n").into()
         }
     }
 
@@ -82,10 +83,10 @@ impl<R: Rules> Chain<R> {
     /// server's status.
     fn reconfigure(&mut self, cx: &mut Cx<'_>) {
         while !self.is_crashing {
-            self.announce_standing(cx);
+            self.announce_status(cx);
             match self.membership.decide(cx.now(), self.replica.is_complete()) {
                 None => {
-                    self.announce_standing(cx);
+                    self.announce_status(cx);
                     return self.advance(cx);
                 }
                 Some(Change::Left) => self.abandon_replica(cx),
@@ -100,10 +101,10 @@ impl<R: Rules> Chain<R> {
         }
     }
 
-    fn announce_standing(&mut self, cx: &mut Cx<'_>) {
+    fn announce_status(&mut self, cx: &mut Cx<'_>) {
         let length = self.kept.len() + self.replica.history().len();
-        if let Some(standing) = self.membership.announcement(length) {
-            cx.broadcast(Line::Standing(standing.clone()).to_string().as_bytes());
+        if let Some(status) = self.membership.announcement(length) {
+            cx.broadcast(Line::Status(status.clone()).to_string().as_bytes());
         }
     }
 
@@ -146,7 +147,8 @@ impl<R: Rules> Chain<R> {
         }
     }
 
-    /// Sends the replica's messages, applies its new updates, and acknowledges those that are stable.
+    /// Sends the replica's messages, applies its new updates, and acknowledges those that are
+    /// stable.
     fn drain_replica(&mut self, cx: &mut Cx<'_>) {
         while let Some((peer, message)) = self.replica.poll() {
             cx.send(peer, Line::Replica(message).to_string().as_bytes());
@@ -173,7 +175,8 @@ impl<R: Rules> Chain<R> {
         }
     }
 
-    /// Triggers an armed crash because an update has arrived. Returns whether the update is still handled.
+    /// Triggers an armed crash because an update has arrived. Returns whether the update is still
+    /// handled.
     fn survives_receipt(&mut self, cx: &mut Cx<'_>) -> bool {
         self.is_crashing = self.armed.is_some();
         let survives = self.armed != Some(CrashPoint::AfterReceiving);
@@ -311,9 +314,10 @@ impl<R: Rules> Protocol for Chain<R> {
 
     fn new(config: &Config<Options<R>>) -> Self {
         let rules = config.protocol.rules.clone();
-        let grace = match rules.breaks(Defect::FoundedAtOnce) {
-            true => Duration::ZERO,
-            false => config.times.patience(GRACE),
+        let grace = if rules.breaks(Defect::FoundedAtOnce) {
+            Duration::ZERO
+        } else {
+            config.times.patience(GRACE)
         };
         Self {
             options: config.protocol.clone(),
@@ -399,8 +403,8 @@ impl<R: Rules> Protocol for Chain<R> {
                 return Err(CloseReason::Malformed);
             }
             Line::Replica(message) => self.receive(cx, peer, message)?,
-            Line::Standing(standing) => {
-                self.membership.heard(peer, standing);
+            Line::Status(status) => {
+                self.membership.handle_status(peer, status);
                 self.reconfigure(cx);
             }
             Line::Snapshot
@@ -418,9 +422,10 @@ impl<R: Rules> Protocol for Chain<R> {
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command) {
-        match command == Command::Crash {
-            true => cx.crash(),
-            false => self.enqueue(cx, client, Ok(command)),
+        if command == Command::Crash {
+            cx.crash();
+        } else {
+            self.enqueue(cx, client, Ok(command));
         }
     }
 

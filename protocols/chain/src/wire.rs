@@ -4,15 +4,15 @@
 //! update CONFIGURATION NUMBER UPDATE      ack CONFIGURATION LENGTH STABLE
 //! fetch CONFIGURATION NUMBER              copy CONFIGURATION NUMBER UPDATE
 //! snapshot
-//! outside LIFE LENGTH                     joining LIFE LENGTH TAIL VERSION
-//! member LIFE LENGTH                      tail LIFE LENGTH VERSION (ID LIFE SINCE)…
+//! outside GEN LENGTH                      joining GEN LENGTH TAIL VERSION
+//! member GEN LENGTH                       tail GEN LENGTH VERSION (ID GEN SINCE)…
 //! ```
 //!
 //! An `UPDATE` is a client's `add` or `delete` command. A `GEN` is a server's generation, as two
 //! numbers: its incarnation, and its attempt to join.
 
 use crate::command::{self, Command};
-use crate::membership::{Life, Member, Role, Standing, View};
+use crate::membership::{Generation, Member, Role, Status, View};
 use crate::playlist::Update;
 use crate::replica::{Body, Message};
 use alloc::vec::Vec;
@@ -26,11 +26,11 @@ pub(crate) const LINE_MAX: usize = 48 * MAX_SERVERS as usize + 128;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Line {
     Replica(Message<Update>),
-    Standing(Standing),
+    Status(Status),
     Snapshot,
 }
 
-impl fmt::Display for Life {
+impl fmt::Display for Generation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.incarnation, self.attempt)
     }
@@ -51,16 +51,22 @@ impl fmt::Display for Line {
                 Body::Fetch(number) => write!(f, "fetch {configuration} {number}"),
                 Body::Copy(number, update) => write!(f, "copy {configuration} {number} {update}"),
             },
-            Self::Standing(Standing { life, length, role }) => match role {
-                Role::Outside => write!(f, "outside {life} {length}"),
+            Self::Status(Status {
+                generation,
+                length,
+                role,
+            }) => match role {
+                Role::Outside => write!(f, "outside {generation} {length}"),
                 Role::Joining { tail, version } => {
-                    write!(f, "joining {life} {length} {tail} {version}")
+                    write!(f, "joining {generation} {length} {tail} {version}")
                 }
-                Role::Member => write!(f, "member {life} {length}"),
+                Role::Member => write!(f, "member {generation} {length}"),
                 Role::Tail(view) => {
-                    write!(f, "tail {life} {length} {}", view.version)?;
+                    write!(f, "tail {generation} {length} {}", view.version)?;
                     let mut members = view.members.iter();
-                    members.try_for_each(|it| write!(f, " {} {} {}", it.id, it.life, it.since))
+                    members.try_for_each(|member| {
+                        write!(f, " {} {} {}", member.id, member.generation, member.since)
+                    })
                 }
             },
         }
@@ -81,9 +87,9 @@ impl<'a> Words<'a> {
         self.word().parse().ok()
     }
 
-    fn life(&mut self) -> Option<Life> {
+    fn generation(&mut self) -> Option<Generation> {
         let (incarnation, attempt) = (self.number()?, self.number()?);
-        Some(Life {
+        Some(Generation {
             incarnation,
             attempt,
         })
@@ -119,17 +125,21 @@ impl<'a> Words<'a> {
     fn view(&mut self, sender: u32, servers: u32) -> Option<View> {
         let (version, mut members) = (self.number()?, Vec::<Member>::new());
         while !self.0.is_empty() {
-            let (id, life, since) = (self.number()?, self.life()?, self.number()?);
+            let (id, generation, since) = (self.number()?, self.generation()?, self.number()?);
             if id >= servers || members.iter().any(|member| member.id == id) {
                 return None;
             }
-            members.push(Member { id, life, since });
+            members.push(Member {
+                id,
+                generation,
+                since,
+            });
         }
         (members.last()?.id == sender).then_some(View { version, members })
     }
 
-    fn standing(&mut self, kind: &str, sender: u32, servers: u32) -> Option<Standing> {
-        let (life, length) = (self.life()?, self.number()?);
+    fn status(&mut self, kind: &str, sender: u32, servers: u32) -> Option<Status> {
+        let (generation, length) = (self.generation()?, self.number()?);
         let role = match kind {
             "outside" => Role::Outside,
             "joining" => Role::Joining {
@@ -140,7 +150,11 @@ impl<'a> Words<'a> {
             "tail" => Role::Tail(self.view(sender, servers)?),
             _ => return None,
         };
-        Some(Standing { life, length, role })
+        Some(Status {
+            generation,
+            length,
+            role,
+        })
     }
 }
 
@@ -150,7 +164,7 @@ pub(crate) fn parse(line: &str, sender: u32, servers: u32) -> Option<Line> {
     let line = match words.word() {
         "snapshot" => Line::Snapshot,
         kind @ ("update" | "copy" | "fetch" | "ack") => Line::Replica(words.message(kind)?),
-        kind => Line::Standing(words.standing(kind, sender, servers)?),
+        kind => Line::Status(words.status(kind, sender, servers)?),
     };
     words.0.is_empty().then_some(line)
 }

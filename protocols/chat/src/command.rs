@@ -24,14 +24,14 @@ const SLACK: usize = 64;
 const ECHO: usize = 40;
 
 /// Returns the maximum length of a client's line, for messages of at most `max_message` bytes.
-pub(crate) const fn longest(text: usize) -> usize {
-    b"broadcast ".len() + text + SLACK
+pub(crate) const fn longest(max_message: usize) -> usize {
+    b"broadcast ".len() + max_message + SLACK
 }
 
 /// Returns the maximum length of a `delivered SENDER TEXT` line, including the newline, for
 /// messages of at most `max_message` bytes.
-pub(crate) const fn longest_delivered(text: usize) -> usize {
-    b"delivered 1023 \n".len() + text
+pub(crate) const fn longest_delivered(max_message: usize) -> usize {
+    b"delivered 1023 \n".len() + max_message
 }
 
 /// Parses a line whose surrounding white space was removed.
@@ -39,16 +39,16 @@ pub(crate) const fn longest_delivered(text: usize) -> usize {
 /// # Errors
 /// A description of the fault in one line, for an `error` reply.
 #[inline]
-pub(crate) fn parse(line: &str, text_limit: usize) -> Result<Command<'_>, String> {
+pub(crate) fn parse(line: &str, max_message: usize) -> Result<Command<'_>, String> {
     if let Some(text) = line.strip_prefix("broadcast ")
-        && text.len() <= text_limit
+        && text.len() <= max_message
     {
         return Ok(Command::Broadcast(text));
     }
-    parse_rare(line, text_limit)
+    parse_rare(line, max_message)
 }
 
-fn parse_rare(line: &str, text_limit: usize) -> Result<Command<'_>, String> {
+fn parse_rare(line: &str, max_message: usize) -> Result<Command<'_>, String> {
     // The first word is short, so this takes a third of the instructions of `split_once`.
     let (word, argument) = match line.bytes().position(|byte| byte == b' ') {
         Some(end) => (&line[..end], Some(&line[end + 1..])),
@@ -76,7 +76,7 @@ fn parse_rare(line: &str, text_limit: usize) -> Result<Command<'_>, String> {
         "broadcast" => {
             let length = argument.ok_or("broadcast needs a text")?.len();
             return Err(format!(
-                "a text of {length} bytes: expected at most {text_limit}"
+                "a text of {length} bytes: expected at most {max_message}"
             ));
         }
         _ => {

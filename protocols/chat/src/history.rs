@@ -121,22 +121,22 @@ impl History {
         for entry in older.iter().chain(newer).rev().take(count) {
             let notification = entry.notification();
             let (head, end) = (notification.head(), begins_at);
-            let mut text = end..end;
+            let mut payload = end..end;
             if let Notification::Delivered { length, .. } = notification {
-                text.start -= length;
+                payload.start -= length;
                 // A comma precedes every message but the first.
-                begins_at = text.start.saturating_sub(1);
+                begins_at = payload.start.saturating_sub(1);
             }
-            size += head.len() as u64 + (text.end - text.start) + 1;
+            size += head.len() as u64 + (payload.end - payload.start) + 1;
             if size > bytes as u64 {
                 break;
             }
-            lines.push((head, text));
+            lines.push((head, payload));
         }
         let mut out = Vec::new();
-        for (head, text) in lines.iter().rev() {
+        for (head, payload) in lines.iter().rev() {
             out.extend_from_slice(head);
-            log.read(text.start, text.end, &mut out);
+            log.read(payload.start, payload.end, &mut out);
             out.push(b'\n');
         }
         out
@@ -147,9 +147,9 @@ impl History {
 mod tests {
     use super::*;
 
-    fn deliver(history: &mut History, log: &mut Log, sender: u32, text: &str) {
-        log.append(text.as_bytes());
-        history.push(Notification::delivered(sender, text.len()));
+    fn deliver(history: &mut History, log: &mut Log, sender: u32, payload: &str) {
+        log.append(payload.as_bytes());
+        history.push(Notification::delivered(sender, payload.len()));
     }
 
     #[test]

@@ -15,7 +15,8 @@
 //!             Action::Dial { conn, to: _ } => dial = Some(conn),
 //!             // The loop below polls `pending` anyway; a driver with sockets would perform these.
 //!             Action::Send(_) | Action::Pause(_) | Action::Resume(_) | Action::Close(_) => {}
-//!             Action::PauseAccept(_) | Action::ResumeAccept(_) | Action::Event(_) | Action::Halt(_) => {}
+//!             Action::PauseAccept(_) | Action::ResumeAccept(_) => {}
+//!             Action::Event(_) | Action::Halt(_) => {}
 //!             // The chat has no volumes.
 //!             Action::Store(_) | Action::Discard { .. } => {}
 //!         }
@@ -55,18 +56,19 @@
 //! carry(now, &mut zero, link, &mut one, dial);
 //! assert_eq!((zero.alive(), one.alive()), (vec![0, 1], vec![0, 1]));
 //!
-//! // A master of server 1 broadcasts; a master of server 0 reads the log.
-//! let speaker = one.handle_accepted(now, MASTERS, Incoming::default()).expect("there is room");
-//! one.handle_bytes(now, speaker, b"broadcast hello, grid\n").expect("it is open");
+//! // A client of server 1 broadcasts; a client of server 0 reads the log. `MASTERS` is the
+//! // listener for clients.
+//! let writer = one.handle_accepted(now, MASTERS, Incoming::default()).expect("there is room");
+//! one.handle_bytes(now, writer, b"broadcast hello, grid\n").expect("it is open");
 //! drain(&mut one);
 //! carry(now, &mut one, dial, &mut zero, link);
 //! let reader = zero.handle_accepted(now, MASTERS, Incoming::default()).expect("there is room");
 //! zero.handle_bytes(now, reader, b"get\n").expect("it is open");
 //! drain(&mut zero);
 //! let mut reply = Vec::new();
-//! while let piece @ [_, ..] = zero.pending(reader, 0) {
-//!     reply.extend_from_slice(piece);
-//!     let count = piece.len();
+//! while let chunk @ [_, ..] = zero.pending(reader, 0) {
+//!     reply.extend_from_slice(chunk);
+//!     let count = chunk.len();
 //!     zero.handle_sent(now, reader, count).expect("it was pending");
 //!     drain(&mut zero);
 //! }
@@ -444,6 +446,6 @@ impl Protocol for Chat {
     }
 
     fn shared(&self, from: u64, to: u64) -> &[u8] {
-        self.log.piece(from, to)
+        self.log.chunk(from, to)
     }
 }

@@ -15,8 +15,8 @@ use block::{Block, Storage};
 use chatroom_machine::{Memory, PAGES_SIZE};
 use core::hash::{Hash, Hasher};
 
-/// The size of the first blocks in bytes: large enough that their overhead is negligible, small enough
-/// that an almost empty log stays small.
+/// The size of the first blocks in bytes: large enough that their overhead is negligible, small
+/// enough that an almost empty log stays small.
 const SMALL: usize = 64 << 10;
 /// The size of later blocks in bytes. The small blocks add up to one large block, so allocating a
 /// large block at most doubles the log's memory.
@@ -60,14 +60,14 @@ impl Log {
     }
 
     /// Returns the size in bytes that the log would have after appending `payload`.
-    pub(crate) const fn len_with(&self, text: &[u8]) -> u64 {
-        self.len + text.len() as u64 + (self.count > 0) as u64
+    pub(crate) const fn len_with(&self, payload: &[u8]) -> u64 {
+        self.len + payload.len() as u64 + (self.count > 0) as u64
     }
 
     /// Appends a message.
     #[inline]
-    pub(crate) fn append(&mut self, text: &[u8]) {
-        self.extend([text].into_iter());
+    pub(crate) fn append(&mut self, payload: &[u8]) {
+        self.extend([payload].into_iter());
     }
 
     /// Appends messages.
@@ -103,11 +103,11 @@ impl Log {
     }
 
     #[cold]
-    fn append_in_pieces(&mut self, text: &[u8]) {
+    fn append_across_blocks(&mut self, payload: &[u8]) {
         if self.count > 0 {
             self.push(b",");
         }
-        self.push(text);
+        self.push(payload);
         self.count += 1;
     }
 
@@ -135,7 +135,7 @@ impl Log {
         } else {
             let pages = self.memory.and_then(|memory| memory());
             (
-                pages.map_or_else(|| Block::heap(LARGE), Block::outside),
+                pages.map_or_else(|| Block::heap(LARGE), Block::from_pages),
                 LARGE,
             )
         };
@@ -146,15 +146,15 @@ impl Log {
     /// Appends the bytes in `from..to` to `out`.
     pub(crate) fn read(&self, mut from: u64, to: u64, out: &mut Vec<u8>) {
         while from < to {
-            let piece = self.piece(from, to);
-            out.extend_from_slice(piece);
-            from += piece.len() as u64;
+            let chunk = self.chunk(from, to);
+            out.extend_from_slice(chunk);
+            from += chunk.len() as u64;
         }
     }
 
     /// Returns the bytes `from..to`, up to the end of the block in which they start. The range must
     /// be within the log.
-    pub(crate) fn piece(&self, from: u64, to: u64) -> &[u8] {
+    pub(crate) fn chunk(&self, from: u64, to: u64) -> &[u8] {
         let length = (to - from) as usize;
         let block = self.blocks.get((from / SMALL as u64) as usize);
         match block.map(|block| &block.storage) {
@@ -162,11 +162,11 @@ impl Log {
                 let rest = &block[from as usize % SMALL..];
                 &rest[..length.min(rest.len())]
             }
-            _ => self.large_piece(from, length),
+            _ => self.large_chunk(from, length),
         }
     }
 
-    fn large_piece(&self, from: u64, length: usize) -> &[u8] {
+    fn large_chunk(&self, from: u64, length: usize) -> &[u8] {
         let index = LARGE / SMALL - 1 + (from / LARGE as u64) as usize;
         let at = (from % LARGE as u64) as usize;
         match self.blocks.get(index).map(Block::bytes) {
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn texts_are_joined_by_commas_and_ranges_read_back() {
         let mut log = Log::default();
-        assert_eq!(log.piece(0, 0), b"");
+        assert_eq!(log.chunk(0, 0), b"");
         assert_eq!(log.len_with(b"ab"), 2);
         log.append(b"ab");
         assert_eq!(log.len_with(b"c,d"), 6);
@@ -219,8 +219,8 @@ mod tests {
 
     #[test]
     fn texts_may_span_blocks_of_any_kind_one_by_one_and_in_runs() {
-        // With their commas, texts of 1023 bytes end just before the end of a block, and after a longer
-        // first text at it or behind it.
+        // With their commas, messages of 1023 bytes end just before the end of a block, and after a
+        // longer first message at or past it.
         let cases = [
             (1023, 1023),
             (1024, 1023),
@@ -228,28 +228,26 @@ mod tests {
             (LARGE + 9, 40_001),
         ];
         for (first, length) in cases {
-            let mut texts = vec![vec![b'x'; first]];
-            texts.extend((0..5 * LARGE / 2 / length).map(|at| vec![at as u8; length]));
-            let whole = texts.join(&b',');
+            let mut payloads = vec![vec![b'x'; first]];
+            payloads.extend((0..5 * LARGE / 2 / length).map(|at| vec![at as u8; length]));
+            let whole = payloads.join(&b',');
             for (memory, run) in [(GIVES, 1), (GIVES, 100), (REFUSES, 100)] {
                 let mut log = Log::default();
                 log.use_memory(memory);
-                for batch in texts.chunks(run) {
+                for batch in payloads.chunks(run) {
                     log.extend(batch.iter().map(Vec::as_slice));
                 }
                 assert_eq!(
                     (log.len(), log.count()),
-                    (whole.len() as u64, texts.len() as u64)
+                    (whole.len() as u64, payloads.len() as u64)
                 );
                 assert!(read(&log, 0, log.len()) == whole);
                 assert!(read(&log.clone(), 7, log.len() - 1) == whole[7..whole.len() - 1]);
                 let mut clone = log.clone();
                 clone.append(b"more");
                 assert!(read(&clone, 7, clone.len()) == [&whole[7..], b",more"].concat());
-                let is_outside = matches!(
-                    log.blocks[log.blocks.len() - 1].storage,
-                    Storage::Outside(_)
-                );
+                let is_outside =
+                    matches!(log.blocks[log.blocks.len() - 1].storage, Storage::Pages(_));
                 assert_eq!(is_outside, memory().is_some());
                 assert!(log.capacity < log.len() + LARGE as u64);
             }

@@ -40,10 +40,11 @@ impl ArmedCrashes {
     /// Binds an armed `crashAfterAck` to `slot`, for which another server has just requested a
     /// vote. If that transaction aborts, the crash does not carry over to a later one.
     pub(crate) fn vote_requested(&mut self, slot: u64) {
-        self.last_ack = match take(&mut self.after_ack) {
-            true => Some(slot),
+        self.last_ack = if take(&mut self.after_ack) {
+            Some(slot)
+        } else {
             // An earlier transaction in this slot died with its coordinator.
-            false => self.last_ack.filter(|last| *last != slot),
+            self.last_ack.filter(|last| *last != slot)
         };
     }
 

@@ -1,5 +1,5 @@
 //! The coordinator of three-phase commit, which runs clients' transactions one round at a time. The
-//! [termination protocol](crate::assembly) reuses its pre-commit and decision steps.
+//! [termination protocol](crate::termination) reuses its pre-commit and decision steps.
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};
@@ -108,7 +108,7 @@ impl<R: Rules> Commit<R> {
         requests
             .into_iter()
             .rev()
-            .for_each(|it| self.requests.push_front(it));
+            .for_each(|request| self.requests.push_front(request));
     }
 
     /// Handles a client's request for a transaction.
@@ -136,10 +136,10 @@ impl<R: Rules> Commit<R> {
     fn enqueue(&mut self, cx: &mut Cx<'_>, request: Request) {
         let song = request.op.song();
         let running = self.work.iter().flat_map(|work| &work.txns);
-        let mut others = running.map(|it| &it.request).chain(&self.requests);
+        let mut others = running.map(|txn| &txn.request).chain(&self.requests);
         if self.options.pipeline > 1
             && others.any(|other| other.op.song() == song)
-            && !self.breaks(Defect::ConflictIgnored)
+            && !self.has_injected_bug(Defect::ConflictIgnored)
         {
             let song = song.into();
             cx.emit(CommitEvent::Conflict { song });
@@ -226,7 +226,12 @@ impl<R: Rules> Commit<R> {
         let (seq, term) = (self.ledger.report.next_seq(), rank.term);
         let round = Round {
             txn: Txn { seq, term },
-            ops: Arc::new(requests.iter().map(|it| (it.op.clone(), true)).collect()),
+            ops: Arc::new(
+                requests
+                    .iter()
+                    .map(|request| (request.op.clone(), true))
+                    .collect(),
+            ),
         };
         let vote = self.vote_on(round.clone());
         let txns = requests.into_iter().zip(&*vote.ops);
@@ -264,10 +269,11 @@ impl<R: Rules> Commit<R> {
             work.kind == Kind::Round || matches!(work.step, Step::PreCommit | Step::Decide)
         });
         let report = &self.ledger.report;
-        let pending = report.pending.as_ref().map(|it| it.round.end());
-        match coordinates {
-            true => pending.unwrap_or(report.next_seq()),
-            false => 0,
+        let pending = report.pending.as_ref().map(|pending| pending.round.end());
+        if coordinates {
+            pending.unwrap_or(report.next_seq())
+        } else {
+            0
         }
     }
 
@@ -301,9 +307,10 @@ impl<R: Rules> Commit<R> {
                 let has = |server: &u32| work.has_committable(*server, pending.round.txn);
                 others = others.iter().filter(|server| !has(server)).collect();
                 let (txn, refused) = (pending.round.txn, pending.round.refused());
-                let message = match normal {
-                    true => Message::PreCommitVoted(rank, txn, refused),
-                    false => Message::PreCommit(rank, pending),
+                let message = if normal {
+                    Message::PreCommitVoted(rank, txn, refused)
+                } else {
+                    Message::PreCommit(rank, pending)
                 };
                 (message, self.armed.pre_commit(txn.seq))
             }
@@ -314,13 +321,15 @@ impl<R: Rules> Commit<R> {
                     ..
                 },
             ) => {
-                let partly = match decision.commits() {
-                    true => self.armed.commit(decision.txn.seq),
-                    false => None,
+                let partly = if decision.commits() {
+                    self.armed.commit(decision.txn.seq)
+                } else {
+                    None
                 };
-                let message = match normal && decision.commits() {
-                    true => Message::Commit(rank, decision.txn),
-                    false => Message::Decide(rank, decision),
+                let message = if normal && decision.commits() {
+                    Message::Commit(rank, decision.txn)
+                } else {
+                    Message::Decide(rank, decision)
                 };
                 (message, partly)
             }
@@ -333,11 +342,11 @@ impl<R: Rules> Commit<R> {
         if partly.is_some() {
             return self.crash_after_sending(cx);
         }
-        if step == Step::PreCommit && self.breaks(Defect::AcksNotAwaited) {
+        if step == Step::PreCommit && self.has_injected_bug(Defect::AcksNotAwaited) {
             others = Servers::default();
         }
         others.insert(self.id);
-        if step == Step::Decide && self.breaks(Defect::AnsweredEarly) {
+        if step == Step::Decide && self.has_injected_bug(Defect::AnsweredEarly) {
             others = Servers::default();
         }
         self.await_answers(cx, step, others);
@@ -425,7 +434,7 @@ impl<R: Rules> Commit<R> {
         for ((_, yes), txn) in ops.iter_mut().zip(&work.txns) {
             *yes = !txn.refused;
         }
-        if pending.round.commits() && !self.breaks(Defect::PreCommitSkipped) {
+        if pending.round.commits() && !self.has_injected_bug(Defect::PreCommitSkipped) {
             self.prepare(cx, pending);
         } else {
             self.decide(cx, pending.round);

@@ -51,7 +51,11 @@ impl<R: Rules> Commit<R> {
         song: String,
         url: String,
     ) -> Result<(), CloseReason> {
-        if let Some(incoming) = self.incoming.as_mut().filter(|it| it.from == from) {
+        if let Some(incoming) = self
+            .incoming
+            .as_mut()
+            .filter(|incoming| incoming.from == from)
+        {
             incoming.bytes += song.len() + url.len();
             if incoming.bytes > PLAYLIST_MAX {
                 return Err(CloseReason::TooLong);
@@ -62,7 +66,7 @@ impl<R: Rules> Commit<R> {
     }
 
     pub(crate) fn handle_state_end(&mut self, cx: &mut Cx<'_>, from: u32, rank: Rank) {
-        let ours = |it: &mut Incoming| it.from == from && it.rank == rank;
+        let ours = |incoming: &mut Incoming| incoming.from == from && incoming.rank == rank;
         let Some(Incoming { last, playlist, .. }) = self.incoming.take_if(ours) else {
             return;
         };
@@ -77,9 +81,14 @@ impl<R: Rules> Commit<R> {
         }
         self.ledger.store_state(cx, last.clone(), &playlist);
         self.when_durable(cx, Deferred::Replace(last, playlist));
-        let action = match donor {
-            true => Deferred::FinishLocalStep(rank, Step::CatchUp),
-            false => Deferred::Send(from, Message::Done(rank), false),
+        let action = if donor {
+            Deferred::FinishLocalStep(rank, Step::CatchUp)
+        } else {
+            Deferred::Send {
+                to: from,
+                message: Message::Done(rank),
+                crashes: false,
+            }
         };
         self.when_durable(cx, action);
     }

@@ -13,8 +13,12 @@ use crate::{Commit, CommitEvent, Cx, HOLD};
 /// An action to take once all records so far are durable.
 #[derive(Clone, Debug, Hash)]
 pub(crate) enum Deferred {
-    /// Sends a message to a server. If the flag is set, an armed crash follows.
-    Send(u32, Message, bool),
+    /// Sends a message to a server. If `crashes` is set, an armed crash follows.
+    Send {
+        to: u32,
+        message: Message,
+        crashes: bool,
+    },
     /// Sends this server's status to one server, or to all.
     SendStatus(Option<u32>),
     /// Sends the whole playlist to a server.
@@ -50,7 +54,11 @@ impl<R: Rules> Commit<R> {
 
     pub(crate) fn run(&mut self, cx: &mut Cx<'_>, action: Deferred) {
         match action {
-            Deferred::Send(to, message, crashes) => {
+            Deferred::Send {
+                to,
+                message,
+                crashes,
+            } => {
                 self.send(cx, to, &message);
                 if crashes {
                     self.crash_after_sending(cx);
@@ -109,7 +117,7 @@ impl<R: Rules> Commit<R> {
 
     /// Records the state of a round. Only a pre-commit is stored at once.
     pub(crate) fn record_pending(&mut self, cx: &mut Cx<'_>, pending: PendingRound) {
-        if !pending.committable || !self.breaks(Defect::PreCommitUnlogged) {
+        if !pending.committable || !self.has_injected_bug(Defect::PreCommitUnlogged) {
             self.ledger.journal.record_pending(cx, &pending);
         }
         self.ledger.report.pending = Some(pending.clone());

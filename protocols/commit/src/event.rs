@@ -30,8 +30,8 @@ pub enum CommitEvent {
         /// The state of the transaction.
         pending: Pending,
     },
-    /// A transaction was decided, and no crash can reverse that. A server that restarts may emit its
-    /// last decisions again.
+    /// A transaction was decided, and no crash can reverse that. A server that restarts may emit
+    /// its last decisions again.
     Decided {
         /// The decision.
         decision: Decision,

@@ -25,7 +25,7 @@
 //!    a death before the vote, it sends `abort`, which ends the transaction.
 //! 4. A participant logs `committable` and sends `ack`.
 //! 5. Once all live participants have acked, the coordinator sends `commit`.
-//! 6. A participant updates its playlist and sends `done`. After the last of these the master gets
+//! 6. A participant updates its playlist and sends `done`. After the last of these the client gets
 //!    its `ack`, so later reads at any server return what was committed.
 //!
 //! Votes and decisions are logged too, but only the pre-commit waits for a sync. A decision is
@@ -57,7 +57,7 @@
 //!
 //! A member that knows the decision (T1, T2) reports a later [position](Report::last), and the
 //! others adopt the decision. The new coordinator completes the inherited transaction before it
-//! announces `coordinator ID` to its masters, and sends no `ack` for it.
+//! announces `coordinator ID` to its clients, and sends no `ack` for it.
 //!
 //! # Recovery
 //! A restarted server reports the state of its log, and takes no part until the coordinator has
@@ -106,8 +106,8 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod announcer;
 mod armed;
-mod assembly;
 mod command;
 mod coordinator;
 mod copy;
@@ -116,7 +116,6 @@ mod event;
 mod gauges;
 mod journal;
 mod ledger;
-mod masters;
 mod membership;
 mod message;
 mod participant;
@@ -126,6 +125,7 @@ mod round;
 mod rules;
 mod servers;
 mod step;
+mod termination;
 mod transaction;
 mod words;
 
@@ -139,14 +139,15 @@ pub use rules::{Broken, Defect, Rules, Sound};
 pub use servers::Servers;
 pub use transaction::{Decision, Op, Pending, Rank, Txn};
 
+use crate::announcer::Announcer;
 use crate::armed::ArmedCrashes;
 use crate::coordinator::{Origin, Request, Work};
 use crate::copy::Incoming;
 use crate::deferred::Deferred;
 use crate::journal::SNAPSHOT;
 use crate::ledger::Ledger;
-use crate::masters::Masters;
 use crate::message::Status;
+use crate::participant::EarlyInstall;
 use crate::words::to_line;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -187,9 +188,10 @@ fn send_status<P>(
 ) where
     P: Protocol<Event = CommitEvent>,
 {
-    let role = match coordinator == Some(cx.id()) {
-        true => "leader",
-        false => "follower",
+    let role = if coordinator == Some(cx.id()) {
+        "leader"
+    } else {
+        "follower"
     };
     let leader = coordinator.map_or_else(|| "-".into(), |id| format!("{id}"));
     let (fields, unready) = (cx.status(), cx.readiness(protocol));
@@ -296,7 +298,7 @@ pub struct Commit<R = Sound> {
     /// Whether this server has told its clients that it is the coordinator, or is about to. Reset
     /// when it loses the role.
     announced: bool,
-    masters: Masters,
+    announcer: Announcer,
     /// The last status of each linked peer.
     statuses: BTreeMap<u32, Status>,
     /// Until when this server waits for links with others: after its start, and before it confirms
@@ -324,9 +326,8 @@ pub struct Commit<R = Sound> {
     held_state_req: Option<(u32, Rank)>,
     /// The members that take effect once all servers have stored them.
     installing: Option<(Rank, Servers)>,
-    /// An invitation to join another group, deferred until this server has left its own: the
-    /// inviting coordinator, its rank, the rank that identifies its group, and the membership.
-    early_install: Option<(u32, (Rank, Rank), Servers)>,
+    /// An invitation to join another group, deferred until this server has left its own.
+    early_install: Option<EarlyInstall>,
     /// Actions that wait for a record to be durable, in order.
     deferred: VecDeque<(u64, Deferred)>,
     /// Whether this server counts as crashed because its disk or process stalled.
@@ -384,7 +385,7 @@ impl<R: Rules> Commit<R> {
     }
 
     /// Returns whether a test has injected this bug.
-    fn breaks(&self, defect: Defect) -> bool {
+    fn has_injected_bug(&self, defect: Defect) -> bool {
         self.options.rules.breaks(defect)
     }
 
@@ -399,7 +400,7 @@ impl<R: Rules> Commit<R> {
     /// Announces to all clients that this server is the coordinator.
     fn announce(&mut self, cx: &mut Cx<'_>) {
         self.announced = true;
-        self.masters.announce(cx);
+        self.announcer.announce(cx);
     }
 
     /// Crashes once everything sent so far has gone out.
@@ -442,7 +443,7 @@ impl<R: Rules> Protocol for Commit<R> {
             mode: Mode::Out,
             members: Servers::default(),
             announced: false,
-            masters: Masters::new(config),
+            announcer: Announcer::new(config),
             statuses: BTreeMap::new(),
             grace: None,
             grace_time: config.times.patience(GRACE),
@@ -493,7 +494,7 @@ impl<R: Rules> Protocol for Commit<R> {
             let reads = |servers| Ledger::default().recover(servers, number, text);
             self.refusal.refuse_record(record, self.servers, reads);
         }
-        if self.breaks(Defect::PreCommitForgotten)
+        if self.has_injected_bug(Defect::PreCommitForgotten)
             && let Some(pending) = &mut self.ledger.report.pending
         {
             pending.committable = false;
@@ -577,7 +578,7 @@ impl<R: Rules> Protocol for Commit<R> {
     }
 
     fn connected(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        self.masters.connected(cx, client);
+        self.announcer.connected(cx, client);
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command) {
@@ -593,7 +594,7 @@ impl<R: Rules> Protocol for Commit<R> {
             }
             Command::Alive => {
                 let mut reply = String::from("alive ");
-                if self.is_membership_settled() && !self.masters.are_waiting() {
+                if self.is_membership_settled() && !self.announcer.is_pending() {
                     let alive: Servers = cx.alive().into_iter().collect();
                     let _ = write!(reply, "{alive}");
                 }
@@ -630,9 +631,10 @@ impl<R: Rules> Protocol for Commit<R> {
             });
         }
         let missing = self.missing();
-        Some(match missing.is_empty() {
-            true => "not a member yet".into(),
-            false => format!("waiting for {missing}, of which one may have failed last"),
+        Some(if missing.is_empty() {
+            "not a member yet".into()
+        } else {
+            format!("waiting for {missing}, of which one may have failed last")
         })
     }
 
@@ -647,7 +649,7 @@ impl<R: Rules> Protocol for Commit<R> {
         if self.crashing {
             return;
         }
-        self.masters.tell(cx, self.announced);
+        self.announcer.send_due(cx, self.announced);
         let held = self.ledger.journal.hold_until();
         if held.is_some_and(|until| until <= cx.now()) {
             self.ledger.journal.store_held(cx);
@@ -663,7 +665,7 @@ impl<R: Rules> Protocol for Commit<R> {
         let timeouts = [
             self.grace,
             self.ledger.journal.hold_until(),
-            self.masters.next_timeout(),
+            self.announcer.next_timeout(),
         ];
         let timeouts = timeouts.into_iter().flatten();
         timeouts.min().filter(|_| !self.crashing)

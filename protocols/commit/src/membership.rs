@@ -26,7 +26,7 @@ impl<R: Rules> Commit<R> {
             Message::VoteReq(rank, pending) => self.handle_vote_req(cx, from, rank, pending),
             Message::Yes(txn) => self.handle_vote(cx, from, txn, |_| false),
             Message::No(txn, no) => {
-                self.handle_vote(cx, from, txn, |it| no.is_empty() || no.contains(&it));
+                self.handle_vote(cx, from, txn, |slot| no.is_empty() || no.contains(&slot));
             }
             Message::PreCommit(rank, pending) => self.handle_pre_commit(cx, from, rank, pending),
             Message::PreCommitVoted(rank, txn, refused) => {
@@ -45,8 +45,12 @@ impl<R: Rules> Commit<R> {
             Message::State(rank, last) => self.handle_state(cx, from, rank, last),
             Message::Song(song, url) => return self.handle_song(from, song, url),
             Message::StateEnd(rank) => self.handle_state_end(cx, from, rank),
-            Message::Install(rank, grid, servers) => {
-                self.handle_install(cx, from, (rank, grid), servers);
+            Message::Install {
+                rank,
+                grid,
+                servers,
+            } => {
+                self.handle_install(cx, from, rank, grid, servers);
             }
             Message::Installed(rank) => self.handle_answer(cx, from, rank, &[Step::Install]),
             Message::Begin(rank) => self.handle_begin(cx, from, rank),
@@ -102,7 +106,7 @@ impl<R: Rules> Commit<R> {
     /// waiting for them reveals it. A rank's coordinator is in every UP set of that rank, so it can
     /// safely resume at a higher one.
     fn last_to_fail(&self) -> Option<(u32, Servers)> {
-        if self.breaks(Defect::FirstBackDecides) {
+        if self.has_injected_bug(Defect::FirstBackDecides) {
             return None;
         }
         let own = &self.ledger;
@@ -113,7 +117,14 @@ impl<R: Rules> Commit<R> {
             &own.up,
         );
         let sets = self.statuses.values();
-        let sets = sets.map(|it| (it.report.may_have_decided(), it.grid, it.up_as_of, &it.up));
+        let sets = sets.map(|status| {
+            (
+                status.report.may_have_decided(),
+                status.grid,
+                status.up_as_of,
+                &status.up,
+            )
+        });
         let sets: Vec<_> = sets.chain([own]).collect();
         let decided = sets.iter().filter(|(decided, ..)| *decided);
         let decided: Vec<_> = decided.filter_map(|(_, grid, ..)| *grid).collect();
@@ -137,9 +148,10 @@ impl<R: Rules> Commit<R> {
         }
         let latest = grids.values().map(|(latest, _)| *latest).max()?;
         let next = latest.coordinator(self.servers);
-        let its_grid = match next == self.id {
-            true => Some(self.ledger.grid),
-            false => self.statuses.get(&next).map(|status| status.grid),
+        let its_grid = if next == self.id {
+            Some(self.ledger.grid)
+        } else {
+            self.statuses.get(&next).map(|status| status.grid)
         };
         // If that coordinator has lost its disk, any server may know the most, so wait for all.
         if its_grid.is_some_and(|grid| grid.is_none_or(|grid| !grids.contains_key(&grid))) {
@@ -207,7 +219,10 @@ impl<R: Rules> Commit<R> {
         }
         // Since this server began to form a grid with the sender, the sender has decided more, or
         // obeys or leads at a higher rank and refuses this server's messages.
-        let forms = self.work.as_ref().is_some_and(|it| it.kind == Kind::Form);
+        let forms = self
+            .work
+            .as_ref()
+            .is_some_and(|work| work.kind == Kind::Form);
         let ahead = forms && status.mode == Mode::Member
             || task == Some(Kind::Form)
                 && (status.report.position() > self.ledger.report.position()
@@ -264,13 +279,14 @@ impl<R: Rules> Commit<R> {
     /// first, this server waits for its own connection to close, because the coordinator's last
     /// messages still count.
     fn take_over(&mut self, cx: &mut Cx<'_>) {
-        let later =
-            |it: &&Status| self.mode == Mode::Member && self.elected_by(it) > self.ledger.rank;
+        let later = |status: &&Status| {
+            self.mode == Mode::Member && self.elected_by(status) > self.ledger.rank
+        };
         let Some(elector) = self
             .statuses
             .values()
             .filter(later)
-            .max_by_key(|it| it.rank)
+            .max_by_key(|status| status.rank)
         else {
             return;
         };
@@ -293,10 +309,14 @@ impl<R: Rules> Commit<R> {
 
     fn remove_peer(&mut self, cx: &mut Cx<'_>, peer: u32) {
         self.held_state_req = self.held_state_req.filter(|(from, _)| *from != peer);
-        self.early_install.take_if(|(from, ..)| *from == peer);
+        self.early_install.take_if(|early| early.from == peer);
         let status = self.statuses.remove(&peer);
         self.disconnect_clients(peer);
-        if self.incoming.as_ref().is_some_and(|it| it.from == peer) {
+        if self
+            .incoming
+            .as_ref()
+            .is_some_and(|incoming| incoming.from == peer)
+        {
             self.incoming = None;
         }
         let was_coordinator = self.coordinator() == Some(peer);
@@ -335,7 +355,7 @@ impl<R: Rules> Commit<R> {
             }
             self.when_durable(cx, Deferred::SendStatus(None));
         }
-        let no = !self.breaks(Defect::DeathIsYes);
+        let no = !self.has_injected_bug(Defect::DeathIsYes);
         let Some(work) = self
             .work
             .as_mut()
@@ -354,7 +374,7 @@ impl<R: Rules> Commit<R> {
                     self.advance(cx);
                 }
             }
-            Kind::Elect => self.elect_again(cx),
+            Kind::Elect => self.restart_election(cx),
             Kind::Form => {
                 self.work = None;
                 self.seek_membership(cx);
@@ -421,8 +441,8 @@ impl<R: Rules> Commit<R> {
         }
         let others = self.members.without(self.id);
         let status = |id: u32| self.statuses.get(&id);
-        let has_begun = |id: u32| status(id).is_some_and(|it| it.mode == Mode::Member);
-        let waited = |id: &u32| status(*id).is_some_and(|it| it.announced);
+        let has_begun = |id: u32| status(id).is_some_and(|status| status.mode == Mode::Member);
+        let waited = |id: &u32| status(*id).is_some_and(|status| status.announced);
         // A forwarded request cannot be forwarded again, so run those first.
         let mut origins = self.requests.iter().map(|request| request.origin);
         let passed_on = origins.any(|origin| matches!(origin, Origin::Peer(..)));
@@ -456,7 +476,9 @@ impl<R: Rules> Commit<R> {
         cx.emit(CommitEvent::Left);
         self.when_durable(cx, Deferred::SendStatus(None));
         match self.early_install.take() {
-            Some((from, of, servers)) => self.handle_install(cx, from, of, servers),
+            Some(early) => {
+                self.handle_install(cx, early.from, early.rank, early.grid, early.servers)
+            }
             None => self.seek_membership(cx),
         }
     }
@@ -499,8 +521,10 @@ impl<R: Rules> Commit<R> {
     pub(crate) fn admit(&mut self, cx: &mut Cx<'_>) -> bool {
         // A new group that has decided nothing must not replace the playlist of an earlier one: it
         // dissolves, and the rules for a total failure apply.
-        let earlier = |it: &Status| {
-            it.mode != Mode::Member && it.report.may_have_decided() && it.grid != self.ledger.grid
+        let earlier = |status: &Status| {
+            status.mode != Mode::Member
+                && status.report.may_have_decided()
+                && status.grid != self.ledger.grid
         };
         if !self.ledger.report.may_have_decided()
             && (self.statuses.values().any(earlier) || !self.missing().is_empty())
@@ -543,7 +567,7 @@ impl<R: Rules> Commit<R> {
             return true;
         }
         self.ledger.rank = Some(rank);
-        self.assemble(Kind::Admit { announced }, rank, servers, reports);
+        self.start_reconciliation(Kind::Admit { announced }, rank, servers, reports);
         self.evaluate(cx);
         true
     }
@@ -637,7 +661,9 @@ impl<R: Rules> Commit<R> {
         let last = self.last_to_fail();
         let knows = |id: u32| last.as_ref().is_none_or(|(_, last)| last.contains(id));
         let reports = self.statuses.iter().filter(|(id, _)| knows(**id));
-        let reports: BTreeMap<_, _> = reports.map(|(&id, it)| (id, it.report.clone())).collect();
+        let reports: BTreeMap<_, _> = reports
+            .map(|(&id, status)| (id, status.report.clone()))
+            .collect();
         let servers = reports.keys().copied().chain([self.id]).collect();
         let latest = self.latest_rank();
         let from = latest.map_or(0, |rank| rank.term + 1);
@@ -656,7 +682,7 @@ impl<R: Rules> Commit<R> {
         };
         let rank = Rank { term, number: 1 };
         self.ledger.rank = Some(rank);
-        self.assemble(Kind::Form, rank, servers, reports);
+        self.start_reconciliation(Kind::Form, rank, servers, reports);
         self.evaluate(cx);
     }
 }

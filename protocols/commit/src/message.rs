@@ -88,7 +88,11 @@ pub(crate) enum Message {
     StateEnd(Rank),
     /// Asks the receiver to store a new membership before it takes effect. Holds the coordinator's
     /// rank, the rank that identifies the group, and the members.
-    Install(Rank, Rank, Servers),
+    Install {
+        rank: Rank,
+        grid: Rank,
+        servers: Servers,
+    },
     Installed(Rank),
     /// All servers have stored the new members, which now take effect.
     Begin(Rank),
@@ -105,7 +109,8 @@ impl fmt::Display for Message {
         let verdict = |commit: &bool| if *commit { "commit" } else { "abort" };
         match self {
             Self::Status(status) => {
-                let rank = |it: Option<Rank>| it.map_or(String::from("-"), |it| format!("{it}"));
+                let rank =
+                    |rank: Option<Rank>| rank.map_or(String::from("-"), |rank| format!("{rank}"));
                 let (known, up_as_of) = (rank(status.rank), rank(status.up_as_of));
                 let grid = rank(status.grid);
                 let (mode, announced) = (status.mode.word(), u8::from(status.announced));
@@ -140,7 +145,11 @@ impl fmt::Display for Message {
             Self::State(rank, None) => write!(f, "state {rank} -"),
             Self::Song(song, url) => write!(f, "song {song} {url}"),
             Self::StateEnd(rank) => write!(f, "state-end {rank}"),
-            Self::Install(rank, grid, servers) => write!(f, "install {rank} {grid} {servers}"),
+            Self::Install {
+                rank,
+                grid,
+                servers,
+            } => write!(f, "install {rank} {grid} {servers}"),
             Self::Installed(rank) => write!(f, "installed {rank}"),
             Self::Begin(rank) => write!(f, "begin {rank}"),
             Self::Begun(rank) => write!(f, "begun {rank}"),
@@ -173,7 +182,11 @@ pub(crate) fn parse(body: &str, servers: u32, is_newer: bool) -> Option<Message>
         "state" => Message::State(w.rank()?, w.maybe(Words::round)?),
         "song" => Message::Song(w.text()?, w.text()?),
         "state-end" => Message::StateEnd(w.rank()?),
-        "install" => Message::Install(w.rank()?, w.rank()?, w.servers()?),
+        "install" => Message::Install {
+            rank: w.rank()?,
+            grid: w.rank()?,
+            servers: w.servers()?,
+        },
         "installed" => Message::Installed(w.rank()?),
         "begin" => Message::Begin(w.rank()?),
         "begun" => Message::Begun(w.rank()?),

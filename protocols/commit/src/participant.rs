@@ -10,6 +10,18 @@ use crate::{Commit, Cx, Vote, playlist};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+/// An invitation to join another group, which arrived while this server was still a member of its
+/// own.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct EarlyInstall {
+    /// The inviting coordinator.
+    pub(crate) from: u32,
+    pub(crate) rank: Rank,
+    /// Identifies the group, by the rank at which it was formed.
+    pub(crate) grid: Rank,
+    pub(crate) servers: Servers,
+}
+
 impl<R: Rules> Commit<R> {
     /// Returns whether to obey `from` as the coordinator of `rank`, and adopts that rank if so. A
     /// stale coordinator is sent this server's status, so that it learns of the higher rank.
@@ -80,12 +92,20 @@ impl<R: Rules> Commit<R> {
         } else {
             let no = round.refused();
             self.record_pending(cx, PendingRound { round, ..request });
-            match no.is_empty() {
-                true => Message::Yes(txn),
-                false => Message::No(txn, no),
+            if no.is_empty() {
+                Message::Yes(txn)
+            } else {
+                Message::No(txn, no)
             }
         };
-        self.after_stored(cx, Deferred::Send(from, vote, self.armed.after_vote));
+        self.after_stored(
+            cx,
+            Deferred::Send {
+                to: from,
+                message: vote,
+                crashes: self.armed.after_vote,
+            },
+        );
     }
 
     pub(crate) fn handle_pre_commit(
@@ -99,7 +119,7 @@ impl<R: Rules> Commit<R> {
         if txn.seq != report.next_seq() || !self.accepts_coordinator(cx, from, rank) {
             return;
         }
-        if self.breaks(Defect::RefusalsForgotten) {
+        if self.has_injected_bug(Defect::RefusalsForgotten) {
             let ops = Arc::make_mut(&mut pending.round.ops);
             ops.iter_mut().for_each(|(_, yes)| *yes = true);
         }
@@ -108,7 +128,14 @@ impl<R: Rules> Commit<R> {
         }
         let ack = Message::Ack(rank, txn);
         let crashes = self.armed.is_last_ack(txn.seq);
-        self.when_durable(cx, Deferred::Send(from, ack, crashes));
+        self.when_durable(
+            cx,
+            Deferred::Send {
+                to: from,
+                message: ack,
+                crashes,
+            },
+        );
     }
 
     /// Handles the pre-commit of a round that this server has voted on.
@@ -149,7 +176,14 @@ impl<R: Rules> Commit<R> {
         } else if self.ledger.report.last.as_ref() != Some(&round) {
             return;
         }
-        self.after_stored(cx, Deferred::Send(from, Message::Done(rank), false));
+        self.after_stored(
+            cx,
+            Deferred::Send {
+                to: from,
+                message: Message::Done(rank),
+                crashes: false,
+            },
+        );
     }
 
     /// Handles the coordinator's decision that another member takes over.
@@ -169,7 +203,7 @@ impl<R: Rules> Commit<R> {
     /// previous coordinator has disconnected from this server too, or has stepped down, because its
     /// messages still in flight may change that state.
     pub(crate) fn handle_state_req(&mut self, cx: &mut Cx<'_>, from: u32, rank: Rank) {
-        let present = self.coordinator().filter(|&it| it != from && it != self.id);
+        let present = self.coordinator().filter(|&id| id != from && id != self.id);
         let follows = |id: u32| {
             let later = self.statuses.get(&id).and_then(|status| status.rank);
             let later = later.filter(|later| Some(*later) > self.ledger.rank);
@@ -192,7 +226,14 @@ impl<R: Rules> Commit<R> {
             return self.when_durable(cx, Deferred::SendStatus(Some(from)));
         }
         let report = Message::Report(rank, self.ledger.report.clone());
-        self.when_durable(cx, Deferred::Send(from, report, false));
+        self.when_durable(
+            cx,
+            Deferred::Send {
+                to: from,
+                message: report,
+                crashes: false,
+            },
+        );
         self.pump(cx);
     }
 
@@ -206,14 +247,20 @@ impl<R: Rules> Commit<R> {
         &mut self,
         cx: &mut Cx<'_>,
         from: u32,
-        (rank, grid): (Rank, Rank),
+        rank: Rank,
+        grid: Rank,
         servers: Servers,
     ) {
         let earlier = Some(rank) < self.ledger.rank;
         if self.mode == Mode::Member && !self.members.contains(from) && !earlier {
             // Keep the request: this server may be about to leave its group, and is not asked
             // again.
-            self.early_install = Some((from, (rank, grid), servers));
+            self.early_install = Some(EarlyInstall {
+                from,
+                rank,
+                grid,
+                servers,
+            });
         } else if servers.contains(self.id) && self.accepts_coordinator(cx, from, rank) {
             self.ledger.grid = Some(grid);
             self.ledger.store_up(cx, rank, servers.clone());
@@ -233,7 +280,14 @@ impl<R: Rules> Commit<R> {
         {
             let rank = *rank;
             let to = rank.coordinator(self.servers);
-            self.when_durable(cx, Deferred::Send(to, Message::Installed(rank), false));
+            self.when_durable(
+                cx,
+                Deferred::Send {
+                    to,
+                    message: Message::Installed(rank),
+                    crashes: false,
+                },
+            );
         }
     }
 
@@ -245,7 +299,14 @@ impl<R: Rules> Commit<R> {
         }
         if let Some((_, servers)) = self.installing.take_if(|(known, _)| *known == rank) {
             self.become_member(cx, servers);
-            self.when_durable(cx, Deferred::Send(from, Message::Begun(rank), false));
+            self.when_durable(
+                cx,
+                Deferred::Send {
+                    to: from,
+                    message: Message::Begun(rank),
+                    crashes: false,
+                },
+            );
         }
     }
 }

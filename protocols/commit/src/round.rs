@@ -124,8 +124,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns whether something may have been decided: a round that is committable may also have been
-    /// committed, since decisions are recorded later.
+    /// Returns whether something may have been decided: a round that is committable may also have
+    /// been committed, since decisions are recorded later.
     pub(crate) fn may_have_decided(&self) -> bool {
         let pending = self.pending.as_ref();
         self.last.is_some() || pending.is_some_and(|pending| pending.committable)
@@ -144,7 +144,9 @@ impl Report {
 
     /// Returns whether the pending round is the one that starts with `txn`.
     pub(crate) fn has_pending(&self, txn: Txn) -> bool {
-        self.pending.as_ref().is_some_and(|it| it.round.txn == txn)
+        self.pending
+            .as_ref()
+            .is_some_and(|pending| pending.round.txn == txn)
     }
 }
 
@@ -240,7 +242,7 @@ mod tests {
     #[test]
     fn each_transaction_has_its_own_slot_and_outcome() {
         let round = round(&[(add("a", "1"), true), (add("b", "2"), false)]);
-        let decided = round.decisions().map(|it| it.to_string());
+        let decided = round.decisions().map(|decision| decision.to_string());
         let decided: Vec<_> = decided.collect();
         assert_eq!(decided, ["commit 7.2 add a 1", "abort 8.2 add b 2"]);
         assert_eq!((round.refused(), round.end()), (Vec::from([8]), 9));

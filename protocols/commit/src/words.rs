@@ -15,9 +15,9 @@ use core::str::FromStr;
 pub(crate) const OP_OVERHEAD: usize = " not delete  ".len();
 
 /// Formats a message or a record. Faster than `format!`, whose buffer grows in small steps.
-pub(crate) fn to_line(it: &impl Display) -> String {
+pub(crate) fn to_line(item: &impl Display) -> String {
     let mut line = String::with_capacity(128);
-    let _ = write!(line, "{it}");
+    let _ = write!(line, "{item}");
     line
 }
 

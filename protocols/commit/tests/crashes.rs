@@ -36,12 +36,12 @@ struct Run {
     grid: SteppedGrid,
     servers: usize,
     seed: u64,
-    /// The current master of each server.
-    masters: Vec<Option<usize>>,
+    /// The current client of each server.
+    clients: Vec<Option<usize>>,
     /// The songs whose `add` was acknowledged as committed, and as aborted.
     committed: BTreeSet<String>,
     aborted: BTreeSet<String>,
-    /// The song of each master's unanswered request.
+    /// The song of each client's unanswered request.
     unanswered: BTreeMap<usize, String>,
     songs: u64,
     counts: Counts,
@@ -58,7 +58,7 @@ impl Run {
             grid: SteppedGrid::with_options(servers, options, Some(seed)),
             servers,
             seed,
-            masters: vec![None; servers],
+            clients: vec![None; servers],
             committed: BTreeSet::new(),
             aborted: BTreeSet::new(),
             unanswered: BTreeMap::new(),
@@ -69,7 +69,7 @@ impl Run {
 
     fn start(&mut self, at: usize) {
         self.grid.start(at);
-        self.masters[at] = Some(self.grid.master(at));
+        self.clients[at] = Some(self.grid.client(at));
     }
 
     fn kill(&mut self, at: usize) {
@@ -82,25 +82,25 @@ impl Run {
         for at in 0..self.servers {
             if self.grid.is_up(at) {
                 live += 1;
-            } else if self.masters[at].is_some() {
+            } else if self.clients[at].is_some() {
                 self.read_replies(at);
-                if let Some(master) = self.masters[at].take() {
-                    self.unanswered.remove(&master);
+                if let Some(client) = self.clients[at].take() {
+                    self.unanswered.remove(&client);
                 }
                 self.counts.total_failures += u64::from(live == 0 && at + 1 == self.servers);
             }
         }
     }
 
-    /// Handles the lines that a master received.
+    /// Handles the lines that a client received.
     fn read_replies(&mut self, at: usize) {
-        let Some(master) = self.masters[at] else {
+        let Some(client) = self.clients[at] else {
             return;
         };
-        for line in self.grid.take_replies(master).lines() {
+        for line in self.grid.take_replies(client).lines() {
             match line {
                 "ack commit" | "ack abort" => {
-                    let song = self.unanswered.remove(&master);
+                    let song = self.unanswered.remove(&client);
                     let song =
                         song.unwrap_or_else(|| panic!("seed {}: an unexpected ack", self.seed));
                     if line == "ack commit" {
@@ -110,7 +110,7 @@ impl Run {
                     }
                 }
                 "error the outcome is unknown: use get SONG to check" => {
-                    let song = self.unanswered.remove(&master);
+                    let song = self.unanswered.remove(&client);
                     assert!(song.is_some(), "seed {}: {line}", self.seed);
                 }
                 _ => assert_eq!(line, format!("coordinator {at}"), "seed {}", self.seed),
@@ -120,14 +120,14 @@ impl Run {
 
     fn request_song(&mut self, at: usize) {
         self.read_replies(at);
-        if let Some(master) = self.masters[at]
-            && !self.unanswered.contains_key(&master)
+        if let Some(client) = self.clients[at]
+            && !self.unanswered.contains_key(&client)
         {
             self.songs += 1;
             let song = format!("s{}", self.songs);
             self.grid
-                .send(master, &format!("add {song} u{}", self.songs));
-            self.unanswered.insert(master, song);
+                .send(client, &format!("add {song} u{}", self.songs));
+            self.unanswered.insert(client, song);
         }
     }
 
@@ -138,14 +138,14 @@ impl Run {
             0 if self.grid.is_up(at) => self.kill(at),
             0..=2 if !self.grid.is_up(at) => self.start(at),
             3 => {
-                if let Some(master) = self.masters[at] {
+                if let Some(client) = self.clients[at] {
                     let which = self.grid.random(CRASH_COMMANDS.len());
-                    self.grid.send(master, CRASH_COMMANDS[which]);
+                    self.grid.send(client, CRASH_COMMANDS[which]);
                 }
             }
             4 => {
-                if let Some(master) = self.masters[at] {
-                    self.grid.send(master, "vote NO");
+                if let Some(client) = self.clients[at] {
+                    self.grid.send(client, "vote NO");
                 }
             }
             5..=7 => self.request_song(at),
@@ -172,13 +172,13 @@ impl Run {
             self.grid.run(3000);
             self.forget_dead();
             // A request that was pending when a coordinator died is never answered, so another
-            // master asks.
+            // client asks.
             let at = self.grid.random(self.servers);
             if self.grid.is_up(at) {
-                let master = self.grid.master(at);
-                self.grid.send(master, "delete nothing");
+                let client = self.grid.client(at);
+                self.grid.send(client, "delete nothing");
                 self.grid.run(3000);
-                let said = self.grid.take_replies(master);
+                let said = self.grid.take_replies(client);
                 let answered = said.contains("ack ") || said.contains("coordinator ");
                 let dead = (0..self.servers).any(|at| !self.grid.is_up(at));
                 assert!(

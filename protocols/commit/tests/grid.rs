@@ -292,13 +292,13 @@ impl SteppedGrid {
         let Some(machine) = &self.hosts[at].machine else {
             return;
         };
-        let piece = machine.pending(conn, 0).to_vec();
+        let chunk = machine.pending(conn, 0).to_vec();
         match self.pipes[pipe].ends[1 - side] {
-            End::Host(_) => self.pipes[pipe].bytes[1 - side].extend(&piece),
-            End::Client => self.received.entry(pipe).or_default().extend(&piece),
+            End::Host(_) => self.pipes[pipe].bytes[1 - side].extend(&chunk),
+            End::Client => self.received.entry(pipe).or_default().extend(&chunk),
             End::Gone => {}
         }
-        let result = self.call(at, |m, now| m.handle_sent(now, conn, piece.len()));
+        let result = self.call(at, |m, now| m.handle_sent(now, conn, chunk.len()));
         result.expect("it is running").expect("it was pending");
     }
 
@@ -360,8 +360,8 @@ impl SteppedGrid {
         true
     }
 
-    /// Connects a master to a running server.
-    pub fn master(&mut self, to: usize) -> usize {
+    /// Connects a client to a running server.
+    pub fn client(&mut self, to: usize) -> usize {
         let pipe = self.pipes.len();
         self.pipes.push(Pipe {
             ends: [End::Client, End::Host(to)],
@@ -371,23 +371,23 @@ impl SteppedGrid {
         pipe
     }
 
-    pub fn send(&mut self, master: usize, line: &str) {
-        if self.pipes[master].ends[1] != End::Gone {
-            self.pipes[master].bytes[1].extend(line.as_bytes());
-            self.pipes[master].bytes[1].push(b'\n');
+    pub fn send(&mut self, client: usize, line: &str) {
+        if self.pipes[client].ends[1] != End::Gone {
+            self.pipes[client].bytes[1].extend(line.as_bytes());
+            self.pipes[client].bytes[1].push(b'\n');
         }
     }
 
-    /// Returns what a master received since the last call.
-    pub fn take_replies(&mut self, master: usize) -> String {
-        let bytes = self.received.remove(&master).unwrap_or_default();
+    /// Returns what a client received since the last call.
+    pub fn take_replies(&mut self, client: usize) -> String {
+        let bytes = self.received.remove(&client).unwrap_or_default();
         String::from_utf8(bytes).expect("UTF-8")
     }
 
-    /// Sends a line as a master and returns what it receives within half a second.
-    pub fn request(&mut self, master: usize, line: &str) -> String {
-        self.send(master, line);
+    /// Sends a line as a client and returns what it receives within half a second.
+    pub fn request(&mut self, client: usize, line: &str) -> String {
+        self.send(client, line);
         self.run(500);
-        self.take_replies(master)
+        self.take_replies(client)
     }
 }

@@ -3,21 +3,21 @@
 use crate::grid::SteppedGrid;
 use chatroom_commit::{CommitEvent, Options};
 
-/// Starts three servers with a pipeline, and a master at each.
+/// Starts three servers with a pipeline, and a client at each.
 fn started(seed: Option<u64>) -> (SteppedGrid, Vec<usize>) {
     let options = Options {
         pipeline: 8,
         ..Options::default()
     };
     let mut grid = SteppedGrid::with_options(3, options, seed);
-    let mut masters = vec![];
+    let mut clients = vec![];
     for at in 0..3 {
         grid.start(at);
-        masters.push(grid.master(at));
+        clients.push(grid.client(at));
         grid.run(1000);
-        grid.take_replies(masters[at]);
+        grid.take_replies(clients[at]);
     }
-    (grid, masters)
+    (grid, clients)
 }
 
 fn songs(grid: &SteppedGrid, at: usize) -> Vec<(&str, &str)> {
@@ -38,10 +38,10 @@ const FOUR: &str = "add a 1\nadd b 2\nadd c 3\nadd d 4";
 
 #[test]
 fn concurrent_requests_share_a_round() {
-    let (mut grid, masters) = started(None);
-    assert_eq!(grid.request(masters[0], "add a 0"), "ack commit\n");
+    let (mut grid, clients) = started(None);
+    assert_eq!(grid.request(clients[0], "add a 0"), "ack commit\n");
     let syncs = grid.syncs(1);
-    assert_eq!(grid.request(masters[0], FOUR), "ack commit\n".repeat(4));
+    assert_eq!(grid.request(clients[0], FOUR), "ack commit\n".repeat(4));
     let all = [("a", "1"), ("b", "2"), ("c", "3"), ("d", "4")];
     for at in 0..3 {
         assert_eq!(songs(&grid, at), all);
@@ -63,14 +63,14 @@ fn until_recorded(grid: &mut SteppedGrid, at: usize, count: usize) {
 #[test]
 fn no_vote_aborts_only_its_transaction() {
     for voter in 0..3 {
-        let (mut grid, masters) = started(None);
-        grid.send(masters[0], FOUR);
+        let (mut grid, clients) = started(None);
+        grid.send(clients[0], FOUR);
         // Its next vote is on the other three.
         until_recorded(&mut grid, voter, 1);
-        grid.send(masters[voter], "vote NO");
+        grid.send(clients[voter], "vote NO");
         grid.run(500);
         let said = "ack commit\nack abort\nack commit\nack commit\n";
-        assert_eq!(grid.take_replies(masters[0]), said, "{voter}");
+        assert_eq!(grid.take_replies(clients[0]), said, "{voter}");
         for at in 0..3 {
             assert_eq!(songs(&grid, at), [("a", "1"), ("c", "3"), ("d", "4")]);
         }
@@ -79,16 +79,16 @@ fn no_vote_aborts_only_its_transaction() {
 
 #[test]
 fn conflicting_request_is_aborted_immediately() {
-    let (mut grid, masters) = started(None);
+    let (mut grid, clients) = started(None);
     // One conflict is with a running request, the other with a waiting one.
-    grid.send(masters[0], "add a 1\nadd b 2\ndelete a\nadd b 3");
+    grid.send(clients[0], "add a 1\nadd b 2\ndelete a\nadd b 3");
     grid.run(500);
     assert_eq!(
-        grid.take_replies(masters[0]),
+        grid.take_replies(clients[0]),
         "ack abort\nack abort\nack commit\nack commit\n"
     );
     assert_eq!(songs(&grid, 2), [("a", "1"), ("b", "2")]);
-    assert_eq!(grid.request(masters[1], "delete a"), "ack commit\n");
+    assert_eq!(grid.request(clients[1], "delete a"), "ack commit\n");
 }
 
 #[test]
@@ -101,12 +101,12 @@ fn new_coordinator_aborts_refused_transactions() {
         ),
         ("crashPartialCommit", &[("a", "1"), ("c", "3"), ("d", "4")]),
     ] {
-        let (mut grid, masters) = started(None);
-        grid.send(masters[0], FOUR);
+        let (mut grid, clients) = started(None);
+        grid.send(clients[0], FOUR);
         until_recorded(&mut grid, 2, 1);
-        grid.send(masters[2], "vote NO");
+        grid.send(clients[2], "vote NO");
         // The first still runs, so this applies to the other three.
-        grid.send(masters[0], arm);
+        grid.send(clients[0], arm);
         grid.run(2000);
         assert!(!grid.is_up(0), "{arm}");
         grid.start(0);

@@ -6,32 +6,32 @@ use chatroom_commit::{Framing, Mode, Options, Vote};
 /// In how many orders of its steps a test runs whose outcome must not depend on that.
 const ORDERS: u64 = 100;
 
-/// Starts a grid with all its servers, and a master at each.
+/// Starts a grid with all its servers, and a client at each.
 fn started(servers: usize) -> (SteppedGrid, Vec<usize>) {
     let mut grid = SteppedGrid::new(servers);
-    let masters = start_all(&mut grid, servers);
-    (grid, masters)
+    let clients = start_all(&mut grid, servers);
+    (grid, clients)
 }
 
 /// The same, with the order of all steps chosen by a seed.
 fn started_by_seed(servers: usize, seed: u64) -> (SteppedGrid, Vec<usize>) {
     let mut grid = SteppedGrid::with_options(servers, Options::default(), Some(seed));
-    let masters = start_all(&mut grid, servers);
-    (grid, masters)
+    let clients = start_all(&mut grid, servers);
+    (grid, clients)
 }
 
 fn start_all(grid: &mut SteppedGrid, servers: usize) -> Vec<usize> {
-    let mut masters = vec![];
+    let mut clients = vec![];
     for at in 0..servers {
         grid.start(at);
-        masters.push(grid.master(at));
+        clients.push(grid.client(at));
         grid.run(1000);
     }
-    assert_eq!(grid.take_replies(masters[0]), "coordinator 0\n");
-    for &master in &masters[1..] {
-        assert_eq!(grid.take_replies(master), "");
+    assert_eq!(grid.take_replies(clients[0]), "coordinator 0\n");
+    for &client in &clients[1..] {
+        assert_eq!(grid.take_replies(client), "");
     }
-    masters
+    clients
 }
 
 /// Checks the playlist of every running server.
@@ -51,19 +51,19 @@ fn assert_playlists(grid: &SteppedGrid, expected: &[(&str, &str)]) {
 fn single_server_accepts_commands() {
     let mut grid = SteppedGrid::new(3);
     grid.start(1);
-    let master = grid.master(1);
-    grid.send(master, "alive");
+    let client = grid.client(1);
+    grid.send(client, "alive");
     grid.run(400);
-    assert_eq!(grid.take_replies(master), "alive \n");
+    assert_eq!(grid.take_replies(client), "alive \n");
     grid.run(200);
-    assert_eq!(grid.take_replies(master), "coordinator 1\n");
-    assert_eq!(grid.request(master, "alive"), "alive 1\n");
-    assert_eq!(grid.request(master, "add s u"), "ack commit\n");
-    assert_eq!(grid.request(master, "get s"), "resp u\n");
-    assert_eq!(grid.request(master, "add s v"), "ack commit\n");
-    assert_eq!(grid.request(master, "get s"), "resp v\n");
-    assert_eq!(grid.request(master, "delete s"), "ack commit\n");
-    assert_eq!(grid.request(master, "get s"), "resp NONE\n");
+    assert_eq!(grid.take_replies(client), "coordinator 1\n");
+    assert_eq!(grid.request(client, "alive"), "alive 1\n");
+    assert_eq!(grid.request(client, "add s u"), "ack commit\n");
+    assert_eq!(grid.request(client, "get s"), "resp u\n");
+    assert_eq!(grid.request(client, "add s v"), "ack commit\n");
+    assert_eq!(grid.request(client, "get s"), "resp v\n");
+    assert_eq!(grid.request(client, "delete s"), "ack commit\n");
+    assert_eq!(grid.request(client, "get s"), "resp NONE\n");
 }
 
 /// A server without others aborts each of these transactions at once.
@@ -75,10 +75,10 @@ fn many_aborted_requests_use_little_stack() {
             ..Options::default()
         };
         let mut grid = SteppedGrid::with_options(1, options, None);
-        let master = start_all(&mut grid, 1)[0];
+        let client = start_all(&mut grid, 1)[0];
         let lines = "add s u".to_owned() + &"\nadd s too-long".repeat(1000);
         let replies = "ack commit\n".to_owned() + &"ack abort\n".repeat(1000);
-        assert_eq!(grid.request(master, &lines), replies);
+        assert_eq!(grid.request(client, &lines), replies);
     };
     // As much as the threads of chatroom-runtime-std have.
     let thread = std::thread::Builder::new().stack_size(256 << 10);
@@ -90,13 +90,13 @@ fn many_aborted_requests_use_little_stack() {
 fn late_servers_catch_up_with_committed_songs() {
     let mut grid = SteppedGrid::new(3);
     grid.start(1);
-    let one = grid.master(1);
+    let one = grid.client(1);
     grid.run(1000);
     assert_eq!(grid.take_replies(one), "coordinator 1\n");
     assert_eq!(grid.request(one, "add s u"), "ack commit\n");
     grid.start(0);
     grid.start(2);
-    let zero = grid.master(0);
+    let zero = grid.client(0);
     grid.run(1000);
     // It does not become the coordinator.
     assert_eq!(grid.take_replies(zero), "");
@@ -111,12 +111,12 @@ fn late_servers_catch_up_with_committed_songs() {
 #[test]
 fn one_no_vote_aborts_one_transaction() {
     for voter in 0..3 {
-        let (mut grid, masters) = started(3);
-        assert_eq!(grid.request(masters[0], "add s u"), "ack commit\n");
-        assert_eq!(grid.request(masters[voter], "vote NO"), "");
-        assert_eq!(grid.request(masters[0], "add s v"), "ack abort\n");
+        let (mut grid, clients) = started(3);
+        assert_eq!(grid.request(clients[0], "add s u"), "ack commit\n");
+        assert_eq!(grid.request(clients[voter], "vote NO"), "");
+        assert_eq!(grid.request(clients[0], "add s v"), "ack abort\n");
         assert_playlists(&grid, &[("s", "u")]);
-        assert_eq!(grid.request(masters[0], "add s v"), "ack commit\n");
+        assert_eq!(grid.request(clients[0], "add s v"), "ack commit\n");
         assert_playlists(&grid, &[("s", "v")]);
     }
 }
@@ -130,7 +130,7 @@ fn length_votes_and_length_framing_work() {
     };
     let mut grid = SteppedGrid::with_options(2, options, None);
     grid.start(1);
-    let one = grid.master(1);
+    let one = grid.client(1);
     grid.run(1000);
     assert_eq!(grid.take_replies(one), "13-coordinator 1");
     assert_eq!(grid.request(one, "add s URL345"), "10-ack commit");
@@ -146,62 +146,62 @@ fn length_votes_and_length_framing_work() {
 
 #[test]
 fn coordinator_role_rotates_and_skips_dead_servers() {
-    let (mut grid, masters) = started(4);
-    assert_eq!(grid.request(masters[0], "add s u"), "ack commit\n");
+    let (mut grid, clients) = started(4);
+    assert_eq!(grid.request(clients[0], "add s u"), "ack commit\n");
     grid.kill(1);
     grid.kill(0);
     grid.run(1000);
-    assert_eq!(grid.take_replies(masters[2]), "coordinator 2\n");
-    assert_eq!(grid.take_replies(masters[3]), "");
+    assert_eq!(grid.take_replies(clients[2]), "coordinator 2\n");
+    assert_eq!(grid.take_replies(clients[3]), "");
     // It comes back as a participant.
     grid.start(0);
-    let zero = grid.master(0);
+    let zero = grid.client(0);
     grid.run(1000);
     assert_eq!(grid.take_replies(zero), "");
     grid.kill(2);
     grid.run(1000);
-    assert_eq!(grid.take_replies(masters[3]), "coordinator 3\n");
+    assert_eq!(grid.take_replies(clients[3]), "coordinator 3\n");
     grid.kill(3);
     grid.run(1000);
     assert_eq!(grid.take_replies(zero), "coordinator 0\n");
     assert_eq!(grid.request(zero, "get s"), "resp u\n");
 }
 
-/// The masters of the courses connect long after the start, and note that a coordinator is dead only
-/// after they sent `crash`.
+/// The masters of the courses connect long after the start, and note that a coordinator is dead
+/// only after they sent `crash`.
 #[test]
-fn masters_learn_who_coordinates_whenever_they_connect() {
-    let (mut grid, masters) = started(3);
-    let [late, other, asks] = [0, 1, 0].map(|at| grid.master(at));
+fn clients_learn_who_coordinates_whenever_they_connect() {
+    let (mut grid, clients) = started(3);
+    let [late, other, asks] = [0, 1, 0].map(|at| grid.client(at));
     // A client that speaks first gets answers only.
     assert_eq!(grid.request(asks, "get s"), "resp NONE\n");
     assert_eq!(grid.take_replies(late), "coordinator 0\n");
     assert_eq!(grid.take_replies(other), "");
     grid.kill(0);
     grid.run(50);
-    let new = grid.master(1);
-    grid.send(masters[1], "alive");
+    let new = grid.client(1);
+    grid.send(clients[1], "alive");
     grid.run(40);
-    assert_eq!(grid.take_replies(masters[1]), "alive \n");
+    assert_eq!(grid.take_replies(clients[1]), "alive \n");
     grid.run(400);
-    for master in [masters[1], other, new] {
-        assert_eq!(grid.take_replies(master), "coordinator 1\n");
+    for client in [clients[1], other, new] {
+        assert_eq!(grid.take_replies(client), "coordinator 1\n");
     }
-    assert_eq!(grid.request(masters[1], "alive"), "alive 1,2\n");
+    assert_eq!(grid.request(clients[1], "alive"), "alive 1,2\n");
 }
 
 /// Runs a transaction with server 0 of 3 as the coordinator and an armed crash. Returns what its
-/// master receives, and whether the song is present in the end.
+/// client receives, and whether the song is present in the end.
 fn run_with_crash(
-    (mut grid, masters): (SteppedGrid, Vec<usize>),
+    (mut grid, clients): (SteppedGrid, Vec<usize>),
     at: usize,
     arm: &str,
 ) -> (String, bool) {
-    assert_eq!(grid.request(masters[at], arm), "");
-    let said = grid.request(masters[0], "add s u");
+    assert_eq!(grid.request(clients[at], arm), "");
+    let said = grid.request(clients[0], "add s u");
     grid.run(1000);
     assert!(!grid.is_up(at), "{arm}");
-    let next = (at == 0).then(|| grid.take_replies(masters[1]));
+    let next = (at == 0).then(|| grid.take_replies(clients[1]));
     assert!(next.is_none_or(|said| said == "coordinator 1\n"), "{arm}");
     let live = (0..3).find(|&live| grid.is_up(live)).expect("two live");
     let there = grid
@@ -214,7 +214,7 @@ fn run_with_crash(
     grid.start(at);
     grid.run(1000);
     assert_playlists(&grid, expected);
-    let coordinator = masters[usize::from(at == 0)];
+    let coordinator = clients[usize::from(at == 0)];
     assert_eq!(grid.request(coordinator, "add t v"), "ack commit\n");
     assert_eq!(
         grid.server(at).map(|s| s.protocol().mode()),
@@ -255,13 +255,13 @@ fn every_crash_point_has_the_specified_outcome() {
 
 #[test]
 fn armed_crash_expires_after_one_transaction() {
-    let (mut grid, masters) = started(2);
-    grid.send(masters[1], "crashAfterAck");
-    grid.send(masters[0], "crashPartialCommit");
-    grid.send(masters[1], "vote NO");
+    let (mut grid, clients) = started(2);
+    grid.send(clients[1], "crashAfterAck");
+    grid.send(clients[0], "crashPartialCommit");
+    grid.send(clients[1], "vote NO");
     grid.run(100);
-    assert_eq!(grid.request(masters[0], "add s u"), "ack abort\n");
-    assert_eq!(grid.request(masters[0], "add s u"), "ack commit\n");
+    assert_eq!(grid.request(clients[0], "add s u"), "ack abort\n");
+    assert_eq!(grid.request(clients[0], "add s u"), "ack commit\n");
     assert!(grid.is_up(0) && grid.is_up(1));
 }
 
@@ -277,14 +277,14 @@ fn cascading_coordinator_crashes_still_commit() {
     ];
     let runs = (0..ORDERS).flat_map(|seed| cascades.map(|(told, arm)| (told, arm, seed)));
     for (told, arm, seed) in runs {
-        let (mut grid, masters) = started_by_seed(4, seed);
-        grid.send(masters[0], &format!("crashPartialPreCommit {told}"));
-        grid.send(masters[1], arm);
+        let (mut grid, clients) = started_by_seed(4, seed);
+        grid.send(clients[0], &format!("crashPartialPreCommit {told}"));
+        grid.send(clients[1], arm);
         grid.run(100);
-        assert_eq!(grid.request(masters[0], "add s u"), "");
+        assert_eq!(grid.request(clients[0], "add s u"), "");
         grid.run(1000);
         assert!(!grid.is_up(0) && !grid.is_up(1), "{arm}, seed {seed}");
-        assert_eq!(grid.take_replies(masters[2]), "coordinator 2\n");
+        assert_eq!(grid.take_replies(clients[2]), "coordinator 2\n");
         assert_playlists(&grid, &[("s", "u")]);
         grid.start(0);
         grid.start(1);
@@ -295,14 +295,14 @@ fn cascading_coordinator_crashes_still_commit() {
 
 #[test]
 fn total_failure_recovery_waits_for_the_last_to_fail() {
-    let (mut grid, masters) = started(2);
-    assert_eq!(grid.request(masters[0], "add s u"), "ack commit\n");
+    let (mut grid, clients) = started(2);
+    assert_eq!(grid.request(clients[0], "add s u"), "ack commit\n");
     grid.kill(1);
     grid.run(100);
-    assert_eq!(grid.request(masters[0], "add s v"), "ack commit\n");
+    assert_eq!(grid.request(clients[0], "add s v"), "ack commit\n");
     grid.kill(0);
     grid.start(1);
-    let one = grid.master(1);
+    let one = grid.client(1);
     grid.run(1000);
     assert_eq!(grid.take_replies(one), "coordinator 1\n");
     assert_eq!(grid.request(one, "alive"), "alive 1\n");
@@ -310,7 +310,7 @@ fn total_failure_recovery_waits_for_the_last_to_fail() {
     assert_eq!(grid.request(one, "add t w"), "");
     assert_eq!(grid.request(one, "get s"), "resp u\n");
     grid.start(0);
-    let zero = grid.master(0);
+    let zero = grid.client(0);
     grid.run(1000);
     assert_eq!(grid.take_replies(one), "ack commit\n");
     assert_eq!(grid.take_replies(zero), "");
@@ -329,13 +329,13 @@ fn late_member_can_be_the_last_to_fail() {
     grid.run(1000);
     grid.kill(2);
     grid.run(100);
-    let one = grid.master(1);
+    let one = grid.client(1);
     assert_eq!(grid.request(one, "add s u"), "ack commit\n");
     grid.kill(1);
     // Server 0 does not know of server 1, but server 2 knows that it was up.
     grid.start(0);
     grid.start(2);
-    let two = grid.master(2);
+    let two = grid.client(2);
     grid.run(1000);
     assert_eq!(grid.request(two, "add t v"), "");
     grid.start(1);
@@ -353,25 +353,25 @@ fn total_failure_recovery_works_in_any_order() {
         [2, 0, 1],
         [2, 1, 0],
     ] {
-        let (mut grid, masters) = started(3);
-        assert_eq!(grid.request(masters[0], "add a 1"), "ack commit\n");
+        let (mut grid, clients) = started(3);
+        assert_eq!(grid.request(clients[0], "add a 1"), "ack commit\n");
         grid.kill(0);
         grid.run(100);
         assert_eq!(
-            grid.request(masters[1], "add b 2"),
+            grid.request(clients[1], "add b 2"),
             "coordinator 1\nack commit\n"
         );
         grid.kill(1);
         grid.run(100);
         assert_eq!(
-            grid.request(masters[2], "add c 3"),
+            grid.request(clients[2], "add c 3"),
             "coordinator 2\nack commit\n"
         );
         grid.kill(2);
         grid.run(100);
         for (i, &at) in order.iter().enumerate() {
             grid.start(at);
-            let master = grid.master(at);
+            let client = grid.client(at);
             grid.run(1500);
             // Server 2 failed last, so servers become members only once it is back.
             let back = order[..=i].contains(&2);
@@ -379,7 +379,7 @@ fn total_failure_recovery_works_in_any_order() {
             assert_eq!(member, back, "{order:?} {at}");
             let first = format!("coordinator {at}\n");
             assert_eq!(
-                grid.take_replies(master),
+                grid.take_replies(client),
                 if i == 0 { &first } else { "" },
                 "{order:?}"
             );
@@ -391,14 +391,14 @@ fn total_failure_recovery_works_in_any_order() {
 #[test]
 fn messages_of_a_dead_coordinator_still_count() {
     for seed in 0..60 {
-        let (mut grid, masters) = started_by_seed(3, seed);
-        grid.send(masters[0], "crashPartialPreCommit 2");
+        let (mut grid, clients) = started_by_seed(3, seed);
+        grid.send(clients[0], "crashPartialPreCommit 2");
         grid.run(100);
-        grid.send(masters[0], "add s u");
+        grid.send(clients[0], "add s u");
         grid.run(2000);
         // Server 1 may have asked server 2 before the pre-commit arrived there.
         assert_eq!(
-            grid.take_replies(masters[1]),
+            grid.take_replies(clients[1]),
             "coordinator 1\n",
             "seed {seed}"
         );
@@ -408,10 +408,10 @@ fn messages_of_a_dead_coordinator_still_count() {
 
 #[test]
 fn crash_armed_while_a_transaction_runs_applies_to_the_next() {
-    let (mut grid, masters) = started(3);
-    grid.send(masters[0], "add a A\ncrashPartialCommit\nadd b B");
+    let (mut grid, clients) = started(3);
+    grid.send(clients[0], "add a A\ncrashPartialCommit\nadd b B");
     grid.run(1000);
-    assert_eq!(grid.take_replies(masters[0]), "ack commit\n");
+    assert_eq!(grid.take_replies(clients[0]), "ack commit\n");
     assert!(!grid.is_up(0));
     // The participants had the pre-commit of the second one.
     assert_playlists(&grid, &[("a", "A"), ("b", "B")]);
@@ -419,16 +419,16 @@ fn crash_armed_while_a_transaction_runs_applies_to_the_next() {
 
 #[test]
 fn crash_armed_before_catching_up_applies_to_the_next_transaction() {
-    let (mut grid, masters) = started(3);
+    let (mut grid, clients) = started(3);
     grid.kill(1);
     grid.run(100);
-    assert_eq!(grid.request(masters[0], "add a A"), "ack commit\n");
+    assert_eq!(grid.request(clients[0], "add a A"), "ack commit\n");
     grid.start(1);
-    let one = grid.master(1);
+    let one = grid.client(1);
     grid.send(one, "crashBeforeVote");
     grid.run(1000);
     assert_playlists(&grid, &[("a", "A")]);
-    assert_eq!(grid.request(masters[0], "add b B"), "ack abort\n");
+    assert_eq!(grid.request(clients[0], "add b B"), "ack abort\n");
     assert!(!grid.is_up(1));
 }
 
@@ -436,41 +436,41 @@ fn crash_armed_before_catching_up_applies_to_the_next_transaction() {
 /// coordinates, even if it was voting on another one when it was told.
 #[test]
 fn coordinator_crash_armed_during_a_vote_applies_to_the_next_coordinator() {
-    let (mut grid, masters) = started(3);
-    grid.send(masters[0], "add a A");
+    let (mut grid, clients) = started(3);
+    grid.send(clients[0], "add a A");
     while grid
         .server(1)
-        .is_some_and(|it| it.protocol().report().pending.is_none())
+        .is_some_and(|node| node.protocol().report().pending.is_none())
     {
         assert!(grid.step());
     }
-    grid.send(masters[1], "crashPartialCommit");
+    grid.send(clients[1], "crashPartialCommit");
     grid.run(1000);
     grid.kill(0);
     grid.run(1000);
-    assert_eq!(grid.take_replies(masters[1]), "coordinator 1\n");
-    assert_eq!(grid.request(masters[1], "add b B"), "");
+    assert_eq!(grid.take_replies(clients[1]), "coordinator 1\n");
+    assert_eq!(grid.request(clients[1], "add b B"), "");
     assert!(!grid.is_up(1));
 }
 
 #[test]
 fn request_whose_coordinator_dies_is_answered() {
-    let (mut grid, masters) = started(3);
-    grid.send(masters[0], "crashVoteREQ");
+    let (mut grid, clients) = started(3);
+    grid.send(clients[0], "crashVoteREQ");
     grid.run(10);
     assert_eq!(
-        grid.request(masters[2], "add a A"),
+        grid.request(clients[2], "add a A"),
         "error the outcome is unknown: use get SONG to check\n"
     );
     grid.run(1000);
-    assert_eq!(grid.take_replies(masters[1]), "coordinator 1\n");
+    assert_eq!(grid.take_replies(clients[1]), "coordinator 1\n");
 }
 
 #[test]
 fn status_says_who_coordinates() {
-    let (mut grid, masters) = started(2);
-    for (master, role) in masters.into_iter().zip(["leader", "follower"]) {
-        let status = grid.request(master, "status");
+    let (mut grid, clients) = started(2);
+    for (client, role) in clients.into_iter().zip(["leader", "follower"]) {
+        let status = grid.request(client, "status");
         let fields = format!(" role={role} leader=0\n");
         assert!(status.ends_with(&fields), "{status}");
     }

@@ -1,5 +1,5 @@
-//! The lab's scripts print the same in any order of steps. Real servers meet a rare order only on a busy
-//! machine, and then a script is marked wrong.
+//! The lab's scripts print the same in any order of steps. Real servers meet a rare order only on a
+//! busy machine, and then a script is marked wrong.
 
 use crate::grid::SteppedGrid;
 use chatroom_commit::{Options, Vote};
@@ -62,9 +62,13 @@ impl Master {
     /// Returns the servers that one lists, or `None` if it has ended.
     fn alive(&mut self, at: usize) -> Result<Option<Vec<usize>>, String> {
         self.send(at, "alive");
-        let has_answered = |it: &Self| it.servers[&at].alive.is_some() || !it.grid.is_up(at);
+        let has_answered =
+            |master: &Self| master.servers[&at].alive.is_some() || !master.grid.is_up(at);
         self.wait_for("alive", has_answered)?;
-        Ok(self.servers.get_mut(&at).and_then(|it| it.alive.take()))
+        Ok(self
+            .servers
+            .get_mut(&at)
+            .and_then(|server| server.alive.take()))
     }
 
     fn running(&self) -> Vec<usize> {
@@ -89,19 +93,22 @@ impl Master {
 
     fn start(&mut self, id: usize) -> Result<(), String> {
         if self.servers.get(&id).is_some_and(|old| old.is_armed) {
-            self.wait_for("an armed crash", |it| !it.grid.is_up(id))?;
+            self.wait_for("an armed crash", |master| !master.grid.is_up(id))?;
         }
         self.grid.start(id);
         let server = Server {
-            conn: self.grid.master(id),
+            conn: self.grid.client(id),
             is_armed: false,
             alive: None,
         };
         self.servers.insert(id, server);
         self.coordinator.get_or_insert(id);
-        self.poll(|master, at, list| match at == id {
-            true => master.running().iter().all(|it| list.contains(it)),
-            false => list.contains(&id),
+        self.poll(|master, at, list| {
+            if at == id {
+                master.running().iter().all(|id| list.contains(id))
+            } else {
+                list.contains(&id)
+            }
         })
     }
 
@@ -115,19 +122,22 @@ impl Master {
         if verb == Some("start") {
             return self.start(id.expect(line));
         }
-        self.wait_for("an ack", |it| !it.awaits_ack)?;
-        let target = |it: &Self| id.or(it.coordinator).filter(|id| it.grid.is_up(*id));
-        self.wait_for("the server", |it| target(it).is_some())?;
+        self.wait_for("an ack", |master| !master.awaits_ack)?;
+        let target = |master: &Self| {
+            id.or(master.coordinator)
+                .filter(|id| master.grid.is_up(*id))
+        };
+        self.wait_for("the server", |master| target(master).is_some())?;
         let id = target(self).expect("it runs");
         self.send(id, command);
         match verb {
             Some("add" | "delete") => self.awaits_ack = true,
             Some("get") => {
                 let before = self.printed.len();
-                self.wait_for("an answer", |it| it.printed.len() > before)?;
+                self.wait_for("an answer", |master| master.printed.len() > before)?;
             }
             Some("crash") => {
-                self.wait_for("the crash", |it| !it.grid.is_up(id))?;
+                self.wait_for("the crash", |master| !master.grid.is_up(id))?;
                 self.servers.remove(&id);
                 self.poll(|_, _, list| !list.is_empty() && !list.contains(&id))?;
             }

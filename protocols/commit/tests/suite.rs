@@ -1,4 +1,5 @@
-//! Atomic commit on in-memory servers: its rules one at a time, random crashes, pipelines, and the lab's scripts.
+//! Atomic commit on in-memory servers: its rules one at a time, random crashes, pipelines, and the
+//! lab's scripts.
 
 mod crashes;
 mod grid;

@@ -124,9 +124,10 @@ impl Caller<'_> {
             4 => {
                 let conn = self.conn();
                 let failed = self.byte().is_multiple_of(4);
-                let outcome = match failed {
-                    true => Dialled::Failed,
-                    false => Dialled::Connected,
+                let outcome = if failed {
+                    Dialled::Failed
+                } else {
+                    Dialled::Connected
                 };
                 let _ = self.server.handle_dialled(self.now, conn, outcome);
             }

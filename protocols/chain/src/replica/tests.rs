@@ -1,5 +1,5 @@
-//! Replicas under a master of their own, which removes replicas that are alive and whose configurations
-//! arrive late or never.
+//! Replicas under a test configuration manager, which removes replicas that are alive and whose
+//! configurations arrive late or never.
 
 use super::*;
 use alloc::collections::VecDeque;
@@ -51,7 +51,7 @@ impl World {
         let since = self
             .configurations
             .iter()
-            .skip_while(|it| !it.members.contains(&id));
+            .skip_while(|configuration| !configuration.members.contains(&id));
         let since: Vec<_> = since.collect();
         self.replicas[id as usize].configure(since[since.len().saturating_sub(1 + age)]);
     }

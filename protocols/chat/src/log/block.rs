@@ -15,7 +15,7 @@ pub(super) struct Block {
 pub(super) enum Storage {
     /// A heap buffer, which grows to the next power of two when needed.
     Heap(Vec<u8>),
-    Outside(Box<dyn Pages>),
+    Pages(Box<dyn Pages>),
 }
 
 impl Block {
@@ -29,16 +29,16 @@ impl Block {
     ///
     /// # Panics
     /// If `pages` does not have exactly [`PAGES_SIZE`] bytes.
-    pub(super) fn outside(pages: Box<dyn Pages>) -> Self {
+    pub(super) fn from_pages(pages: Box<dyn Pages>) -> Self {
         assert_eq!(pages.bytes().len(), PAGES_SIZE, "pages of another size");
-        let storage = Storage::Outside(pages);
+        let storage = Storage::Pages(pages);
         Self { storage, len: 0 }
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
         match &self.storage {
             Storage::Heap(bytes) => &bytes[..self.len],
-            Storage::Outside(pages) => &pages.bytes()[..self.len],
+            Storage::Pages(pages) => &pages.bytes()[..self.len],
         }
     }
 
@@ -46,7 +46,7 @@ impl Block {
     pub(super) fn free(&mut self) -> &mut [u8] {
         match &mut self.storage {
             Storage::Heap(bytes) => &mut bytes[self.len..],
-            Storage::Outside(pages) => &mut pages.bytes_mut()[self.len..],
+            Storage::Pages(pages) => &mut pages.bytes_mut()[self.len..],
         }
     }
 

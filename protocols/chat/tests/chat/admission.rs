@@ -1,4 +1,5 @@
-//! Newcomers: their limit, which of them are closed at it, and when a listener pauses.
+//! Connections that have not identified themselves: their limit, which are evicted at that limit,
+//! and when a listener pauses.
 
 use crate::harness::solo::Solo;
 use crate::harness::{at_ms, ms, us};
@@ -81,10 +82,10 @@ fn received_bytes_postpone_eviction() {
 #[test]
 fn invalid_bytes_postpone_eviction_until_the_greeting_time() {
     let mut s = limited(|l| l.unidentified = 2);
-    let talker = s.master();
+    let talker = s.client();
     s.advance_to(Instant::ZERO + GREETING - ms(5));
     s.bytes(talker, b"x");
-    let young = s.master();
+    let young = s.client();
     s.advance_to(Instant::ZERO + GREETING - us(1));
     s.bytes(talker, b"x");
     s.bytes(young, b"x");
@@ -99,20 +100,20 @@ fn invalid_bytes_postpone_eviction_until_the_greeting_time() {
 }
 
 #[test]
-fn master_waiting_for_a_place_is_not_evicted() {
+fn client_waiting_for_a_slot_is_not_evicted() {
     let mut s = limited(|l| (l.unidentified, l.masters) = (2, 1));
-    let placed = s.master();
-    s.ask(placed, "alive");
-    let waits = s.master();
+    let has_slot = s.client();
+    s.ask(has_slot, "alive");
+    let waits = s.client();
     s.bytes(waits, b"alive\n");
-    let silent = s.master();
+    let silent = s.client();
     assert!(s.paused_listeners.contains(&MASTERS));
     s.advance(GRACE);
     assert_eq!(
         (s.reason(waits), s.reason(silent)),
         (None, Some(CloseReason::Crowded))
     );
-    s.disconnect(placed, Disconnect::Broken);
+    s.disconnect(has_slot, Disconnect::Broken);
     assert_eq!(s.read(waits), "alive 0\n");
 }
 
@@ -120,15 +121,15 @@ fn master_waiting_for_a_place_is_not_evicted() {
 fn accept_rate_ignores_identified_and_closed_connections() {
     let mut s = limited(|l| (l.accepts, l.unidentified) = (2, 100));
     for round in 0..10 {
-        let (link, master) = (s.accept(LINKS), s.master());
+        let (link, client) = (s.accept(LINKS), s.client());
         match round % 2 {
             0 => {
                 s.disconnect(link, Disconnect::Finished);
-                s.disconnect(master, Disconnect::Broken);
+                s.disconnect(client, Disconnect::Broken);
             }
             _ => {
                 s.bytes(link, format!("ping {}\n", 1 + round / 2).as_bytes());
-                s.ask(master, "alive");
+                s.ask(client, "alive");
             }
         }
     }
@@ -136,7 +137,7 @@ fn accept_rate_ignores_identified_and_closed_connections() {
     for _ in 0..2 {
         assert!(s.paused_listeners.is_empty());
         s.accept(LINKS);
-        s.master();
+        s.client();
     }
     assert_eq!(s.paused_listeners.len(), 2);
     s.advance_to(at_ms(1000) - us(1));
@@ -195,11 +196,11 @@ fn link_closed_before_accept_does_not_contend() {
 #[test]
 fn crash_halts_with_a_full_listener() {
     let mut s = limited(|l| (l.unidentified, l.masters) = (2, 1));
-    let placed = s.master();
-    s.ask(placed, "alive");
-    let (waits, _silent) = (s.master(), s.master());
+    let has_slot = s.client();
+    s.ask(has_slot, "alive");
+    let (waits, _silent) = (s.client(), s.client());
     s.bytes(waits, b"alive\ncrash\n");
-    s.disconnect(placed, Disconnect::Broken);
+    s.disconnect(has_slot, Disconnect::Broken);
     assert_eq!(s.halt, Some(Halt::Crash));
     assert_eq!(s.try_accept(MASTERS), Err(Refused));
 }

@@ -84,7 +84,7 @@ fn contender_takes_over_from_a_lagging_link() {
     (config.limits.text, config.limits.high_water) = (4, 1);
     config.limits.lag = 2 * "msg 0 abc\n".len();
     let mut s = Solo::with(config);
-    let (old, m, new) = (s.peer(2), s.master(), s.accept(LINKS));
+    let (old, m, new) = (s.peer(2), s.client(), s.accept(LINKS));
     s.bytes(new, b"ping 2\nmsg 2 x\n");
     s.bytes(m, b"broadcast abc\nbroadcast def\n");
     assert_eq!(s.reason(old), None);
@@ -323,7 +323,7 @@ fn fault_in_buffered_bytes_closes_the_promoted_link() {
 #[test]
 fn shutdown_closes_contenders() {
     let (mut s, old, new) = contested(b"ping 2\nmsg 2 c\n");
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"broadcast x\n");
     s.server.handle_shutdown(s.now);
     s.drain();
@@ -396,7 +396,7 @@ fn promoted_contender_is_read_before_it_is_suspected() {
 #[test]
 fn contender_is_read_after_a_stop() {
     let (mut s, old, new) = contested(b"ping 2\nmsg 2 b\n");
-    let m = s.master();
+    let m = s.client();
     s.advance(ms(590));
     s.ask(m, "alive");
     s.now = s.now + ms(450);

@@ -129,7 +129,8 @@ fn returning_peers_are_dialled_sooner_than_new_ones() {
     assert!(least > Some(&ms(2200)) && most <= Some(&ms(2500)));
 }
 
-/// Returns the longest pause between two dials of each peer for some time, in which all are refused.
+/// Returns the longest pause between two dials of each peer for some time, in which all are
+/// refused.
 fn longest_pauses(s: &mut Solo, time: Duration) -> Vec<Duration> {
     let mut last = [None; 1023];
     let mut longest = vec![Duration::ZERO; 1023];

@@ -4,11 +4,11 @@ use crate::harness::ms;
 use crate::harness::solo::Solo;
 use chatroom_chat::*;
 
-fn server(masters: usize) -> Solo {
+fn server(clients: usize) -> Solo {
     let mut config = Config::new(0, 1);
     config.protocol.log = 7;
     config.limits.text = 9;
-    config.limits.masters = masters;
+    config.limits.masters = clients;
     Solo::with(config)
 }
 
@@ -31,7 +31,7 @@ fn errors_have_codes_from_the_request_on_however_it_is_split() {
     ];
     for cut in 0..said.len() {
         let mut s = server(9);
-        let m = s.master();
+        let m = s.client();
         s.bytes(m, &said.as_bytes()[..cut]);
         s.bytes(m, &said.as_bytes()[cut..]);
         let output = s.read(m);
@@ -45,7 +45,7 @@ fn errors_have_codes_from_the_request_on_however_it_is_split() {
 #[test]
 fn refused_clients_learn_that_they_may_come_again() {
     let mut s = server(1);
-    let (first, second) = (s.master(), s.master());
+    let (first, second) = (s.client(), s.client());
     assert_eq!(s.ask(first, "codes"), "codes\n");
     assert_eq!(s.ask(first, "alive"), "alive 0\n");
     assert_eq!(s.ask(second, "codes"), "codes\n", "it needs no place");
@@ -54,7 +54,7 @@ fn refused_clients_learn_that_they_may_come_again() {
     let refused = "error unavailable all 1 places for masters are taken: try again later\n";
     assert_eq!(s.read(second), refused);
     s.advance(IDLE);
-    let third = s.master();
+    let third = s.client();
     s.bytes(third, b"alive\n");
     s.advance(ms(1));
     assert!(s.read(first).starts_with("error unavailable idle for "));

@@ -5,7 +5,7 @@ use crate::harness::solo::Solo;
 use chatroom_chat::*;
 use chatroom_machine::*;
 
-/// The cost of each piece queued for a master, beside its bytes.
+/// The cost of each chunk queued for a client, beside its bytes.
 const OVERHEAD: usize = 64;
 
 fn limited(servers: u32, change: impl FnOnce(&mut Limits)) -> Solo {
@@ -15,9 +15,9 @@ fn limited(servers: u32, change: impl FnOnce(&mut Limits)) -> Solo {
 }
 
 #[test]
-fn text_limit_applies_to_masters_and_peers() {
+fn text_limit_applies_to_clients_and_peers() {
     let mut s = limited(2, |l| l.text = 4);
-    let (m, p) = (s.master(), s.peer(1));
+    let (m, p) = (s.client(), s.peer(1));
     assert_eq!(s.ask(m, "broadcast abcd"), "");
     assert!(
         s.ask(m, "broadcast abcde")
@@ -67,25 +67,25 @@ fn accept_rate_limit_pauses_one_listener() {
     let mut s = limited(1, |l| l.accepts = 3);
     s.advance_to(crate::harness::at_ms(1500));
     for _ in 0..2 {
-        s.master();
+        s.client();
     }
     assert!(s.paused_listeners.is_empty());
-    s.master();
+    s.client();
     assert!(s.paused_listeners.contains(&MASTERS));
     s.accept(LINKS);
     s.advance_to(crate::harness::at_ms(2500) - crate::harness::us(1));
     assert!(s.paused_listeners.contains(&MASTERS) && !s.paused_listeners.contains(&LINKS));
     s.advance(crate::harness::us(1));
     assert!(s.paused_listeners.is_empty());
-    s.master();
+    s.client();
     assert!(s.paused_listeners.is_empty());
 }
 
 #[test]
-fn masters_pause_past_the_high_water_mark() {
+fn clients_pause_past_the_high_water_mark() {
     let line = "msg 0 abc\n".len();
     let mut s = limited(2, |l| l.high_water = 2 * line);
-    let (p, m) = (s.peer(1), s.master());
+    let (p, m) = (s.peer(1), s.client());
     s.bytes(m, b"broadcast abc\nbroadcast abc\n");
     assert!(s.paused.is_empty());
     s.bytes(m, b"broadcast abc\n");
@@ -103,7 +103,7 @@ fn only_a_peer_past_its_lag_limit_is_disconnected() {
         l.lag = 3 * line;
         l.high_water = 1;
     });
-    let (slow, fast, m) = (s.peer(1), s.peer(2), s.master());
+    let (slow, fast, m) = (s.peer(1), s.peer(2), s.client());
     for _ in 0..3 {
         s.bytes(m, b"broadcast abc\n");
         s.read(fast);
@@ -133,7 +133,7 @@ fn peer_at_its_lag_limit_stays_connected() {
         l.lag = 3 * line;
         l.high_water = 1;
     });
-    let (past, at, m) = (s.peer(1), s.peer(2), s.master());
+    let (past, at, m) = (s.peer(1), s.peer(2), s.client());
     for _ in 0..3 {
         s.bytes(m, b"broadcast abc\n");
         s.advance(STALL);
@@ -151,7 +151,7 @@ fn peer_at_its_lag_limit_stays_connected() {
 #[test]
 fn broadcasts_read_by_all_peers_are_freed() {
     let mut s = limited(3, |_| ());
-    let (p, q, m) = (s.peer(1), s.peer(2), s.master());
+    let (p, q, m) = (s.peer(1), s.peer(2), s.client());
     s.bytes(m, b"broadcast abc\n");
     s.read(p);
     s.read(q);
@@ -177,7 +177,7 @@ fn broadcasts_read_by_all_peers_are_freed() {
 fn reply_limit_delays_input_without_losing_it() {
     let reply = "alive 0\n".len();
     let mut s = limited(1, |l| l.replies = OVERHEAD + 24 * reply);
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, &b"alive\n".repeat(24));
     assert!(s.paused.is_empty());
     s.bytes(m, &b"alive\n".repeat(6));
@@ -202,11 +202,11 @@ fn reply_limit_delays_input_without_losing_it() {
 
 #[test]
 fn reply_limit_includes_the_overhead_per_item() {
-    // While the log is short, the first `get` reply takes three pieces and each further one two.
+    // While the log is short, the first `get` reply takes three chunks and each further one two.
     let cost = |gets: usize| (2 * gets + 1) * OVERHEAD + gets * "messages a\n".len();
     for (limit, paused) in [(cost(5), false), (cost(5) - 1, true)] {
         let mut s = limited(1, |l| l.replies = limit);
-        let m = s.master();
+        let m = s.client();
         s.bytes(m, b"broadcast a\n");
         s.bytes(m, &b"get\n".repeat(5));
         assert_eq!(s.paused.contains(&m), paused);
@@ -219,8 +219,8 @@ fn watcher_past_its_limit_is_disconnected() {
         l.text = 4;
         l.watch = 2 * "delivered 1 abc\n".len();
     });
-    let (w, m, p) = (s.master(), s.master(), s.peer(1));
-    let reads = s.master();
+    let (w, m, p) = (s.client(), s.client(), s.peer(1));
+    let reads = s.client();
     s.bytes(w, b"watch\n");
     s.bytes(reads, b"watch\n");
     s.bytes(p, b"msg 1 abc\nmsg 1 abc\n");
@@ -237,7 +237,7 @@ fn full_log_rejects_own_broadcasts() {
     let mut config = Config::new(0, 2);
     config.protocol.log = 7;
     let mut s = Solo::with(config);
-    let (m, p) = (s.master(), s.peer(1));
+    let (m, p) = (s.client(), s.peer(1));
     s.bytes(m, b"broadcast abc\nbroadcast def\n");
     assert_eq!(s.read(m), "");
     let full = NodeEvent::Protocol(ChatEvent::LogFull { bytes: 7 });
@@ -258,7 +258,7 @@ fn delayed_input_is_handled_in_order() {
         l.replies = OVERHEAD + reply;
         l.high_water = 5;
     });
-    let (p, m) = (s.peer(1), s.master());
+    let (p, m) = (s.peer(1), s.client());
     s.bytes(m, b"alive\nalive\nbroadcast abc\nalive\n");
     assert_eq!((s.log().as_str(), s.paused.contains(&m)), ("", true));
     s.take(m, 2 * reply - 1);
@@ -270,7 +270,7 @@ fn delayed_input_is_handled_in_order() {
     assert!(s.paused.contains(&m));
     assert_eq!(s.read(p), "msg 0 abc\n");
     assert!(s.paused.is_empty());
-    // The same with a master that has finished sending: it is closed once all its commands have
+    // The same with a client that has finished sending: it is closed once all its commands have
     // run.
     s.bytes(m, b"alive\nalive\nbroadcast d\nalive\nbroadcast e\n");
     s.disconnect(m, Disconnect::Finished);
@@ -285,17 +285,17 @@ fn delayed_input_is_handled_in_order() {
 }
 
 #[test]
-fn master_blocked_by_a_slow_peer_does_not_block_others() {
+fn client_blocked_by_a_slow_peer_does_not_block_others() {
     let reply = "alive 0,1\n".len();
     let mut s = limited(2, |l| {
         l.replies = OVERHEAD + reply;
         l.high_water = 5;
     });
-    let (p, m) = (s.peer(1), s.master());
+    let (p, m) = (s.peer(1), s.client());
     s.bytes(m, b"broadcast abc\nalive\nalive\nbroadcast d\n");
     assert_eq!(s.read(m), "alive 0,1\n".repeat(2));
     assert_eq!((s.log().as_str(), s.paused.contains(&m)), ("abc", true));
-    let other = s.master();
+    let other = s.client();
     assert_eq!(s.ask(other, "alive"), "alive 0,1\n");
     // Nothing is queued for it, but one of its commands still waits.
     s.disconnect(m, Disconnect::Finished);
@@ -318,12 +318,12 @@ fn split_long_line_leaves_no_stale_bytes() {
     assert_eq!(s.log(), format!("{long}z,next"));
 }
 
-/// Starts server 0 of 4, whose clients may send texts of a mebibyte, with a client.
+/// Starts server 0 of 4, whose clients may send messages of a mebibyte, with a client.
 fn with_long_texts() -> (Solo, Conn) {
     let mut config = Config::new(0, 4);
     (config.incarnation, config.limits.text) = (70, 1 << 20);
     let mut s = Solo::with(config);
-    let m = s.master();
+    let m = s.client();
     (s, m)
 }
 
@@ -390,7 +390,7 @@ fn longer_suspicion_timeout_applies_to_both_sides() {
 #[test]
 fn longer_watched_line_than_the_limit_closes_nobody() {
     let mut s = limited(4, |l| (l.text, l.watch) = (4, 100));
-    let (m, p) = (s.master(), s.peer(1));
+    let (m, p) = (s.client(), s.peer(1));
     assert_eq!(s.ask(m, "watch"), "");
     let text = "x".repeat(1000);
     s.bytes(p, format!("msg 1 {text}\n").as_bytes());

@@ -40,20 +40,17 @@ fn invalid_lines_close_only_their_link() {
     let cases = on_session.iter().map(|c| (true, c));
     for (session, (line, reason)) in cases.chain(on_stranger.iter().map(|c| (false, c))) {
         let mut s = Solo::start(2, 5);
-        let (other, master) = (s.peer(4), s.master());
-        let bad = match session {
-            true => s.peer(3),
-            false => s.accept(LINKS),
-        };
-        // What follows in the same piece is ignored.
+        let (other, client) = (s.peer(4), s.client());
+        let bad = if session { s.peer(3) } else { s.accept(LINKS) };
+        // What follows in the same chunk is ignored.
         s.bytes(bad, &[line, &b"msg 3 after\nmsg 4 after\n"[..]].concat());
         let shown = String::from_utf8_lossy(&line[..line.len().min(20)]).into_owned();
         assert_eq!(s.reason(bad), Some(*reason), "{session} {shown:?}");
         assert_eq!(s.closed, [bad]);
         assert!(reason.is_fault());
         s.bytes(other, b"msg 4 fine\n");
-        assert_eq!(s.ask(master, "get"), "messages fine\n");
-        assert_eq!(s.ask(master, "alive"), "alive 2,4\n");
+        assert_eq!(s.ask(client, "get"), "messages fine\n");
+        assert_eq!(s.ask(client, "alive"), "alive 2,4\n");
         assert_eq!(s.server.counters().closes[*reason as usize], 1);
     }
 }
@@ -191,15 +188,15 @@ fn unfinished_last_line_is_discarded() {
 #[test]
 fn broadcasts_reach_only_the_peers_that_are_up() {
     let mut s = Solo::start(1, 4);
-    let master = s.master();
+    let client = s.client();
     let (two, zero) = (s.peer(2), s.connected(0));
     s.read(zero);
-    s.bytes(master, b"broadcast a\n");
+    s.bytes(client, b"broadcast a\n");
     s.bytes(zero, b"ping 0\n");
-    s.bytes(master, b"broadcast b\n");
+    s.bytes(client, b"broadcast b\n");
     let three = s.accept(LINKS);
     s.bytes(three, b"ping 3\n");
-    s.bytes(master, b"broadcast c\n");
+    s.bytes(client, b"broadcast c\n");
     assert_eq!(s.server.gauges().peers, 3);
     assert_eq!(s.read(two), "msg 1 a\nmsg 1 b\nmsg 1 c\n");
     assert_eq!(s.read(zero), "msg 1 b\nmsg 1 c\n");
@@ -214,15 +211,15 @@ fn broadcasts_reach_only_the_peers_that_are_up() {
 #[test]
 fn heartbeat_never_splits_a_line() {
     let mut s = Solo::start(0, 2);
-    let (master, peer) = (s.master(), s.peer(1));
-    s.bytes(master, b"broadcast abc\n");
+    let (client, peer) = (s.client(), s.peer(1));
+    s.bytes(client, b"broadcast abc\n");
     assert_eq!(s.take(peer, 7), b"msg 0 a");
     s.advance(HEARTBEAT);
     s.bytes(peer, b"ping 1\n");
     assert_eq!(s.read(peer), "bc\n");
     s.advance(HEARTBEAT);
     assert_eq!(s.take(peer, 3), b"pin");
-    s.bytes(master, b"broadcast d\n");
+    s.bytes(client, b"broadcast d\n");
     assert_eq!(s.read(peer), "g 0\nmsg 0 d\n");
 }
 
@@ -230,9 +227,9 @@ fn heartbeat_never_splits_a_line() {
 fn one_write_may_span_a_heartbeat_and_broadcasts() {
     for at_once in 1..18 {
         let mut s = Solo::start(0, 2);
-        let (master, peer) = (s.master(), s.peer(1));
+        let (client, peer) = (s.client(), s.peer(1));
         s.advance(HEARTBEAT);
-        s.bytes(master, b"broadcast d\n");
+        s.bytes(client, b"broadcast d\n");
         assert_eq!(s.server.pending(peer, 0), b"ping 0\n");
         assert_eq!(s.server.pending(peer, 5), b"0\n");
         assert_eq!(s.server.pending(peer, 7), b"msg 0 d\n");
@@ -258,11 +255,11 @@ fn one_write_may_span_a_heartbeat_and_broadcasts() {
 #[test]
 fn send_action_is_not_repeated_while_sending() {
     let mut s = Solo::start(0, 2);
-    let (master, peer) = (s.master(), s.peer(1));
+    let (client, peer) = (s.client(), s.peer(1));
     s.advance(HEARTBEAT);
     assert_eq!(s.take(peer, 3), b"pin");
     let line = b"broadcast d\n";
-    s.server.handle_bytes(s.now, master, line).expect("open");
+    s.server.handle_bytes(s.now, client, line).expect("open");
     while let Some(action) = s.server.poll() {
         assert_ne!(action, Action::Send(peer));
     }
@@ -272,7 +269,7 @@ fn send_action_is_not_repeated_while_sending() {
 #[test]
 fn blocks_read_by_all_links_are_freed() {
     let mut s = Solo::start(0, 3);
-    let (a, b, m) = (s.peer(1), s.peer(2), s.master());
+    let (a, b, m) = (s.peer(1), s.peer(2), s.client());
     let line = format!("broadcast {}\n", "x".repeat(993));
     for _ in 0..200 {
         s.bytes(m, line.as_bytes());
@@ -300,7 +297,7 @@ fn only_lower_ids_are_dialled() {
 #[test]
 fn failed_lagging_peer_frees_its_broadcasts() {
     let mut s = Solo::start(0, 4);
-    let (a, b, c, m) = (s.peer(1), s.peer(2), s.peer(3), s.master());
+    let (a, b, c, m) = (s.peer(1), s.peer(2), s.peer(3), s.client());
     s.bytes(m, b"broadcast one\n");
     assert_eq!(s.read(a), "msg 0 one\n");
     s.disconnect(b, Disconnect::Broken);

@@ -2,6 +2,7 @@
 
 mod admission;
 mod calls;
+mod clients;
 mod contenders;
 mod dial_rate;
 mod error_codes;
@@ -9,13 +10,12 @@ mod gaps;
 mod harness;
 mod limits;
 mod links;
-mod masters;
 mod members;
 mod model;
 mod order;
-mod places;
 mod resume;
 mod runs;
+mod slots;
 mod suspension;
 mod texts;
 mod timing;

@@ -34,7 +34,7 @@ fn resize(s: &mut Solo, servers: u32) -> Result<(), Refused> {
 #[test]
 fn only_the_removed_server_is_disconnected() {
     let (mut s, [zero, two, three]) = server();
-    let m = s.master();
+    let m = s.client();
     assert_eq!(s.ask(m, "watch"), "");
     assert_eq!(resize(&mut s, 3), Ok(()));
     assert_eq!(s.closed, [three]);
@@ -73,7 +73,7 @@ fn joining_server_gets_only_new_broadcasts() {
     let (mut s, _) = server();
     resize(&mut s, 2).expect("it can be resized");
     assert_eq!(s.server.alive(), [0, 1]);
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"broadcast a\n");
     assert_eq!(resize(&mut s, 5), Ok(()));
     let mut sizes = Vec::new();

@@ -59,7 +59,7 @@ struct RandomGrid {
     size: usize,
     incarnations: Vec<u32>,
     sent: Vec<u32>,
-    masters: Vec<Option<usize>>,
+    clients: Vec<Option<usize>>,
     broadcasts: BTreeSet<Text>,
     /// The step in which each broadcast first appeared in its sender's log.
     accepted: BTreeMap<Text, usize>,
@@ -76,7 +76,7 @@ impl RandomGrid {
             size,
             incarnations: vec![0; size],
             sent: vec![0; size],
-            masters: vec![None; size],
+            clients: vec![None; size],
             broadcasts: BTreeSet::new(),
             accepted: BTreeMap::new(),
             started: vec![0; size],
@@ -95,16 +95,16 @@ impl RandomGrid {
         let mut config = Config::new(at as u32, self.size as u32);
         config.seed = u64::from(self.incarnations[at]);
         self.net.start(at, ChatServer::new(config).expect("valid"));
-        self.masters[at] = self.net.client(at);
+        self.clients[at] = self.net.client(at);
     }
 
     fn broadcast(&mut self, at: usize) {
-        if let (Some(master), true) = (self.masters[at], self.net.machine(at).is_some()) {
+        if let (Some(client), true) = (self.clients[at], self.net.machine(at).is_some()) {
             self.sent[at] += 1;
             let text = (at, self.incarnations[at], self.sent[at]);
             self.broadcasts.insert(text);
             let line = format!("broadcast {}.{}.{}\nget\n", text.0, text.1, text.2);
-            self.net.send(master, line.as_bytes());
+            self.net.send(client, line.as_bytes());
         }
     }
 
@@ -187,8 +187,8 @@ impl RandomGrid {
         let all: Vec<u32> = (0..self.size as u32).collect();
         for at in 0..self.size {
             assert_eq!(self.net.machine(at).expect("it runs").alive(), all, "11");
-            if let Some(master) = self.masters[at] {
-                self.net.receive(master);
+            if let Some(client) = self.clients[at] {
+                self.net.receive(client);
             }
             self.broadcast(at);
         }
@@ -201,8 +201,8 @@ impl RandomGrid {
                 let text = (sender, self.incarnations[sender], self.sent[sender]);
                 assert!(entries.contains(&text), "6: {text:?} reached {at}");
             }
-            let master = self.masters[at].expect("it has one");
-            let received = self.net.receive(master);
+            let client = self.clients[at].expect("it has one");
+            let received = self.net.receive(client);
             let own = format!("{at}.{}.{}", self.incarnations[at], self.sent[at]);
             let received = String::from_utf8(received).expect("UTF-8");
             let reply = received.strip_prefix("messages ").expect("a reply");

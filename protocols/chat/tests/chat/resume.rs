@@ -64,7 +64,7 @@ fn streams_started(s: &Solo) -> Vec<(u64, bool, u64)> {
 #[test]
 fn hello_and_from_follow_the_first_ping() {
     let mut s = server();
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"broadcast nobody is up\n");
     let conn = peer(&mut s, "");
     assert_eq!(read(&mut s, conn), format!("{HELLO_ZERO}from 1 19\n"));
@@ -87,7 +87,7 @@ fn hello_and_from_follow_the_first_ping() {
 #[test]
 fn status_includes_the_round_trip_time() {
     let mut s = server();
-    let m = s.master();
+    let m = s.client();
     let conn = peer(&mut s, "");
     s.advance(ms(7));
     s.bytes(conn, b"from 0 0\n");
@@ -103,7 +103,7 @@ fn status_includes_the_round_trip_time() {
     let dial = s.connected(0);
     s.advance(ms(12));
     s.bytes(dial, HELLO_ZERO.as_bytes());
-    let m = s.master();
+    let m = s.client();
     let status = s.ask(m, "status");
     assert!(status.contains(" round-trip-us=[12000,-,-,-] "), "{status}");
 }
@@ -111,7 +111,7 @@ fn status_includes_the_round_trip_time() {
 #[test]
 fn status_includes_the_lag_of_peers_and_addresses_for_clients() {
     let mut s = server_with(|config| config.clients = "192.0.2.1:10000,-,-,-".into());
-    let m = s.master();
+    let m = s.client();
     let conn = peer(&mut s, "");
     s.bytes(m, b"broadcast a\n");
     read(&mut s, conn);
@@ -124,7 +124,7 @@ fn status_includes_the_lag_of_peers_and_addresses_for_clients() {
 #[test]
 fn resumed_session_sends_all_missing_broadcasts() {
     let mut s = server();
-    let m = s.master();
+    let m = s.client();
     let conn = peer(&mut s, "");
     s.bytes(conn, b"from 0 0\n");
     s.bytes(m, b"broadcast a\nbroadcast b\nbroadcast c\n");
@@ -145,7 +145,7 @@ fn resumed_session_sends_all_missing_broadcasts() {
 #[test]
 fn receiver_states_its_position_and_announces_gaps() {
     let mut s = server();
-    let watcher = s.master();
+    let watcher = s.client();
     s.bytes(watcher, b"watch\n");
     let conn = peer(&mut s, "");
     s.bytes(conn, b"from 0 0\nmsg 2 a\nmsg 2 bb\n");
@@ -185,7 +185,7 @@ fn receiver_states_its_position_and_announces_gaps() {
 #[test]
 fn late_link_of_an_earlier_incarnation_loses_nothing() {
     let mut s = server();
-    let m = s.master();
+    let m = s.client();
     let conn = peer(&mut s, "");
     s.bytes(conn, b"from 0 0\nmsg 2 a\n");
     s.disconnect(conn, Disconnect::Finished);
@@ -223,7 +223,7 @@ fn broadcasts_are_retained_up_to_the_lag_limit() {
             (config.limits.text, config.limits.high_water) = (4, 1);
             config.limits.lag = 10 * 8;
         });
-        let m = s.master();
+        let m = s.client();
         let conn = peer(&mut s, "");
         for text in 0..9 {
             s.bytes(m, format!("broadcast {text}\n").as_bytes());
@@ -250,7 +250,7 @@ fn broadcasts_are_retained_up_to_the_lag_limit() {
 #[test]
 fn acknowledgements_free_retained_broadcasts() {
     let mut s = server();
-    let m = s.master();
+    let m = s.client();
     let conn = peer(&mut s, "");
     s.bytes(m, b"broadcast a\nbroadcast b\n");
     read(&mut s, conn);
@@ -294,7 +294,7 @@ fn broadcasts_are_acknowledged_with_the_heartbeat() {
 fn peer_without_hello_still_gets_broadcasts() {
     for second in [Some("ping 2\n"), Some("msg 2 x\n"), None] {
         let mut s = server();
-        let m = s.master();
+        let m = s.client();
         let conn = s.accept(LINKS);
         s.bytes(conn, b"ping 2\n");
         s.bytes(m, b"broadcast a\n");
@@ -319,7 +319,7 @@ fn peer_without_hello_still_gets_broadcasts() {
 #[test]
 fn peer_that_starts_with_a_message_sends_no_hello() {
     let mut s = server();
-    let m = s.master();
+    let m = s.client();
     let conn = s.accept(LINKS);
     s.bytes(conn, b"msg 2 x\n");
     s.bytes(m, b"broadcast a\n");
@@ -333,7 +333,7 @@ fn peer_that_starts_with_a_message_sends_no_hello() {
 #[test]
 fn late_hello_loses_nothing() {
     let mut s = server();
-    let m = s.master();
+    let m = s.client();
     // In the first session the `hello` never arrives.
     let conn = s.accept(LINKS);
     s.bytes(conn, b"ping 2\n");
@@ -351,7 +351,7 @@ fn late_hello_loses_nothing() {
     assert_eq!(read(&mut s, conn), "from 1 8\nmsg 0 b\n");
 }
 
-/// A text that is longer than this server accepts must not keep the two apart.
+/// A message that is longer than this server accepts must not keep the two apart.
 #[test]
 fn text_that_is_too_long_is_skipped() {
     for excess in [1, 5000] {
@@ -379,7 +379,7 @@ fn text_that_is_too_long_is_skipped() {
 fn hello_with_an_invalid_position_starts_a_new_session() {
     for has in ["=70.9.999", "=71.1.8", "=70.1", "=x.y.z"] {
         let mut s = server();
-        let m = s.master();
+        let m = s.client();
         let conn = peer(&mut s, "");
         s.bytes(m, b"broadcast a\n");
         read(&mut s, conn);
@@ -508,7 +508,7 @@ fn link_waiting_for_hello_has_the_same_lag_limit() {
         (config.limits.text, config.limits.high_water) = (4, 1);
         config.limits.lag = 10 * 8;
     });
-    let m = s.master();
+    let m = s.client();
     let conn = peer(&mut s, "");
     read(&mut s, conn);
     s.disconnect(conn, Disconnect::Broken);

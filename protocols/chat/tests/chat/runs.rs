@@ -1,4 +1,4 @@
-//! Messages that arrive together are taken as a run. Nothing but the speed may tell.
+//! Messages that arrive together are handled as a batch, which must change nothing but the speed.
 
 use crate::harness::solo::Solo;
 use chatroom_chat::*;
@@ -25,7 +25,7 @@ fn outcome(
     reads: Vec<&[u8]>,
 ) -> impl std::fmt::Debug + PartialEq + use<> {
     let mut s = Solo::with(config.clone());
-    let [watcher, late] = [s.master(), s.master()];
+    let [watcher, late] = [s.client(), s.client()];
     if is_watched {
         s.ask(watcher, "watch");
     }
@@ -41,7 +41,7 @@ fn outcome(
             acks += &s.read(link);
         }
     }
-    // Those of a read that ends the link are never sent.
+    // Replies to a read that closes the link are never sent.
     let acks = s.open.contains(&link).then_some(acks);
     if acks.is_some() {
         s.disconnect(link, Disconnect::Broken);
@@ -59,7 +59,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
     #[test]
     fn reads_of_any_size_have_the_effect_of_single_lines(
-        // Messages of one length take a way of their own.
+        // Also cover batches whose messages all have the same length.
         lines in prop::collection::vec((line(), prop_oneof![3 => Just(1), 1 => 2..6usize]), 1..100),
         size in prop_oneof![20..300usize, 300..100_000usize],
         log in prop_oneof![Just(1u64 << 30), 1..20_000u64],

@@ -1,5 +1,5 @@
 //! A server that was suspended does not suspect its peers for it; pauses between dials; how long a
-//! slow reader may block masters that broadcast.
+//! slow reader may block clients that broadcast.
 
 use crate::harness::solo::Solo;
 use crate::harness::{at_ms, ms, us};
@@ -114,14 +114,14 @@ fn flapping_peers_are_redialled_with_growing_pauses() {
     assert!(longest > ms(390) && longest <= BACKOFF_FLAPPING);
 }
 
-/// Starts server 0 with a peer that reads nothing yet, and a master.
+/// Starts server 0 with a peer that reads nothing yet, and a client.
 fn slow() -> (Solo, Conn, Conn) {
     let mut config = Config::new(0, 2);
     config.limits.text = 128 << 10;
     config.limits.high_water = 1000;
     config.limits.lag = 256 << 10;
     let mut s = Solo::with(config);
-    let (p, m) = (s.peer(1), s.master());
+    let (p, m) = (s.peer(1), s.client());
     (s, p, m)
 }
 
@@ -145,7 +145,7 @@ fn peer_near_its_lag_limit_may_block_longer() {
     }
 }
 
-/// Returns how long `p` blocks the master while its heartbeats arrive.
+/// Returns how long `p` blocks the client while its heartbeats arrive.
 fn until_given_up(s: &mut Solo, p: Conn) -> Duration {
     let from = s.now;
     loop {
@@ -174,8 +174,8 @@ fn stalled_peer_has_the_progress_timeout() {
     }
 }
 
-/// What a peer takes at once only fills the buffers of its kernel, which later has room for a little
-/// more.
+/// What a peer takes at once only fills the buffers of its kernel, which later has room for a
+/// little more.
 #[test]
 fn end_of_a_burst_is_no_progress() {
     let (mut s, p, m) = slow();

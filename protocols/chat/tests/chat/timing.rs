@@ -46,10 +46,10 @@ fn received_bytes_postpone_suspicion() {
 #[test]
 fn sent_bytes_do_not_postpone_suspicion() {
     let mut s = Solo::start(0, 2);
-    let (peer, master) = (s.peer(1), s.master());
+    let (peer, client) = (s.peer(1), s.client());
     for _ in 0..8 {
         s.advance(crate::harness::ms(100));
-        s.bytes(master, b"broadcast a\n");
+        s.bytes(client, b"broadcast a\n");
         s.read(peer);
     }
     s.advance_to(Instant::ZERO + SUSPICION);
@@ -169,11 +169,11 @@ fn dial_pauses_reset_after_a_settled_session() {
 }
 
 #[test]
-fn stalled_peer_blocks_masters_for_the_stall_time() {
+fn stalled_peer_blocks_clients_for_the_stall_time() {
     let mut config = Config::new(0, 2);
     config.limits.high_water = 20;
     let mut s = Solo::with(config);
-    let (peer, m, other) = (s.peer(1), s.master(), s.master());
+    let (peer, m, other) = (s.peer(1), s.client(), s.client());
     s.bytes(m, b"broadcast 0123456789\n");
     assert!(s.paused.is_empty());
     s.advance(crate::harness::ms(1));
@@ -193,7 +193,7 @@ fn stalled_peer_blocks_masters_for_the_stall_time() {
     s.take(peer, 1);
     s.bytes(m, b"broadcast x\n");
     assert!(s.paused.contains(&m));
-    // The peer keeps reading, so masters wait until it has caught up.
+    // The peer keeps reading, so clients wait until it has caught up.
     let late = s.now + STALL - us(1);
     s.advance_to(late);
     s.take(peer, 1);
@@ -208,7 +208,7 @@ fn stalled_peer_blocks_masters_for_the_stall_time() {
 #[test]
 fn shutdown_ends_at_its_timeout() {
     let mut s = Solo::start(0, 2);
-    let (peer, m) = (s.peer(1), s.master());
+    let (peer, m) = (s.peer(1), s.client());
     s.bytes(m, b"broadcast a\n");
     s.server.handle_shutdown(s.now);
     s.drain();
@@ -230,7 +230,7 @@ fn shutdown_is_unfinished_if_a_silent_peer_took_nothing() {
         s.advance_to(Instant::ZERO + SUSPICION - us(1));
         s.bytes(other, b"ping 2\n");
         s.read(silent);
-        let m = s.master();
+        let m = s.client();
         s.bytes(m, text.as_bytes());
         s.server.handle_shutdown(s.now);
         s.drain();
@@ -277,7 +277,7 @@ fn listener_pauses_after_each_failed_accept() {
 fn undrained_output_is_due_at_once() {
     let mut s = Solo::start(0, 2);
     s.advance_to(at_ms(7));
-    let m = s.master();
+    let m = s.client();
     s.server.handle_bytes(s.now, m, b"alive\n").expect("open");
     let timeout = s.server.poll_timeout().expect("there is output");
     assert_eq!((timeout.at, timeout.reason), (s.now, "undrained"));
@@ -297,14 +297,14 @@ fn suspects_at_is_the_earliest_possible_suspicion() {
     );
     s.advance_to(at_ms(100));
     s.accept(LINKS);
-    let judges = |s: &Solo| s.server.poll_timeout().expect("a heartbeat").suspects_at;
-    assert_eq!(judges(&s), Some(at_ms(100) + GREETING));
+    let suspects_at = |s: &Solo| s.server.poll_timeout().expect("a heartbeat").suspects_at;
+    assert_eq!(suspects_at(&s), Some(at_ms(100) + GREETING));
     s.peer(1);
-    assert_eq!(judges(&s), Some(at_ms(100) + GREETING));
+    assert_eq!(suspects_at(&s), Some(at_ms(100) + GREETING));
     let mut s = Solo::start(1, 2);
     s.advance_to(at_ms(100));
     s.connected(0);
-    assert_eq!(judges(&s), Some(at_ms(100) + GREETING));
+    assert_eq!(suspects_at(&s), Some(at_ms(100) + GREETING));
 }
 
 /// A second peer that reads well does not extend the wait for the first.
@@ -313,7 +313,7 @@ fn stall_time_is_measured_per_peer() {
     let mut config = Config::new(0, 3);
     config.limits.high_water = 15;
     let mut s = Solo::with(config);
-    let (_slow, fast, m) = (s.peer(1), s.peer(2), s.master());
+    let (_slow, fast, m) = (s.peer(1), s.peer(2), s.client());
     s.bytes(m, b"broadcast abc\n");
     s.read(fast);
     s.advance(crate::harness::ms(30));

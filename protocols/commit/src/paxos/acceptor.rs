@@ -1,7 +1,7 @@
 //! The votes of participants, and the records of acceptors. An acceptor reports nothing before it
 //! is durable.
 
-use super::forgetting::{ABSTAINS, ACCEPTS};
+use super::lost_disk::{ABSTAINS, ACCEPTS};
 use super::message::{Answers, DisplayValue, Message, value};
 use super::{PaxosCommit, Value};
 use crate::playlist::ENTRY_MAX;
@@ -39,7 +39,7 @@ impl Votes {
     /// Returns whether the vote of a participant is missing.
     pub(crate) fn is_vote_missing(&self, server: u32) -> bool {
         let pending = self.pending.as_ref();
-        pending.is_some_and(|it| it.participants.contains(server))
+        pending.is_some_and(|pending| pending.participants.contains(server))
             && !self.no
             && !self.yes.contains(server)
     }
@@ -61,10 +61,10 @@ pub(crate) enum Deferred {
     Prepare(u64),
     /// Promises `ballot` to the server `to`, and sends it the values accepted for the slot `from`
     /// and later ones.
-    Promise(u32, u64, u64),
+    Promise { to: u32, ballot: u64, from: u64 },
     /// Tells the leader of `ballot` that the value for the slot `seq` is durable, and whether it is
     /// a commit.
-    Stored(u64, u64, bool),
+    Stored { ballot: u64, seq: u64, commit: bool },
     /// Makes the server exit.
     Crash,
 }
@@ -120,11 +120,12 @@ impl<R: Rules> PaxosCommit<R> {
         if self.is_obsolete(txn) {
             return;
         }
-        let missing_is_yes = self.breaks(Defect::MissingIsYes);
+        let missing_is_yes = self.has_injected_bug(Defect::MissingIsYes);
         let votes = self.votes.entry(txn).or_default();
-        match yes {
-            true => votes.yes.insert(from),
-            false => votes.no = true,
+        if yes {
+            votes.yes.insert(from);
+        } else {
+            votes.no = true;
         }
         let Some(pending) = &votes.pending else {
             return;
@@ -165,7 +166,7 @@ impl<R: Rules> PaxosCommit<R> {
             return;
         }
         let same = |(at, _): &(u64, Value)| *at == ballot;
-        if self.accepted.get(&seq).is_some_and(same) && !self.breaks(Defect::BallotKept) {
+        if self.accepted.get(&seq).is_some_and(same) && !self.has_injected_bug(Defect::BallotKept) {
             return;
         }
         if self.is_disk_slow(cx) {
@@ -176,7 +177,14 @@ impl<R: Rules> PaxosCommit<R> {
         let record = format!("accepted {ballot} {seq} {}", DisplayValue(&value));
         self.journal.store(cx, &record);
         self.accepted.insert(seq, (ballot, value));
-        self.when_durable(cx, Deferred::Stored(ballot, seq, commit));
+        self.when_durable(
+            cx,
+            Deferred::Stored {
+                ballot,
+                seq,
+                commit,
+            },
+        );
     }
 
     /// Phase 1: promises a ballot once the promise is durable.
@@ -192,11 +200,19 @@ impl<R: Rules> PaxosCommit<R> {
         if from != self.id {
             self.journal.store(cx, &format!("promised {ballot}"));
         }
-        self.when_durable(cx, Deferred::Promise(from, ballot, next));
+        self.when_durable(
+            cx,
+            Deferred::Promise {
+                to: from,
+                ballot,
+                from: next,
+            },
+        );
     }
 
     pub(super) fn when_durable(&mut self, cx: &mut Cx<'_>, action: Deferred) {
-        let early = matches!(action, Deferred::Stored(..)) && self.breaks(Defect::OutcomeUnstored);
+        let early = matches!(action, Deferred::Stored { .. })
+            && self.has_injected_bug(Defect::OutcomeUnstored);
         if early || self.journal.is_durable() {
             self.run(cx, action);
         } else {
@@ -212,21 +228,30 @@ impl<R: Rules> PaxosCommit<R> {
                     self.send_to_acceptors(cx, Message::Prepare(ballot, self.next));
                 }
             }
-            Deferred::Promise(to, ballot, from) => {
+            Deferred::Promise { to, ballot, from } => {
                 if ballot < self.ballot {
                     return self.send(cx, to, Message::Refused(self.ballot));
                 }
-                let hidden = self.breaks(Defect::OutcomeHidden) && to != self.id;
+                let hidden = self.has_injected_bug(Defect::OutcomeHidden) && to != self.id;
                 let accepted = self.accepted.range(from..).filter(|_| !hidden);
                 let accepted: Vec<_> = accepted
-                    .map(|(&seq, (at, value))| Message::Accepted(ballot, *at, seq, value.clone()))
+                    .map(|(&seq, (at, value))| Message::Accepted {
+                        ballot,
+                        accepted_at: *at,
+                        seq,
+                        value: value.clone(),
+                    })
                     .collect();
                 for message in accepted {
                     self.send(cx, to, message);
                 }
                 self.send(cx, to, Message::Promise(ballot, self.next));
             }
-            Deferred::Stored(ballot, seq, commit) => {
+            Deferred::Stored {
+                ballot,
+                seq,
+                commit,
+            } => {
                 Answers::add(&mut self.queued.stored, ballot, seq, commit);
                 if self.armed.is_last_ack(seq) && self.server_of(ballot) != self.id {
                     self.crash_after_sending(cx);
@@ -257,9 +282,10 @@ impl<R: Rules> PaxosCommit<R> {
 
     /// Writes the decisions that have been buffered for [`HOLD`], unless the disk is overloaded.
     pub(super) fn handle_record_timeout(&mut self, cx: &mut Cx<'_>) {
-        match self.is_disk_slow(cx) {
-            true => self.record_deadline = Some(cx.now() + HOLD),
-            false => self.record_decisions(cx),
+        if self.is_disk_slow(cx) {
+            self.record_deadline = Some(cx.now() + HOLD);
+        } else {
+            self.record_decisions(cx);
         }
     }
 

@@ -44,7 +44,7 @@ impl<R: Rules> PaxosCommit<R> {
     /// Returns why this server is not ready, or `None` if it is. A ready server has a quorum, knows
     /// a leader, and has applied all decisions that it knows to exist. A leader must also have
     /// completed the transactions that it inherited.
-    pub(super) fn lacks(&self) -> Option<String> {
+    pub(super) fn unready_reason(&self) -> Option<String> {
         if self.abstains {
             return Some(
                 "it has lost its files, and waits for a coordinator or for all servers".into(),
@@ -167,26 +167,39 @@ impl<R: Rules> PaxosCommit<R> {
             let stored = self.accepted.iter();
             let stored = stored.filter(|(_, (ballot, _))| *ballot == self.ballot);
             let stored: Vec<_> = stored
-                .map(|(seq, (_, value))| (*seq, value.as_ref().is_some_and(|it| it.commit)))
+                .map(|(seq, (_, value))| {
+                    (*seq, value.as_ref().is_some_and(|decision| decision.commit))
+                })
                 .collect();
             for (seq, commit) in stored {
                 if self.crashing {
                     return;
                 }
-                self.when_durable(cx, Deferred::Stored(self.ballot, seq, commit));
+                self.when_durable(
+                    cx,
+                    Deferred::Stored {
+                        ballot: self.ballot,
+                        seq,
+                        commit,
+                    },
+                );
             }
         }
     }
 
-    /// As the leader, sends an acceptor the values that this server accepted for open slots: those sent
-    /// over the last link may be lost.
+    /// As the leader, sends an acceptor the values that this server accepted for open slots: those
+    /// sent over the last link may be lost.
     fn propose_again(&mut self, cx: &mut Cx<'_>, acceptor: u32) {
         let Role::Leader { open, .. } = &self.role else {
             return;
         };
         let accepted = open.keys().filter_map(|seq| {
             let (ballot, value) = self.accepted.get(seq)?;
-            (*ballot == self.ballot).then(|| Message::Accept(*ballot, *seq, value.clone()))
+            (*ballot == self.ballot).then(|| Message::Accept {
+                ballot: *ballot,
+                seq: *seq,
+                value: value.clone(),
+            })
         });
         for proposal in accepted.collect::<Vec<_>>() {
             self.send(cx, acceptor, proposal);
@@ -214,9 +227,16 @@ impl<R: Rules> PaxosCommit<R> {
         let lacking: Vec<_> = lacks.map(|(txn, _)| txn.seq).collect();
         match &self.role {
             Role::Follower => {}
-            Role::Leader { .. } if self.breaks(Defect::BallotKept) => {
+            Role::Leader { .. } if self.has_injected_bug(Defect::BallotKept) => {
                 for seq in lacking {
-                    self.send_to_acceptors(cx, Message::Accept(self.ballot, seq, None));
+                    self.send_to_acceptors(
+                        cx,
+                        Message::Accept {
+                            ballot: self.ballot,
+                            seq,
+                            value: None,
+                        },
+                    );
                 }
             }
             // A missing vote needs a new ballot: only the other acceptors know whether they
@@ -241,9 +261,9 @@ impl<R: Rules> PaxosCommit<R> {
     fn is_unopposed(&self) -> bool {
         let others = self.linked.iter().filter(|&id| id != self.id);
         let status = |id| self.statuses.get(&id);
-        others
-            .map(status)
-            .all(|status| status.is_some_and(|it| !it.follows || it.ballot < self.ballot))
+        others.map(status).all(|status| {
+            status.is_some_and(|status| !status.follows || status.ballot < self.ballot)
+        })
     }
 
     /// Returns whether this server is the first reachable acceptor after the previous leader, in
@@ -270,8 +290,9 @@ impl<R: Rules> PaxosCommit<R> {
         if !self.has_quorum() {
             self.role = Role::Follower;
         }
-        let leaderless =
-            |it: &Self| matches!(it.role, Role::Follower) && it.ballot_owner().is_none();
+        let leaderless = |server: &Self| {
+            matches!(server.role, Role::Follower) && server.ballot_owner().is_none()
+        };
         if leaderless(self) {
             // All servers must start the rotation from the same ballot, or each might wait for
             // another.
@@ -286,7 +307,7 @@ impl<R: Rules> PaxosCommit<R> {
             && !self.announced
         {
             self.announced = true;
-            self.masters.announce(cx);
+            self.announcer.announce(cx);
         }
         let leader = self.server_of(self.ballot);
         if self.has_leader() || matches!(self.role, Role::Leader { .. }) {
@@ -315,14 +336,14 @@ impl<R: Rules> PaxosCommit<R> {
         if !waits {
             self.waits = None;
         } else if self.waits.is_none() {
-            self.waits = Some((cx.now(), cx.now() + self.patience(cx)));
+            self.waits = Some((cx.now(), cx.now() + self.ballot_timeout(cx)));
         }
     }
 
     /// Returns how long to wait for progress.
-    fn patience(&self, cx: &Cx<'_>) -> Duration {
+    fn ballot_timeout(&self, cx: &Cx<'_>) -> Duration {
         let stagger = BALLOT_STAGGER.times(self.id.into());
-        if self.breaks(Defect::ShortBallots) {
+        if self.has_injected_bug(Defect::ShortBallots) {
             return BALLOT_TIMEOUT + stagger;
         }
         let measured = self.waited.max(cx.storing_time()).times(3);
@@ -350,7 +371,7 @@ impl<R: Rules> PaxosCommit<R> {
         let since = self.waits.take().map_or(cx.now(), |(since, _)| since);
         self.attempts += 1;
         let ballot = self.ballot;
-        let unused = |action: &Deferred| matches!(action, Deferred::Prepare(it) if *it == ballot);
+        let unused = |action: &Deferred| matches!(action, Deferred::Prepare(prepared) if *prepared == ballot);
         if matches!(self.role, Role::Candidate { .. })
             && self.deferred.iter().any(|(_, action)| unused(action))
         {
@@ -359,10 +380,12 @@ impl<R: Rules> PaxosCommit<R> {
             if self.faults > 0 {
                 self.role = Role::Follower;
             }
-        } else if matches!(self.role, Role::Candidate { .. }) && !self.breaks(Defect::ShortBallots)
+        } else if matches!(self.role, Role::Candidate { .. })
+            && !self.has_injected_bug(Defect::ShortBallots)
         {
-            // Promises count however late they are. A new ballot would only make the others store more.
-            self.waits = Some((since, cx.now() + self.patience(cx)));
+            // Promises count however late they are. A new ballot would only make the others store
+            // more.
+            self.waits = Some((since, cx.now() + self.ballot_timeout(cx)));
             self.when_durable(cx, Deferred::Prepare(ballot));
         } else if !matches!(self.role, Role::Follower) || self.is_unopposed() {
             self.campaign(cx);

@@ -79,7 +79,7 @@ impl<R: Rules> PaxosCommit<R> {
 
     /// Handles a value that an acceptor reports as accepted.
     pub(super) fn handle_accepted(&mut self, ballot: u64, at: u64, seq: u64, value: Value) {
-        let lowest = self.breaks(Defect::OldestAdopted);
+        let lowest = self.has_injected_bug(Defect::OldestAdopted);
         if let Role::Candidate { found, .. } = &mut self.role
             && ballot == self.ballot
         {
@@ -133,7 +133,7 @@ impl<R: Rules> PaxosCommit<R> {
             return;
         };
         let mut found = core::mem::take(found);
-        if self.breaks(Defect::AllAborted) {
+        if self.has_injected_bug(Defect::AllAborted) {
             found.clear();
         }
         self.role = Role::Leader {
@@ -186,7 +186,9 @@ impl<R: Rules> PaxosCommit<R> {
         let mut proposals = Vec::new();
         for seq in slots {
             let value = found.remove(&seq).and_then(|(_, value)| value);
-            let transaction = value.as_ref().map(|it| (it.txn, it.op.clone()));
+            let transaction = value
+                .as_ref()
+                .map(|decision| (decision.txn, decision.op.clone()));
             let stored = Servers::default();
             open.insert(
                 seq,
@@ -195,7 +197,11 @@ impl<R: Rules> PaxosCommit<R> {
                     stored,
                 },
             );
-            proposals.push(Message::Accept(self.ballot, seq, value));
+            proposals.push(Message::Accept {
+                ballot: self.ballot,
+                seq,
+                value,
+            });
         }
         for proposal in proposals {
             self.send_to_acceptors(cx, proposal);
@@ -315,7 +321,7 @@ impl<R: Rules> PaxosCommit<R> {
                 return;
             };
             if !matches!(self.role, Role::Follower) && !given_up {
-                let busy = !self.breaks(Defect::SongShared)
+                let busy = !self.has_injected_bug(Defect::SongShared)
                     && self
                         .unanswered
                         .values()
@@ -330,7 +336,11 @@ impl<R: Rules> PaxosCommit<R> {
             } else if let Origin::Client(client) = origin {
                 self.forwards += 1;
                 self.forwarded.insert(self.forwards, (leader, client));
-                let request = Message::Request(self.ballot, self.forwards, op);
+                let request = Message::Request {
+                    ballot: self.ballot,
+                    number: self.forwards,
+                    op,
+                };
                 self.send(cx, leader, request);
             } else {
                 self.answer(cx, origin, Some(false));

@@ -72,7 +72,12 @@ pub(crate) enum Message {
     Prepare(u64, u64),
     /// Part of phase 1b for `ballot`: the sender has accepted `value` for the slot `seq` with the
     /// ballot `accepted_at`.
-    Accepted(u64, u64, u64, Value),
+    Accepted {
+        ballot: u64,
+        accepted_at: u64,
+        seq: u64,
+        value: Value,
+    },
     /// The end of phase 1b: the promised ballot, and the first slot that the acceptor has not
     /// applied.
     Promise(u64, u64),
@@ -83,7 +88,11 @@ pub(crate) enum Message {
     /// Phase 2a of the first ballot: a participant's votes.
     Vote(Answers),
     /// Phase 2a of a later ballot: the leader proposes `value` for the slot `seq`.
-    Accept(u64, u64, Value),
+    Accept {
+        ballot: u64,
+        seq: u64,
+        value: Value,
+    },
     /// Phase 2b: values were accepted; the flag tells whether they are commits.
     Stored(Answers),
     /// The value chosen for a slot.
@@ -100,7 +109,11 @@ pub(crate) enum Message {
     Song(String, String),
     StateEnd,
     /// A client's request, forwarded to the leader of `ballot` with the sender's sequence `number`.
-    Request(u64, u64, Op),
+    Request {
+        ballot: u64,
+        number: u64,
+        op: Op,
+    },
     /// Whether the forwarded request with this sequence number was committed; `None` if unknown.
     Outcome(u64, Option<bool>),
 }
@@ -144,14 +157,23 @@ impl fmt::Display for Message {
                 )
             }
             Self::Prepare(ballot, from) => write!(f, "prepare {ballot} {from}"),
-            Self::Accepted(ballot, at, seq, value) => {
-                write!(f, "accepted {ballot} {at} {seq} {}", DisplayValue(value))
+            Self::Accepted {
+                ballot,
+                accepted_at,
+                seq,
+                value,
+            } => {
+                write!(
+                    f,
+                    "accepted {ballot} {accepted_at} {seq} {}",
+                    DisplayValue(value)
+                )
             }
             Self::Promise(ballot, next) => write!(f, "promise {ballot} {next}"),
             Self::Refused(promised) => write!(f, "refused {promised}"),
             Self::Begin(pending) => write!(f, "begin {pending}"),
             Self::Vote(votes) => write!(f, "vote {votes}"),
-            Self::Accept(ballot, seq, value) => {
+            Self::Accept { ballot, seq, value } => {
                 write!(f, "accept {ballot} {seq} {}", DisplayValue(value))
             }
             Self::Stored(slots) => write!(f, "stored {slots}"),
@@ -162,7 +184,7 @@ impl fmt::Display for Message {
             Self::State(next, last) => write!(f, "state {next} {}", DisplayValue(last)),
             Self::Song(song, url) => write!(f, "song {song} {url}"),
             Self::StateEnd => f.write_str("state-end"),
-            Self::Request(ballot, number, op) => write!(f, "request {ballot} {number} {op}"),
+            Self::Request { ballot, number, op } => write!(f, "request {ballot} {number} {op}"),
             Self::Outcome(number, commit) => {
                 write!(f, "outcome {number} {}", commit.as_ref().map_or("-", yes))
             }
@@ -185,12 +207,21 @@ pub(crate) fn parse(body: &str, servers: u32, is_newer: bool) -> Option<Message>
             free: w.number()?,
         }),
         "prepare" => Message::Prepare(w.number()?, w.number()?),
-        "accepted" => Message::Accepted(w.number()?, w.number()?, w.number()?, value(w)?),
+        "accepted" => Message::Accepted {
+            ballot: w.number()?,
+            accepted_at: w.number()?,
+            seq: w.number()?,
+            value: value(w)?,
+        },
         "promise" => Message::Promise(w.number()?, w.number()?),
         "refused" => Message::Refused(w.number()?),
         "begin" => Message::Begin(w.pending()?),
         "vote" => Message::Vote(answers(w)?),
-        "accept" => Message::Accept(w.number()?, w.number()?, value(w)?),
+        "accept" => Message::Accept {
+            ballot: w.number()?,
+            seq: w.number()?,
+            value: value(w)?,
+        },
         "stored" => Message::Stored(answers(w)?),
         "decided" => Message::Decided(answers(w)?),
         "decide" => Message::Decide(w.number()?, value(w)?),
@@ -199,7 +230,11 @@ pub(crate) fn parse(body: &str, servers: u32, is_newer: bool) -> Option<Message>
         "state" => Message::State(w.number()?, value(w)?),
         "song" => Message::Song(w.text()?, w.text()?),
         "state-end" => Message::StateEnd,
-        "request" => Message::Request(w.number()?, w.number()?, w.op()?),
+        "request" => Message::Request {
+            ballot: w.number()?,
+            number: w.number()?,
+            op: w.op()?,
+        },
         "outcome" => Message::Outcome(w.number()?, w.maybe(yes)?),
         _ => return None,
     };
@@ -267,8 +302,18 @@ mod tests {
         for message in [
             Message::Status(status),
             Message::Prepare(5, 7),
-            Message::Accepted(8, 5, 7, Some(decision.clone())),
-            Message::Accepted(8, 5, 6, None),
+            Message::Accepted {
+                ballot: 8,
+                accepted_at: 5,
+                seq: 7,
+                value: Some(decision.clone()),
+            },
+            Message::Accepted {
+                ballot: 8,
+                accepted_at: 5,
+                seq: 6,
+                value: None,
+            },
             Message::Promise(8, 7),
             Message::Refused(9),
             Message::Begin(Pending {
@@ -278,7 +323,11 @@ mod tests {
                 committable: false,
             }),
             Message::Vote(answers),
-            Message::Accept(8, 7, None),
+            Message::Accept {
+                ballot: 8,
+                seq: 7,
+                value: None,
+            },
             Message::Stored(answers),
             Message::Decided(answers),
             Message::Decide(7, Some(decision)),
@@ -287,7 +336,11 @@ mod tests {
             Message::State(8, None),
             Message::Song("s".into(), "u".into()),
             Message::StateEnd,
-            Message::Request(5, 1, op),
+            Message::Request {
+                ballot: 5,
+                number: 1,
+                op,
+            },
             Message::Outcome(1, Some(true)),
             Message::Outcome(2, None),
         ] {
@@ -326,7 +379,7 @@ mod tests {
             Answers::add(&mut long, 5, slot, true);
         }
         assert_eq!(
-            long.iter().map(|it| it.slots()).collect::<Vec<_>>(),
+            long.iter().map(|run| run.slots()).collect::<Vec<_>>(),
             [0..1024, 1024..1025]
         );
     }

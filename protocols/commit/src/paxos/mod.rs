@@ -17,8 +17,8 @@
 //! 3. An acceptor that has a YES from every participant, or one NO, stores the outcome and reports
 //!    it to the leader. It thus accepts the paper's N instances of one transaction together, in one
 //!    record.
-//! 4. With F + 1 of these reports the outcome is chosen. The leader sends it to all (`decided`), and
-//!    answers the client once the servers that it reaches have applied it.
+//! 4. With F + 1 of these reports the outcome is chosen. The leader sends it to all (`decided`),
+//!    and answers the client once the servers that it reaches have applied it.
 //!
 //! A participant stores no votes: they are in the acceptors' records. If it restarts, it gets the
 //! playlist from the others.
@@ -40,8 +40,8 @@
 
 mod acceptor;
 mod election;
-mod forgetting;
 mod leader;
+mod lost_disk;
 mod message;
 mod replica;
 
@@ -49,12 +49,12 @@ use self::acceptor::{Deferred, Unrecorded, Votes};
 use self::leader::{ClientTxn, Role};
 use self::message::{Answers, Message, Status};
 use self::replica::Incoming;
+use crate::announcer::Announcer;
 use crate::armed::ArmedCrashes;
 use crate::command::{self, Command, CrashPoint};
 use crate::coordinator::{Origin, Request};
 use crate::gauges::gauges;
 use crate::journal::{Journal, SNAPSHOT};
-use crate::masters::Masters;
 use crate::playlist::Playlist;
 use crate::rules::{Defect, Rules, Sound};
 use crate::servers::Servers;
@@ -102,7 +102,7 @@ pub struct PaxosCommit<R = Sound> {
     /// The number of acceptors when the log was begun.
     stored_acceptors: Option<u32>,
     /// Whether this acceptor neither promises nor accepts, because it has [lost its
-    /// disk](forgetting).
+    /// disk](lost_disk).
     abstains: bool,
     /// Whether this process has already learned from a peer that its disk was lost.
     knows_of_loss: bool,
@@ -141,7 +141,7 @@ pub struct PaxosCommit<R = Sound> {
     /// Whether this server has told its clients that it is the coordinator, or is about to. Reset
     /// when it loses the role.
     announced: bool,
-    masters: Masters,
+    announcer: Announcer,
     /// This server and the servers connected to it.
     linked: Servers,
     statuses: BTreeMap<u32, Status>,
@@ -198,7 +198,7 @@ impl<R: Rules> PaxosCommit<R> {
         votes.find_map(|(txn, votes)| votes.yes.contains(self.id).then_some(*txn))
     }
 
-    fn breaks(&self, defect: Defect) -> bool {
+    fn has_injected_bug(&self, defect: Defect) -> bool {
         self.options.rules.breaks(defect)
     }
 
@@ -214,9 +214,10 @@ impl<R: Rules> PaxosCommit<R> {
     /// Returns how many acceptors are needed to choose a value.
     fn quorum(&self) -> usize {
         let all = self.faults as usize + 1;
-        match self.breaks(Defect::TooFewAcceptors) {
-            true => (all - 1).max(1),
-            false => all,
+        if self.has_injected_bug(Defect::TooFewAcceptors) {
+            (all - 1).max(1)
+        } else {
+            all
         }
     }
 
@@ -290,9 +291,12 @@ impl<R: Rules> PaxosCommit<R> {
         match message {
             Message::Status(status) => self.handle_status(cx, from, status),
             Message::Prepare(ballot, next) => self.handle_prepare(cx, from, ballot, next),
-            Message::Accepted(ballot, at, seq, value) => {
-                self.handle_accepted(ballot, at, seq, value)
-            }
+            Message::Accepted {
+                ballot,
+                accepted_at,
+                seq,
+                value,
+            } => self.handle_accepted(ballot, accepted_at, seq, value),
             Message::Promise(ballot, next) => self.handle_promise(cx, from, ballot, next),
             Message::Refused(ballot) => self.observe_ballot(ballot),
             Message::Begin(pending) => self.handle_begin(cx, from, pending),
@@ -302,7 +306,7 @@ impl<R: Rules> PaxosCommit<R> {
                     self.handle_vote(cx, from, Txn { seq, term }, votes.yes);
                 }
             }
-            Message::Accept(ballot, seq, value) => self.accept(cx, from, ballot, seq, value),
+            Message::Accept { ballot, seq, value } => self.accept(cx, from, ballot, seq, value),
             Message::Stored(stored) => {
                 for seq in stored.slots() {
                     // Deciding the previous slot may have triggered an armed crash.
@@ -319,7 +323,7 @@ impl<R: Rules> PaxosCommit<R> {
             Message::State(next, last) => self.handle_state(from, next, last),
             Message::Song(song, url) => self.handle_song(from, song, url),
             Message::StateEnd => self.handle_state_end(cx, from),
-            Message::Request(ballot, number, op) => {
+            Message::Request { ballot, number, op } => {
                 self.handle_forwarded_request(cx, from, ballot, number, op)
             }
             Message::Outcome(number, commit) => self.handle_outcome(cx, number, commit),
@@ -378,7 +382,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
             queued: QueuedAnswers::default(),
             role: Role::Follower,
             announced: false,
-            masters: Masters::new(config),
+            announcer: Announcer::new(config),
             linked: Servers::from_iter([config.id]),
             statuses: BTreeMap::new(),
             last_status: Status::default(),
@@ -466,13 +470,13 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
     }
 
     fn peer_version(&mut self, cx: &mut Cx<'_>, _: u32, _: u32) {
-        self.notice_lost_files(cx);
+        self.detect_lost_disk(cx);
     }
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
         if !self.crashing {
             if peer == self.server_of(self.ballot) {
-                self.masters.coordinator_died(cx);
+                self.announcer.coordinator_died(cx);
             }
             self.handle_peer_down(cx, peer);
         }
@@ -504,7 +508,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
     }
 
     fn connected(&mut self, cx: &mut Cx<'_>, client: Conn) {
-        self.masters.connected(cx, client);
+        self.announcer.connected(cx, client);
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command) {
@@ -525,10 +529,11 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
             Command::Alive => {
                 // List no servers until the leader is known, unless there is no quorum to elect
                 // one.
-                let is_settled = self.last_status.follows && !self.masters.are_waiting();
-                let reply = match is_settled || !self.has_quorum() {
-                    true => format!("alive {}", self.linked),
-                    false => String::from("alive "),
+                let is_settled = self.last_status.follows && !self.announcer.is_pending();
+                let reply = if is_settled || !self.has_quorum() {
+                    format!("alive {}", self.linked)
+                } else {
+                    String::from("alive ")
                 };
                 self.reply(cx, client, &reply);
             }
@@ -573,7 +578,8 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
     }
 
     fn unready(&self, up: u32, servers: u32) -> Option<String> {
-        self.lacks().or_else(|| lacks_majority(up, servers))
+        self.unready_reason()
+            .or_else(|| lacks_majority(up, servers))
     }
 
     fn owes(&self, client: Conn) -> bool {
@@ -587,7 +593,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
         if self.crashing {
             return;
         }
-        self.masters.tell(cx, self.announced);
+        self.announcer.send_due(cx, self.announced);
         if self.record_deadline.is_some_and(|until| until <= cx.now()) {
             self.handle_record_timeout(cx);
         }
@@ -600,7 +606,7 @@ impl<R: Rules> Protocol for PaxosCommit<R> {
         let timeouts = [
             self.record_deadline,
             self.waits.map(|(_, until)| until),
-            self.masters.next_timeout(),
+            self.announcer.next_timeout(),
         ];
         let timeouts = timeouts.into_iter().flatten();
         timeouts.min().filter(|_| !self.crashing)

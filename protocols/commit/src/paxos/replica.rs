@@ -86,7 +86,11 @@ impl<R: Rules> PaxosCommit<R> {
             let committed = committed && decided == Some(client_txn.txn);
             client_txn.committed = Some(committed);
             if committed {
-                let behind = |id: &u32| self.statuses.get(id).is_none_or(|it| it.next <= seq);
+                let behind = |id: &u32| {
+                    self.statuses
+                        .get(id)
+                        .is_none_or(|status| status.next <= seq)
+                };
                 client_txn.waiting = others.iter().filter(behind).collect();
             }
         }
@@ -114,9 +118,10 @@ impl<R: Rules> PaxosCommit<R> {
             self.last = value;
             return;
         }
-        let partly = match committed {
-            true => self.armed.commit(seq),
-            false => None,
+        let partly = if committed {
+            self.armed.commit(seq)
+        } else {
+            None
         };
         self.armed.coordinated(seq);
         self.last = value.clone();
@@ -190,7 +195,8 @@ impl<R: Rules> PaxosCommit<R> {
             .incoming
             .as_mut()
             .filter(|_| self.pulling == Some(from));
-        if let Some(incoming) = incoming.filter(|it| it.playlist.cost() <= PLAYLIST_MAX) {
+        if let Some(incoming) = incoming.filter(|incoming| incoming.playlist.cost() <= PLAYLIST_MAX)
+        {
             incoming.playlist.insert(song, url);
         }
     }
@@ -219,10 +225,11 @@ impl<R: Rules> PaxosCommit<R> {
         }
         let (seq, term) = (self.next, 0);
         self.votes = self.votes.split_off(&Txn { seq, term });
-        match self.is_disk_slow(cx) {
+        if self.is_disk_slow(cx) {
             // Skip the snapshot, or each reconnect could add a whole playlist to the write backlog.
-            true => self.drop_records(),
-            false => self.store_state(cx),
+            self.drop_records();
+        } else {
+            self.store_state(cx);
         }
         let last = incoming.last;
         cx.emit(CommitEvent::Copied { last });

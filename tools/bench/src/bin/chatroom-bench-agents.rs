@@ -114,7 +114,7 @@ fn judge() -> Res<f64> {
         agents: vec![AgentSpec::new("store", "kv")],
         ..Composition::default()
     };
-    let mut reference = Reference::new(&composition, 1, true).map_err(|it| it.to_string())?;
+    let mut reference = Reference::new(&composition, 1, true).map_err(|error| error.to_string())?;
     let mut server = Server::start(composition, true)?;
     let line = |at: u32| match at % 2 {
         0 => format!("put key{} {at}\n", at / 2 % 100),
@@ -125,7 +125,7 @@ fn judge() -> Res<f64> {
         server.ask(&(first..first + BURST).map(line).collect::<String>())?;
         let begin = time::Instant::now();
         for event in &server.events {
-            let answer = reference.observe(0, 0, event).map_err(|it| it.text)?;
+            let answer = reference.observe(0, 0, event).map_err(|error| error.text)?;
             answers += u32::from(answer.is_some());
         }
         took += begin.elapsed();

@@ -23,12 +23,12 @@ pub fn at_ms(ms: u64) -> Instant {
 pub fn cut<'a>(bytes: &'a [u8], cuts: &[usize]) -> Vec<&'a [u8]> {
     let mut cuts: Vec<usize> = cuts.iter().map(|c| c % (bytes.len() + 1)).collect();
     cuts.sort_unstable();
-    let mut pieces = vec![];
+    let mut chunks = vec![];
     let mut from = 0;
     for cut in cuts {
-        pieces.push(&bytes[from..cut]);
+        chunks.push(&bytes[from..cut]);
         from = cut;
     }
-    pieces.push(&bytes[from..]);
-    pieces
+    chunks.push(&bytes[from..]);
+    chunks
 }

@@ -199,15 +199,15 @@ impl<M: Machine> Net<M> {
             return false;
         };
         let host = self.hosts[at].as_ref().expect("it is running");
-        let piece = host.machine.pending(conn, 0);
-        let count = piece.len().min(most);
+        let chunk = host.machine.pending(conn, 0);
+        let count = chunk.len().min(most);
         if count == 0 {
             return false;
         }
         if self.pipes[pipe].ends[1 - side] != End::Gone {
             self.pipes[pipe].directions[1 - side]
                 .bytes
-                .extend(&piece[..count]);
+                .extend(&chunk[..count]);
         }
         self.call(at, |m, now| m.handle_sent(now, conn, count))
             .expect("it is running")

@@ -142,7 +142,7 @@ impl Solo {
         self.try_accept(listener).expect("accepted")
     }
 
-    pub fn master(&mut self) -> Conn {
+    pub fn client(&mut self) -> Conn {
         self.accept(MASTERS)
     }
 
@@ -203,7 +203,7 @@ impl Solo {
         String::from_utf8(self.take(conn, usize::MAX)).expect("UTF-8")
     }
 
-    /// Sends a master's line and returns the reply.
+    /// Sends a client's line and returns the reply.
     pub fn ask(&mut self, conn: Conn, line: &str) -> String {
         self.bytes(conn, format!("{line}\n").as_bytes());
         self.read(conn)

@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 enum Step {
     Accept,
-    Master,
+    Client,
     Dialled(bool),
     LinkBytes(usize, Vec<u8>),
-    MasterBytes(usize, Vec<u8>),
+    ClientBytes(usize, Vec<u8>),
     Disconnect(usize, bool),
     Advance(u64),
     /// The server is not called for this many milliseconds, then finds everything due at once.
@@ -42,7 +42,7 @@ fn link_bytes() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(part, 1..4).prop_map(|parts| parts.concat())
 }
 
-fn master_bytes() -> impl Strategy<Value = Vec<u8>> {
+fn client_bytes() -> impl Strategy<Value = Vec<u8>> {
     let line = prop_oneof![
         4 => Just(b"get\n".to_vec()),
         3 => Just(b" alive\r\n".to_vec()),
@@ -60,10 +60,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let which = 0..6usize;
     let step = prop_oneof![
         4 => Just(Step::Accept),
-        2 => Just(Step::Master),
+        2 => Just(Step::Client),
         4 => any::<bool>().prop_map(Step::Dialled),
         16 => (which.clone(), link_bytes()).prop_map(|(w, b)| Step::LinkBytes(w, b)),
-        10 => (which.clone(), master_bytes()).prop_map(|(w, b)| Step::MasterBytes(w, b)),
+        10 => (which.clone(), client_bytes()).prop_map(|(w, b)| Step::ClientBytes(w, b)),
         2 => (which, any::<bool>()).prop_map(|(w, b)| Step::Disconnect(w, b)),
         5 => (1..400u64).prop_map(Step::Advance),
         2 => (0..30u64).prop_map(Step::Advance),
@@ -72,7 +72,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     ];
     let crash = prop_oneof![
         3 => Just(vec![]),
-        1 => Just(vec![Step::Master, Step::MasterBytes(0, b"broadcast x\ncrash\nget\n".to_vec())]),
+        1 => Just(vec![Step::Client, Step::ClientBytes(0, b"broadcast x\ncrash\nget\n".to_vec())]),
     ];
     (prop::collection::vec(step, 1..70), crash).prop_map(|(steps, crash)| [steps, crash].concat())
 }
@@ -81,7 +81,7 @@ struct Pair {
     solo: Solo,
     model: Reference,
     links: Vec<Conn>,
-    masters: Vec<Conn>,
+    clients: Vec<Conn>,
     known_dials: BTreeMap<u32, Conn>,
 }
 
@@ -96,7 +96,7 @@ impl Pair {
             solo: Solo::with(config),
             model: Reference::new(2, 5, limits, log),
             links: vec![],
-            masters: vec![],
+            clients: vec![],
             known_dials: BTreeMap::new(),
         };
         pair.report_dials(false);
@@ -119,27 +119,26 @@ impl Pair {
         let pick = |of: &Vec<Conn>, which: usize| of.get(which % of.len().max(1)).copied();
         match step {
             Step::Accept if self.model.is_paused(false) => {}
-            Step::Master if self.model.is_paused(true) => {}
+            Step::Client if self.model.is_paused(true) => {}
             Step::Accept => {
                 let conn = self.solo.accept(LINKS);
                 self.model.accepted(conn);
                 self.links.push(conn);
             }
-            Step::Master => {
-                let conn = self.solo.master();
-                self.model.master(conn);
-                self.masters.push(conn);
+            Step::Client => {
+                let conn = self.solo.client();
+                self.model.client(conn);
+                self.clients.push(conn);
             }
             Step::Dialled(connected) => {
                 let Some((&peer, &conn)) = self.solo.dials.iter().next() else {
                     return;
                 };
-                match connected {
-                    true => {
-                        self.solo.connected(peer);
-                        self.links.push(conn);
-                    }
-                    false => self.solo.dial_fails(peer),
+                if connected {
+                    self.solo.connected(peer);
+                    self.links.push(conn);
+                } else {
+                    self.solo.dial_fails(peer);
                 }
                 self.model.dialled(conn, connected);
                 self.known_dials.remove(&peer);
@@ -150,22 +149,23 @@ impl Pair {
                     self.model.link_bytes(conn, &bytes);
                 }
             }
-            Step::MasterBytes(which, bytes) => {
-                if let Some(conn) = pick(&self.masters, which)
+            Step::ClientBytes(which, bytes) => {
+                if let Some(conn) = pick(&self.clients, which)
                     && self.model.may_send(conn)
                 {
                     self.solo.bytes(conn, &bytes);
-                    self.model.master_bytes(conn, &bytes);
+                    self.model.client_bytes(conn, &bytes);
                 }
             }
             Step::Disconnect(which, broken) => {
-                let all = [&self.links[..], &self.masters[..]].concat();
+                let all = [&self.links[..], &self.clients[..]].concat();
                 if let Some(conn) = pick(&all, which)
                     && (broken || self.model.may_send(conn))
                 {
-                    let disconnect = match broken {
-                        true => Disconnect::Broken,
-                        false => Disconnect::Finished,
+                    let disconnect = if broken {
+                        Disconnect::Broken
+                    } else {
+                        Disconnect::Finished
                     };
                     self.solo.disconnect(conn, disconnect);
                     self.model.disconnect(conn, broken);
@@ -198,8 +198,8 @@ impl Pair {
         }
     }
 
-    /// Compares until no new lines are sent: reading may end a connection, which may free its place
-    /// for another.
+    /// Compares until no new lines are sent: reading may end a connection, which may free its
+    /// connection slot for another.
     fn compare_all(&mut self) {
         self.compare();
         while !self.model.crashed && self.model.has_output() {
@@ -225,25 +225,28 @@ impl Pair {
             .filter(|event| matches!(event, NodeEvent::Down { .. } | NodeEvent::Closed { .. }));
         assert_eq!(closed.count(), ended.len());
         self.links.retain(|conn| !ended.contains_key(conn));
-        self.masters.retain(|conn| !ended.contains_key(conn));
+        self.clients.retain(|conn| !ended.contains_key(conn));
         assert_eq!(self.solo.server.alive(), self.model.alive());
         assert_eq!(self.solo.log(), self.model.log.join(","));
         assert_eq!(self.solo.server.counters().missed, self.model.missed);
         let listeners = [(LINKS, false), (MASTERS, true)];
-        for (listener, masters) in listeners {
+        for (listener, clients) in listeners {
             assert_eq!(
                 self.solo.paused_listeners.contains(&listener),
-                self.model.is_paused(masters)
+                self.model.is_paused(clients)
             );
         }
-        for &conn in self.links.iter().chain(&self.masters) {
+        for &conn in self.links.iter().chain(&self.clients) {
             let received = self.solo.read(conn);
             let expected = self.model.output.remove(&conn).unwrap_or_default();
             let lines: Vec<Output> = received
                 .split_terminator('\n')
-                .map(|line| match line.starts_with("error ") {
-                    true => Output::Error,
-                    false => Output::Line(line.to_string()),
+                .map(|line| {
+                    if line.starts_with("error ") {
+                        Output::Error
+                    } else {
+                        Output::Line(line.to_string())
+                    }
                 })
                 .collect();
             assert_eq!(lines, expected, "to {conn}");
@@ -265,7 +268,8 @@ fn cases(usual: u32) -> ProptestConfig {
 /// Links 1 and 2 name a peer that is up on link 0, and that has been silent for long afterwards.
 #[test]
 fn waiting_links_take_over_one_after_the_other() {
-    // One more link fills the table, which costs the waiting ones their places unless all is due at once.
+    // One more link fills the table, which costs the waiting ones their connection slots unless all
+    // is due at once.
     for (more, pause) in [
         (Step::Accept, Step::Away(600)),
         (Step::Advance(1), Step::Advance(1500)),

@@ -1,7 +1,7 @@
 //! The expected behaviour of one server, derived from the contract alone and kept as simple as
-//! possible: no slots, offsets or timers, and full copies of everything.
+//! possible: no slabs, offsets or timers, and full copies of everything.
 
-mod masters;
+mod clients;
 
 use chatroom_chat::{CloseReason, Limits};
 use chatroom_machine::{Conn, Duration, Instant};
@@ -30,15 +30,15 @@ struct Link {
 }
 
 #[derive(Debug)]
-struct Master {
+struct Client {
     order: usize,
     since: Instant,
     heard: Instant,
     busy: Instant,
     rest: Vec<u8>,
     watches: bool,
-    placed: bool,
-    /// While it waits for a place: its position in the queue, and when it is refused.
+    has_slot: bool,
+    /// While it waits for a connection slot: its position in the queue, and when it is refused.
     waits: Option<(usize, Instant)>,
     unprocessed: Vec<u8>,
     finished: bool,
@@ -55,7 +55,7 @@ enum Due {
     Dial,
     Heartbeat,
     Evict,
-    Place,
+    Slot,
     Gap,
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Reference {
     links: BTreeMap<Conn, Link>,
     /// The order of the latest link that named each peer.
     latest: BTreeMap<u32, usize>,
-    masters: BTreeMap<Conn, Master>,
+    clients: BTreeMap<Conn, Client>,
     made: usize,
     now: Instant,
     next_heartbeat: Instant,
@@ -94,8 +94,8 @@ pub(crate) struct Reference {
     closing: BTreeMap<Conn, CloseReason>,
     limits: Limits,
     log_limit: u64,
-    /// When places are next assigned.
-    place_at: Option<Instant>,
+    /// When connection slots are next assigned.
+    slot_at: Option<Instant>,
     /// Dropped messages not announced yet, by peer, in the order of each peer's first.
     gaps: Vec<(u32, u64)>,
     gap_at: Option<Instant>,
@@ -124,7 +124,7 @@ impl Reference {
             log: vec![],
             links: BTreeMap::new(),
             latest: BTreeMap::new(),
-            masters: BTreeMap::new(),
+            clients: BTreeMap::new(),
             made: 0,
             now: Instant::ZERO,
             next_heartbeat: Instant::ZERO + HEARTBEAT,
@@ -135,7 +135,7 @@ impl Reference {
             closing: BTreeMap::new(),
             limits,
             log_limit,
-            place_at: None,
+            slot_at: None,
             gaps: vec![],
             gap_at: None,
             missed: 0,
@@ -162,7 +162,7 @@ impl Reference {
     fn notify_watchers(&mut self, line: &str) {
         self.history.push(line.to_string());
         let watchers: Vec<Conn> = self
-            .masters
+            .clients
             .iter()
             .filter(|m| m.1.watches)
             .map(|m| *m.0)
@@ -222,7 +222,7 @@ impl Reference {
         self.output.remove(&conn);
         self.closing.remove(&conn);
         self.ended.insert(conn, reason);
-        if self.masters.remove(&conn).is_some() {
+        if self.clients.remove(&conn).is_some() {
             return;
         }
         let link = self.links.remove(&conn).expect("open");
@@ -264,35 +264,32 @@ impl Reference {
         all.min_by_key(|l| l.1.order).map(|l| *l.0)
     }
 
-    /// Returns whether the listener for masters, or that for links, is paused.
-    pub(crate) fn is_paused(&self, masters: bool) -> bool {
-        self.newcomers(masters).len() >= self.limits.unidentified
+    /// Returns whether the listener for clients, or that for links, is paused.
+    pub(crate) fn is_paused(&self, clients: bool) -> bool {
+        self.newcomers(clients).len() >= self.limits.unidentified
     }
 
     /// Returns the order, handle and earliest eviction time of each newcomer, oldest first.
-    fn newcomers(&self, masters: bool) -> Vec<(usize, Conn, Option<Instant>)> {
+    fn newcomers(&self, clients: bool) -> Vec<(usize, Conn, Option<Instant>)> {
         let by = |since: Instant, heard: Instant| (heard + GRACE).min(since + GREETING);
-        let mut all: Vec<_> = match masters {
-            false => {
-                let strangers = (self.links.iter())
-                    .filter(|l| matches!(l.1.role, Role::Unidentified | Role::Contender(_)));
-                let at = |l: &Link| Some(by(l.since, l.heard));
-                strangers.map(|(c, l)| (l.order, *c, at(l))).collect()
-            }
-            true => {
-                let unplaced = self
-                    .masters
-                    .iter()
-                    .filter(|m| !m.1.placed && !self.idle(*m.0));
-                let at = |m: &Master| m.waits.is_none().then(|| by(m.since, m.heard));
-                unplaced.map(|(c, m)| (m.order, *c, at(m))).collect()
-            }
+        let mut all: Vec<_> = if clients {
+            let without_slot = self
+                .clients
+                .iter()
+                .filter(|m| !m.1.has_slot && !self.idle(*m.0));
+            let at = |m: &Client| m.waits.is_none().then(|| by(m.since, m.heard));
+            without_slot.map(|(c, m)| (m.order, *c, at(m))).collect()
+        } else {
+            let strangers = (self.links.iter())
+                .filter(|l| matches!(l.1.role, Role::Unidentified | Role::Contender(_)));
+            let at = |l: &Link| Some(by(l.since, l.heard));
+            strangers.map(|(c, l)| (l.order, *c, at(l))).collect()
         };
         all.sort_unstable();
         all
     }
 
-    /// Returns whether it lost its place to another master.
+    /// Returns whether it lost its connection slot to another client.
     fn idle(&self, conn: Conn) -> bool {
         self.closing.get(&conn) == Some(&CloseReason::Idle)
     }
@@ -485,8 +482,8 @@ impl Reference {
                 }
                 let present = self.link_of(Role::Peer(peer)).expect("else it takes over");
                 let present = &self.links[&present];
-                let patience = link.since.max(present.since) + GREETING;
-                let at = patience.min(present.heard + OVERDUE);
+                let timeout = link.since.max(present.since) + GREETING;
+                let at = timeout.min(present.heard + OVERDUE);
                 (at, Due::Contest(peer, conn))
             }
             Role::Peer(_) => {
@@ -498,8 +495,8 @@ impl Reference {
     }
 
     /// Returns when a newcomer is closed to make room at a full listener.
-    fn evicts_at(&self, masters: bool) -> Option<Instant> {
-        let all = self.newcomers(masters);
+    fn evicts_at(&self, clients: bool) -> Option<Instant> {
+        let all = self.newcomers(clients);
         let first = all.iter().filter_map(|n| n.2).min();
         first.filter(|_| all.len() >= self.limits.unidentified)
     }
@@ -518,21 +515,22 @@ impl Reference {
         let mut dials = dials.iter().peekable();
         let mut sent_heartbeat = false;
         loop {
-            let evicts = [false, true].map(|masters| self.evicts_at(masters));
+            let evicts = [false, true].map(|clients| self.evicts_at(clients));
             let links = self.links.iter().filter_map(|(c, l)| self.deadline(*c, l));
             let others = [
                 (dials.peek().map(|d| d.2), Due::Dial),
                 (Some(self.next_heartbeat), Due::Heartbeat),
                 (evicts.into_iter().flatten().min(), Due::Evict),
-                (self.place_at, Due::Place),
+                (self.slot_at, Due::Slot),
                 (self.gap_at, Due::Gap),
             ];
             let others = others.into_iter().filter_map(|(at, due)| Some((at?, due)));
             let due = links.chain(others).filter(|d| d.0 <= to);
-            let next = match away {
+            let next = if away {
                 // Everything is due at once, ordered by kind.
-                true => due.min_by_key(|d| d.1),
-                false => due.min(),
+                due.min_by_key(|d| d.1)
+            } else {
+                due.min()
             };
             let at = next.map(|n| n.0.max(self.now));
             if at.is_none_or(|at| at > self.now) {
@@ -548,9 +546,10 @@ impl Reference {
                 Due::DialTimeout(conn) => self.end(conn, CloseReason::DialTimeout),
                 Due::Contest(peer, conn) => {
                     let present = self.link_of(Role::Peer(peer)).expect("it is up");
-                    match self.links[&present].heard + OVERDUE > at {
-                        true => self.end(conn, CloseReason::Contested),
-                        false => self.end(present, CloseReason::Replaced),
+                    if self.links[&present].heard + OVERDUE > at {
+                        self.end(conn, CloseReason::Contested)
+                    } else {
+                        self.end(present, CloseReason::Replaced)
                     }
                 }
                 Due::Dial => {
@@ -574,11 +573,11 @@ impl Reference {
                     self.next_heartbeat = at + HEARTBEAT;
                 }
                 Due::Evict => {
-                    for masters in [false, true] {
-                        if self.evicts_at(masters).is_none_or(|t| t > at) {
+                    for clients in [false, true] {
+                        if self.evicts_at(clients).is_none_or(|t| t > at) {
                             continue;
                         }
-                        let all = self.newcomers(masters);
+                        let all = self.newcomers(clients);
                         let excess = all.len() - self.limits.unidentified / 2;
                         let old = all.into_iter().filter(|n| n.2.is_some_and(|t| t <= at));
                         for (_, conn, _) in old.take(excess) {
@@ -586,7 +585,7 @@ impl Reference {
                         }
                     }
                 }
-                Due::Place => self.assign_places(),
+                Due::Slot => self.assign_slots(),
                 Due::Gap => {
                     self.gap_at = None;
                     for at in 0..self.gaps.len() {

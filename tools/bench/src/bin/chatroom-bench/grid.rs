@@ -46,7 +46,9 @@ pub(crate) fn count_texts(master: &mut Master) -> Res<Option<usize>> {
         if line.starts_with("alive ") {
             return Ok(texts);
         }
-        let field = line.split(' ').find_map(|it| it.strip_prefix("texts="));
+        let field = line
+            .split(' ')
+            .find_map(|field| field.strip_prefix("texts="));
         texts = field.map(str::parse).transpose()?;
     }
 }

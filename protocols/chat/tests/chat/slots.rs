@@ -1,4 +1,5 @@
-//! Places for masters: which masters get one, wait for one or lose one, and their replies.
+//! Connection slots for clients: which clients get one, wait for one or lose one, and their
+//! replies.
 
 use crate::harness::solo::Solo;
 use crate::harness::{at_ms, ms, us};
@@ -13,24 +14,24 @@ fn limited(change: impl FnOnce(&mut Limits)) -> Solo {
     Solo::with(config)
 }
 
-/// Starts a server with `places` places, all of them taken now.
-fn full(places: usize) -> (Solo, Vec<Conn>) {
-    let mut s = limited(|l| l.masters = places);
-    let masters: Vec<Conn> = (0..places).map(|_| s.master()).collect();
-    for &m in &masters {
+/// Starts a server with `slots` connection slots, all of them taken now.
+fn full(slots: usize) -> (Solo, Vec<Conn>) {
+    let mut s = limited(|l| l.masters = slots);
+    let clients: Vec<Conn> = (0..slots).map(|_| s.client()).collect();
+    for &m in &clients {
         assert_eq!(s.ask(m, "alive"), "alive 0\n");
     }
-    (s, masters)
+    (s, clients)
 }
 
 #[test]
-fn only_a_valid_command_takes_a_place() {
+fn only_a_valid_command_takes_a_slot() {
     let mut s = limited(|l| l.masters = 2);
     for _ in 0..5 {
-        let silent = s.master();
+        let silent = s.client();
         assert!(s.ask(silent, "nonsense").starts_with("error unknown"));
     }
-    let (a, b, c) = (s.master(), s.master(), s.master());
+    let (a, b, c) = (s.client(), s.client(), s.client());
     assert_eq!(s.ask(a, "alive") + &s.ask(b, "alive"), "alive 0\nalive 0\n");
     assert_eq!(s.ask(c, "alive"), "");
     assert_eq!(s.ask(c, "alive"), "");
@@ -38,14 +39,14 @@ fn only_a_valid_command_takes_a_place() {
 }
 
 #[test]
-fn waiting_master_continues_when_a_place_is_free() {
-    let (mut s, masters) = full(2);
-    let (first, second) = (s.master(), s.master());
+fn waiting_client_continues_when_a_slot_is_free() {
+    let (mut s, clients) = full(2);
+    let (first, second) = (s.client(), s.client());
     s.bytes(first, b"broadcast a\nget\nbroadc");
     s.bytes(first, b"ast b\n");
     s.bytes(second, b"get\n");
     assert_eq!((s.log().as_str(), s.read(first).as_str()), ("", ""));
-    s.disconnect(masters[0], Disconnect::Broken);
+    s.disconnect(clients[0], Disconnect::Broken);
     assert_eq!(
         (s.log().as_str(), s.read(first).as_str()),
         ("a,b", "messages a\n")
@@ -59,11 +60,11 @@ fn waiting_master_continues_when_a_place_is_free() {
 }
 
 #[test]
-fn waiting_master_is_refused_at_its_timeout() {
-    let (mut s, masters) = full(2);
+fn waiting_client_is_refused_at_its_timeout() {
+    let (mut s, clients) = full(2);
     s.advance(ms(7));
     let from = s.now;
-    let (m, later) = (s.master(), s.master());
+    let (m, later) = (s.client(), s.client());
     s.bytes(m, b"broadcast lost\n");
     s.advance(ms(1));
     s.bytes(later, b"alive\n");
@@ -76,18 +77,18 @@ fn waiting_master_is_refused_at_its_timeout() {
         (refused, Some(CloseReason::Full))
     );
     assert_eq!((s.log().as_str(), s.reason(later)), ("", None));
-    s.disconnect(masters[0], Disconnect::Finished);
+    s.disconnect(clients[0], Disconnect::Finished);
     assert_eq!(s.read(later), "alive 0\n");
 }
 
 #[test]
-fn master_that_will_send_no_more_needs_no_place() {
-    let (mut s, masters) = full(2);
+fn client_that_will_send_no_more_needs_no_slot() {
+    let (mut s, clients) = full(2);
     for (how, reply, log) in [
         (Disconnect::Finished, "messages a\n", "a,b"),
         (Disconnect::Broken, "", "a,b,a,b"),
     ] {
-        let m = s.master();
+        let m = s.client();
         let before = s.log();
         s.bytes(m, b"broadcast a\nget\n");
         s.bytes(m, b"broadcast b\n");
@@ -96,13 +97,13 @@ fn master_that_will_send_no_more_needs_no_place() {
         assert_eq!((s.log().as_str(), s.read(m).as_str()), (log, reply));
         assert!(s.reason(m).is_some());
     }
-    assert_eq!(s.ask(masters[0], "alive"), "alive 0\n");
+    assert_eq!(s.ask(clients[0], "alive"), "alive 0\n");
 }
 
 #[test]
-fn waiting_master_is_read_until_it_has_sent_much() {
-    let (mut s, masters) = full(1);
-    let m = s.master();
+fn waiting_client_is_read_until_it_has_sent_much() {
+    let (mut s, clients) = full(1);
+    let m = s.client();
     let line = format!("broadcast {}\n", "x".repeat(1000));
     let mut sent = 0;
     while !s.paused.contains(&m) {
@@ -110,17 +111,17 @@ fn waiting_master_is_read_until_it_has_sent_much() {
         sent += line.len();
     }
     assert!((65_536..65_536 + 2 * line.len()).contains(&sent), "{sent}");
-    s.disconnect(masters[0], Disconnect::Finished);
+    s.disconnect(clients[0], Disconnect::Finished);
     assert_eq!(s.log().split(',').count(), sent / line.len());
     assert!(s.paused.is_empty());
 }
 
 #[test]
-fn master_is_idle_exactly_at_its_timeout() {
+fn client_is_idle_exactly_at_its_timeout() {
     for (early, dismissed) in [(us(0), true), (us(1), false)] {
-        let (mut s, masters) = full(1);
+        let (mut s, clients) = full(1);
         s.advance_to(Instant::ZERO + IDLE - early);
-        let m = s.master();
+        let m = s.client();
         s.bytes(m, b"broadcast x\nalive\n");
         let due = s.server.poll_timeout().expect("due");
         assert_eq!(
@@ -129,44 +130,44 @@ fn master_is_idle_exactly_at_its_timeout() {
         );
         s.handle_due_timeouts();
         let expected = if dismissed { IDLE_LINE } else { "" };
-        assert_eq!(s.read(masters[0]), expected);
-        assert_eq!(s.reason(masters[0]), dismissed.then_some(CloseReason::Idle));
+        assert_eq!(s.read(clients[0]), expected);
+        assert_eq!(s.reason(clients[0]), dismissed.then_some(CloseReason::Idle));
         assert_eq!(s.read(m), if dismissed { "alive 0\n" } else { "" });
-        // A master that became idle meanwhile is closed before the waiting one is refused.
+        // A client that became idle meanwhile is closed before the waiting one is refused.
         s.advance(PLACE_TIMEOUT);
-        assert_eq!(s.read(masters[0]), if dismissed { "" } else { IDLE_LINE });
+        assert_eq!(s.read(clients[0]), if dismissed { "" } else { IDLE_LINE });
         assert_eq!((s.log().as_str(), s.reason(m)), ("x", None));
     }
 }
 
 /// Any bytes count, also part of a line, and also if they were still unread in a socket.
 #[test]
-fn idle_master_is_read_before_it_loses_its_place() {
-    let (mut s, masters) = full(1);
+fn idle_client_is_read_before_it_loses_its_slot() {
+    let (mut s, clients) = full(1);
     s.advance_to(Instant::ZERO + IDLE);
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"alive\n");
     let due = s.server.poll_timeout().expect("due");
     assert_eq!((due.at, due.suspects_at), (s.now, Some(s.now)));
-    s.bytes(masters[0], b"broad");
+    s.bytes(clients[0], b"broad");
     s.handle_due_timeouts();
-    s.bytes(masters[0], b"cast kept\n");
-    assert_eq!((s.log().as_str(), s.reason(masters[0])), ("kept", None));
+    s.bytes(clients[0], b"cast kept\n");
+    assert_eq!((s.log().as_str(), s.reason(clients[0])), ("kept", None));
     s.advance(PLACE_TIMEOUT);
     assert!(s.read(m).starts_with("error all 1 places"));
 }
 
 #[test]
-fn masters_that_watch_or_read_slowly_are_never_idle() {
+fn clients_that_watch_or_read_slowly_are_never_idle() {
     let mut s = limited(|l| l.masters = 3);
-    let [watches, slow, idle] = [(); 3].map(|()| s.master());
+    let [watches, slow, idle] = [(); 3].map(|()| s.client());
     s.ask(watches, "watch");
     s.bytes(slow, b"alive\n");
     s.ask(idle, "alive");
     s.advance(ms(9_999));
     s.take(slow, 1);
     s.advance(ms(1));
-    for (m, gone) in [(s.master(), true), (s.master(), false)] {
+    for (m, gone) in [(s.client(), true), (s.client(), false)] {
         s.bytes(m, b"get\n");
         s.handle_due_timeouts();
         assert_eq!(s.read(idle), if gone { IDLE_LINE } else { "" });
@@ -178,19 +179,19 @@ fn masters_that_watch_or_read_slowly_are_never_idle() {
 
 /// Their host may have vanished, or they never read.
 #[test]
-fn masters_that_take_nothing_lose_their_places() {
+fn clients_that_take_nothing_lose_their_slots() {
     let mut s = limited(|l| l.masters = 2);
-    let [watches, asks] = [(); 2].map(|()| s.master());
+    let [watches, asks] = [(); 2].map(|()| s.client());
     s.ask(watches, "watch");
     s.bytes(asks, b"get\n");
     for wait in [ms(9_999), ms(1)] {
-        // More to take is no sign of life.
+        // Queueing more output for a client does not count as activity.
         let peer = s.peer(1);
         s.bytes(peer, b"msg 1 more\n");
         s.advance(wait);
     }
     for _ in 0..2 {
-        let m = s.master();
+        let m = s.client();
         s.bytes(m, b"alive\n");
         s.handle_due_timeouts();
         assert!(s.read(m).starts_with("alive 0"));
@@ -202,7 +203,7 @@ fn masters_that_take_nothing_lose_their_places() {
 }
 
 #[test]
-fn longest_idle_master_of_the_largest_source_goes_first() {
+fn longest_idle_client_of_the_largest_source_goes_first() {
     let mut s = limited(|l| l.masters = 4);
     let lone = s.accept_from(MASTERS, 1);
     s.ask(lone, "alive");
@@ -229,18 +230,18 @@ fn longest_idle_master_of_the_largest_source_goes_first() {
 }
 
 #[test]
-fn dismissed_master_that_does_not_read_is_closed() {
-    let (mut s, masters) = full(1);
+fn dismissed_client_that_does_not_read_is_closed() {
+    let (mut s, clients) = full(1);
     s.advance(IDLE);
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"alive\n");
     s.handle_due_timeouts();
-    assert!(s.paused.contains(&masters[0]));
+    assert!(s.paused.contains(&clients[0]));
     // Its further commands are ignored.
-    s.bytes(masters[0], b"broadcast late\n");
+    s.bytes(clients[0], b"broadcast late\n");
     s.advance(PLACE_TIMEOUT);
     assert_eq!(
-        (s.reason(masters[0]), s.log().as_str()),
+        (s.reason(clients[0]), s.log().as_str()),
         (Some(CloseReason::Idle), "")
     );
     assert_eq!(s.read(m), "alive 0\n");
@@ -249,7 +250,7 @@ fn dismissed_master_that_does_not_read_is_closed() {
 #[test]
 fn replies_to_newcomers_are_limited() {
     let mut s = limited(|_| ());
-    let m = s.master();
+    let m = s.client();
     let error = s.ask(m, "x").len();
     let fit = (4096 - 64) / error;
     s.bytes(m, &b"x\n".repeat(fit));
@@ -280,8 +281,8 @@ fn http_request_closes_the_connection() {
         "  HEAD /x\r",
     ] {
         let mut s = limited(|_| ());
-        let other = s.master();
-        let m = s.master();
+        let other = s.client();
+        let m = s.client();
         s.bytes(m, format!("{first}\nbroadcast x\ncrash\n").as_bytes());
         assert_eq!(
             (s.reason(m), s.halt),
@@ -295,15 +296,15 @@ fn http_request_closes_the_connection() {
         "GET", "GET x", "POST it", "Hosts: x", "host", "get /", "PUTS /",
     ] {
         let mut s = limited(|_| ());
-        let m = s.master();
+        let m = s.client();
         assert!(s.ask(m, line).starts_with("error "), "{line:?}");
         assert_eq!(s.reason(m), None, "{line:?}");
     }
-    // The same holds for a master that waited for a place.
-    let (mut s, masters) = full(1);
-    let m = s.master();
+    // The same holds for a client that waited for a connection slot.
+    let (mut s, clients) = full(1);
+    let m = s.client();
     s.bytes(m, b"alive\nGET / HTTP/1.1\nbroadcast x\n");
-    s.disconnect(masters[0], Disconnect::Finished);
+    s.disconnect(clients[0], Disconnect::Finished);
     assert_eq!(
         (s.reason(m), s.log().as_str()),
         (Some(CloseReason::Http), "")
@@ -313,17 +314,17 @@ fn http_request_closes_the_connection() {
 /// A web page chooses the path and, through its host's name, the length of `Host:`.
 #[test]
 fn http_request_that_is_too_long_for_a_line_closes_the_connection() {
-    for (first, pieces) in [
+    for (first, chunks) in [
         (format!("POST /{} HTTP/1.1", "x".repeat(300)), 1),
         (format!("Host: {}.example.org", "x".repeat(300)), 1),
         (format!("POST /{}", "é".repeat(300)), 7),
     ] {
         let mut s = limited(|l| l.text = 1);
-        let m = s.master();
+        let m = s.client();
         let input = format!("{first}\r\n\r\n\ncrash\n");
-        for piece in input.as_bytes().chunks(input.len().div_ceil(pieces)) {
+        for chunk in input.as_bytes().chunks(input.len().div_ceil(chunks)) {
             if s.reason(m).is_none() {
-                s.bytes(m, piece);
+                s.bytes(m, chunk);
             }
         }
         assert_eq!((s.reason(m), s.halt), (Some(CloseReason::Http), None));
@@ -331,16 +332,16 @@ fn http_request_that_is_too_long_for_a_line_closes_the_connection() {
 }
 
 #[test]
-fn shutdown_gives_no_more_places() {
-    let (mut s, masters) = full(1);
+fn shutdown_gives_no_more_slots() {
+    let (mut s, clients) = full(1);
     let p = s.peer(1);
-    s.bytes(masters[0], b"broadcast a\n");
+    s.bytes(clients[0], b"broadcast a\n");
     s.advance_to(at_ms(100));
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"broadcast b\n");
     s.server.handle_shutdown(s.now);
     s.drain();
-    s.disconnect(masters[0], Disconnect::Broken);
+    s.disconnect(clients[0], Disconnect::Broken);
     s.advance(PLACE_TIMEOUT);
     s.bytes(p, b"ping 1\n");
     assert_eq!((s.halt, s.log().as_str()), (None, "a"));
@@ -356,11 +357,11 @@ fn tls_handshake_closes_the_connection() {
     let hello = [22, 3, 1, 2, 0];
     for first in 1..=hello.len() {
         let mut s = limited(|_| ());
-        let m = s.master();
+        let m = s.client();
         s.bytes(m, &hello[..first]);
         assert_eq!(s.reason(m), Some(CloseReason::Tls));
         // After other bytes, these are part of a line.
-        let m = s.master();
+        let m = s.client();
         s.bytes(m, b" ");
         s.bytes(m, &hello[..first]);
         assert_eq!(s.reason(m), None);

@@ -16,7 +16,7 @@ pub(super) const ACCEPTS: &str = "accepts";
 
 impl<R: Rules> PaxosCommit<R> {
     /// Starts abstaining if a peer has just revealed that this acceptor has lost its disk.
-    pub(super) fn notice_lost_files(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn detect_lost_disk(&mut self, cx: &mut Cx<'_>) {
         if cx.has_lost_files() && !self.knows_of_loss && self.id < self.acceptors() {
             (self.knows_of_loss, self.abstains) = (true, true);
             (self.role, self.announced, self.waits) = (Role::Follower, false, None);

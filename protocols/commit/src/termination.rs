@@ -21,24 +21,24 @@ impl<R: Rules> Commit<R> {
             return;
         };
         // Another member may have noticed the coordinator's death before this server did.
-        self.masters.coordinator_died(cx);
+        self.announcer.coordinator_died(cx);
         let servers = self.members.clone();
         send_to(cx, &servers.without(self.id), &Message::StateReq(rank));
-        self.assemble(Kind::Elect, rank, servers, BTreeMap::new());
+        self.start_reconciliation(Kind::Elect, rank, servers, BTreeMap::new());
         let waiting = self.members.without(self.id);
         self.await_answers(cx, Step::Reports, waiting);
     }
 
     /// Restarts the termination protocol at a higher rank, because a member's death has invalidated
     /// the answers so far.
-    pub(crate) fn elect_again(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn restart_election(&mut self, cx: &mut Cx<'_>) {
         if let Some(rank) = &mut self.ledger.rank {
             rank.number += 1;
         }
         self.elect(cx);
     }
 
-    pub(crate) fn assemble(
+    pub(crate) fn start_reconciliation(
         &mut self,
         kind: Kind,
         rank: Rank,
@@ -128,9 +128,11 @@ impl<R: Rules> Commit<R> {
         }
         for (server, decision) in messages {
             let action = match (&own.last, decision) {
-                (Some(last), true) => {
-                    Deferred::Send(server, Message::Decide(rank, last.clone()), false)
-                }
+                (Some(last), true) => Deferred::Send {
+                    to: server,
+                    message: Message::Decide(rank, last.clone()),
+                    crashes: false,
+                },
                 (Some(_) | None, _) => Deferred::SendState(server, rank),
             };
             self.when_durable(cx, action);
@@ -151,21 +153,23 @@ impl<R: Rules> Commit<R> {
             work.servers = Servers::from_iter([self.id]);
         }
         let pending = work.reports.values().filter_map(|r| r.pending.as_ref());
-        let Some(latest) = pending.max_by_key(|it| (it.round.txn, it.committable)) else {
+        let Some(latest) = pending.max_by_key(|pending| (pending.round.txn, pending.committable))
+        else {
             return self.install_or_end(cx);
         };
         let (latest, txn) = (latest.clone(), latest.round.txn);
         let mut reports = work.reports.iter();
         // T1: a participant without a record has not voted, or has voted NO.
-        let all_voted =
-            reports.all(|(&id, it)| !latest.participants.contains(id) || it.has_pending(txn));
-        let committable = latest.committable && !self.breaks(Defect::CommittableAborted);
-        if all_voted && committable && !self.breaks(Defect::OthersUncertain) {
+        let all_voted = reports
+            .all(|(&id, report)| !latest.participants.contains(id) || report.has_pending(txn));
+        let committable = latest.committable && !self.has_injected_bug(Defect::CommittableAborted);
+        if all_voted && committable && !self.has_injected_bug(Defect::OthersUncertain) {
             // T4: some are committable.
             self.prepare(cx, latest);
         } else {
             // T1, or T3: all are uncertain.
-            let commit = all_voted && (committable || self.breaks(Defect::UncertainCommitted));
+            let commit =
+                all_voted && (committable || self.has_injected_bug(Defect::UncertainCommitted));
             let round = latest.round;
             self.decide(cx, if commit { round } else { round.aborted() });
         }
@@ -178,7 +182,7 @@ impl<R: Rules> Commit<R> {
             return;
         };
         if work.kind == Kind::Elect {
-            return self.end_assembly(cx);
+            return self.finish_reconciliation(cx);
         }
         let (rank, servers) = (work.rank, work.servers.clone());
         (work.step, work.waiting) = (Step::Install, servers.clone());
@@ -187,10 +191,21 @@ impl<R: Rules> Commit<R> {
         self.ledger.store_up(cx, rank, servers.clone());
         let grid = self.ledger.grid.unwrap_or(rank);
         for server in servers.without(self.id).iter() {
-            let message = Message::Install(rank, grid, servers.clone());
-            self.when_durable(cx, Deferred::Send(server, message, false));
+            let message = Message::Install {
+                rank,
+                grid,
+                servers: servers.clone(),
+            };
+            self.when_durable(
+                cx,
+                Deferred::Send {
+                    to: server,
+                    message,
+                    crashes: false,
+                },
+            );
         }
-        if self.breaks(Defect::BeginEarly) {
+        if self.has_injected_bug(Defect::BeginEarly) {
             return self.installed_everywhere(cx);
         }
         self.when_durable(cx, Deferred::FinishLocalStep(rank, Step::Install));
@@ -206,7 +221,7 @@ impl<R: Rules> Commit<R> {
         let rank = work.rank;
         let mut old = work.servers.intersection(&self.members).without(self.id);
         send_to(cx, &old, &Message::Begin(rank));
-        if self.breaks(Defect::BeginEarly) {
+        if self.has_injected_bug(Defect::BeginEarly) {
             old = Servers::default();
         }
         self.await_answers(cx, Step::Begin, old);
@@ -219,12 +234,12 @@ impl<R: Rules> Commit<R> {
             return;
         };
         let (rank, servers) = (work.rank, work.servers.without(self.id));
-        let new = servers.iter().filter(|it| !self.members.contains(*it));
+        let new = servers.iter().filter(|id| !self.members.contains(*id));
         send_to(cx, &new.collect(), &Message::Begin(rank));
-        self.end_assembly(cx);
+        self.finish_reconciliation(cx);
     }
 
-    fn end_assembly(&mut self, cx: &mut Cx<'_>) {
+    fn finish_reconciliation(&mut self, cx: &mut Cx<'_>) {
         let Some(Work { kind, servers, .. }) = self.work.take() else {
             return;
         };
@@ -263,7 +278,7 @@ impl<R: Rules> Commit<R> {
         cx.emit(CommitEvent::Member { members });
         if self
             .coordinator()
-            .is_some_and(|it| !self.members.contains(it))
+            .is_some_and(|id| !self.members.contains(id))
         {
             self.when_durable(cx, Deferred::SendStatus(None));
             return self.elect_next(cx);

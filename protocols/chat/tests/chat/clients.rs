@@ -1,4 +1,4 @@
-//! The commands of masters and their replies.
+//! The commands of clients and their replies.
 
 use crate::harness::solo::Solo;
 use chatroom_chat::*;
@@ -7,7 +7,7 @@ use chatroom_machine::*;
 #[test]
 fn replies_come_in_command_order() {
     let mut s = Solo::start(1, 3);
-    let m = s.master();
+    let m = s.client();
     s.peer(2);
     s.bytes(
         m,
@@ -41,7 +41,7 @@ fn replies_come_in_command_order() {
 #[test]
 fn get_returns_the_log_at_the_time_of_the_request() {
     let mut s = Solo::start(0, 2);
-    let (m, p) = (s.master(), s.peer(1));
+    let (m, p) = (s.client(), s.peer(1));
     s.bytes(m, b"broadcast a\nget\n");
     assert_eq!(s.take(m, 3), b"mes");
     s.bytes(p, b"msg 1 b\n");
@@ -52,7 +52,7 @@ fn get_returns_the_log_at_the_time_of_the_request() {
 #[test]
 fn watch_reports_later_events() {
     let mut s = Solo::start(1, 3);
-    let (m, w) = (s.master(), s.master());
+    let (m, w) = (s.client(), s.client());
     s.bytes(m, b"broadcast before\n");
     s.bytes(w, b"watch\nwatch\n");
     assert_eq!(s.read(w), "");
@@ -70,7 +70,7 @@ fn watch_reports_later_events() {
 #[test]
 fn watch_can_include_past_events() {
     let mut s = Solo::start(1, 3);
-    let (m, w) = (s.master(), s.master());
+    let (m, w) = (s.client(), s.client());
     s.bytes(m, b"broadcast one\nbroadcast two\n");
     let p = s.peer(2);
     s.bytes(p, b"msg 2 a,b  c\n");
@@ -88,7 +88,7 @@ fn past_events_take_at_most_half_the_watch_limit() {
     config.limits.text = 10;
     config.limits.watch = 60;
     let mut s = Solo::with(config);
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"broadcast a\nbroadcast b\nbroadcast c\n");
     assert_eq!(s.ask(m, "watch 99"), "delivered 0 b\ndelivered 0 c\n");
 }
@@ -98,7 +98,7 @@ fn replies_can_be_written_in_chunks_of_any_size() {
     let expected = "messages a,b\nalive 1\nmessages a,b\n";
     for at_once in 1..=expected.len() {
         let mut s = Solo::start(1, 3);
-        let m = s.master();
+        let m = s.client();
         s.bytes(m, b"broadcast a\nbroadcast b\nget\nalive\nget\n");
         assert_eq!(s.server.pending(m, 9), b"a,b");
         assert_eq!(s.server.pending(m, 10), b",b");
@@ -125,7 +125,7 @@ fn replies_can_be_written_in_chunks_of_any_size() {
 #[test]
 fn crash_discards_all_output() {
     let mut s = Solo::start(1, 3);
-    let (m, p) = (s.master(), s.peer(2));
+    let (m, p) = (s.client(), s.peer(2));
     s.server
         .handle_bytes(
             s.now,
@@ -156,9 +156,9 @@ fn crash_discards_all_output() {
 }
 
 #[test]
-fn half_closed_master_gets_its_replies_before_the_close() {
+fn half_closed_client_gets_its_replies_before_the_close() {
     let mut s = Solo::start(0, 1);
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"broadcast a\nget\nalive\ncut sho");
     s.disconnect(m, Disconnect::Finished);
     assert_eq!(s.closed, []);
@@ -177,7 +177,7 @@ fn half_closed_master_gets_its_replies_before_the_close() {
         (s.closed.clone(), s.reason(m)),
         (vec![m], Some(CloseReason::Finished))
     );
-    let m = s.master();
+    let m = s.client();
     s.disconnect(m, Disconnect::Finished);
     assert_eq!(s.reason(m), Some(CloseReason::Finished));
 }
@@ -188,7 +188,7 @@ fn commands_after_a_close_are_ignored() {
     config.limits.text = 1;
     config.limits.watch = "delivered 1023 a\n".len();
     let mut s = Solo::with(config);
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"watch\nbroadcast a\nbroadcast b\nbroadcast c\n");
     assert_eq!(s.reason(m), Some(CloseReason::FellBehind));
     assert_eq!(s.log(), "a,b");
@@ -197,7 +197,7 @@ fn commands_after_a_close_are_ignored() {
 #[test]
 fn shutdown_flushes_accepted_commands() {
     let mut s = Solo::start(1, 3);
-    let (m, p) = (s.master(), s.peer(2));
+    let (m, p) = (s.client(), s.peer(2));
     let unidentified = s.accept(LINKS);
     s.bytes(m, b"broadcast a\nget\n");
     s.server.handle_shutdown(s.now);
@@ -224,7 +224,7 @@ fn shutdown_does_not_resume_accepting() {
     let mut s = Solo::start(0, 2);
     s.server.handle_accept_failed(s.now, LINKS);
     s.peer(1);
-    let m = s.master();
+    let m = s.client();
     s.bytes(m, b"broadcast a\n");
     s.server.handle_shutdown(s.now);
     s.drain();
@@ -235,7 +235,7 @@ fn shutdown_does_not_resume_accepting() {
 #[test]
 fn counters_are_exact() {
     let mut s = Solo::start(0, 2);
-    let m = s.master();
+    let m = s.client();
     let p = s.accept(LINKS);
     s.bytes(m, b"broadcast a\nbroadcast b\n");
     s.bytes(p, b"ping 1\nmsg 1 c\nmsg 1 d\n");

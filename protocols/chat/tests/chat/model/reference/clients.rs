@@ -1,94 +1,97 @@
-//! Masters: which have a place, which wait for one, and their replies.
+//! Clients: which have a connection slot, which wait for one, and their replies.
 
-use super::{IDLE, Master, Output, PLACE_TIMEOUT, Reference, Role};
+use super::{Client, IDLE, Output, PLACE_TIMEOUT, Reference, Role};
 use chatroom_chat::CloseReason;
 use chatroom_machine::{Conn, Instant};
 
 impl Reference {
-    pub(crate) fn master(&mut self, conn: Conn) {
+    pub(crate) fn client(&mut self, conn: Conn) {
         self.made += 1;
-        let master = Master {
+        let client = Client {
             order: self.made,
             since: self.now,
             heard: self.now,
             busy: self.now,
             rest: vec![],
             watches: false,
-            placed: false,
+            has_slot: false,
             waits: None,
             unprocessed: vec![],
             finished: false,
             dismissed: false,
         };
-        assert!(self.masters.insert(conn, master).is_none());
+        assert!(self.clients.insert(conn, client).is_none());
     }
 
-    /// Handles the end of a connection, after the commands of a master that waited for a place.
+    /// Handles the end of a connection, after the commands of a client that waited for a connection
+    /// slot.
     pub(crate) fn disconnect(&mut self, conn: Conn, broken: bool) {
-        let reason = match broken {
-            true => CloseReason::Broken,
-            false => CloseReason::Finished,
+        let reason = if broken {
+            CloseReason::Broken
+        } else {
+            CloseReason::Finished
         };
-        let master = self.masters.get_mut(&conn);
-        if let Some(master) = master.filter(|master| master.waits.is_some()) {
-            (master.waits, master.finished) = (None, true);
-            let unprocessed = std::mem::take(&mut master.unprocessed);
-            self.master_lines(conn, &unprocessed);
+        let client = self.clients.get_mut(&conn);
+        if let Some(client) = client.filter(|client| client.waits.is_some()) {
+            (client.waits, client.finished) = (None, true);
+            let unprocessed = std::mem::take(&mut client.unprocessed);
+            self.client_lines(conn, &unprocessed);
         }
         let has_output = self
             .output
             .get(&conn)
             .is_some_and(|output| !output.is_empty());
-        match has_output && !broken && !self.crashed {
-            true => drop(self.closing.insert(conn, reason)),
-            false => self.end(conn, reason),
+        if has_output && !broken && !self.crashed {
+            self.closing.insert(conn, reason);
+        } else {
+            self.end(conn, reason);
         }
         self.settle();
     }
 
     /// Returns whether the driver may still report bytes or an end of `conn`.
     pub(crate) fn may_send(&self, conn: Conn) -> bool {
-        let master = self.masters.get(&conn);
-        master.is_none_or(|m| !m.finished && !m.dismissed)
+        let client = self.clients.get(&conn);
+        client.is_none_or(|m| !m.finished && !m.dismissed)
     }
 
-    pub(crate) fn master_bytes(&mut self, conn: Conn, bytes: &[u8]) {
+    pub(crate) fn client_bytes(&mut self, conn: Conn, bytes: &[u8]) {
         let now = self.now;
-        let master = self.masters.get_mut(&conn).expect("open");
-        match master.waits {
-            Some(_) => master.unprocessed.extend(bytes),
+        let client = self.clients.get_mut(&conn).expect("open");
+        match client.waits {
+            Some(_) => client.unprocessed.extend(bytes),
             None => {
-                (master.heard, master.busy) = (now, now);
-                self.master_lines(conn, bytes);
+                (client.heard, client.busy) = (now, now);
+                self.client_lines(conn, bytes);
             }
         }
         self.settle();
     }
 
-    fn master_lines(&mut self, conn: Conn, bytes: &[u8]) {
-        let master = self.masters.get_mut(&conn).expect("open");
-        let mut lines = Self::lines(&mut master.rest, bytes).into_iter();
+    fn client_lines(&mut self, conn: Conn, bytes: &[u8]) {
+        let client = self.clients.get_mut(&conn).expect("open");
+        let mut lines = Self::lines(&mut client.rest, bytes).into_iter();
         while let Some(line) = lines.next() {
             let valid = self.is_valid(&line);
-            let places = self.masters.values().filter(|m| m.placed).count();
+            let slots = self.clients.values().filter(|m| m.has_slot).count();
             let now = self.now;
-            let master = self.masters.get_mut(&conn).expect("open");
-            if valid && !master.placed && !master.finished {
-                if places < self.limits.masters {
-                    (master.placed, master.busy) = (true, now);
+            let client = self.clients.get_mut(&conn).expect("open");
+            if valid && !client.has_slot && !client.finished {
+                if slots < self.limits.masters {
+                    (client.has_slot, client.busy) = (true, now);
                 } else {
                     for line in [line].into_iter().chain(lines) {
-                        master.unprocessed.extend([&line[..], b"\n"].concat());
+                        client.unprocessed.extend([&line[..], b"\n"].concat());
                     }
-                    master.unprocessed.append(&mut master.rest);
+                    client.unprocessed.append(&mut client.rest);
                     self.made += 1;
-                    master.waits = Some((self.made, now + PLACE_TIMEOUT));
+                    client.waits = Some((self.made, now + PLACE_TIMEOUT));
                     let at = if self.longest_idle().is_some() {
                         now
                     } else {
                         now + PLACE_TIMEOUT
                     };
-                    self.schedule_places(at);
+                    self.schedule_slots(at);
                     return;
                 }
             }
@@ -99,43 +102,43 @@ impl Reference {
         }
     }
 
-    pub(super) fn schedule_places(&mut self, at: Instant) {
-        self.place_at = Some(self.place_at.map_or(at, |t| t.min(at)));
+    pub(super) fn schedule_slots(&mut self, at: Instant) {
+        self.slot_at = Some(self.slot_at.map_or(at, |t| t.min(at)));
     }
 
     fn dismiss(&mut self, conn: Conn, reason: CloseReason) {
         self.output.entry(conn).or_default().push(Output::Error);
         self.closing.insert(conn, reason);
-        let master = self.masters.get_mut(&conn).expect("open");
-        (master.placed, master.waits, master.dismissed) = (false, None, true);
-        self.schedule_places(self.now + PLACE_TIMEOUT);
+        let client = self.clients.get_mut(&conn).expect("open");
+        (client.has_slot, client.waits, client.dismissed) = (false, None, true);
+        self.schedule_slots(self.now + PLACE_TIMEOUT);
     }
 
     pub(super) fn longest_idle(&self) -> Option<Conn> {
-        let idle = |m: &Master| m.placed && !m.watches && m.busy + IDLE <= self.now;
-        let idle = self.masters.iter().filter(|m| idle(m.1));
+        let idle = |m: &Client| m.has_slot && !m.watches && m.busy + IDLE <= self.now;
+        let idle = self.clients.iter().filter(|m| idle(m.1));
         idle.min_by_key(|m| (m.1.busy, m.0.slot())).map(|m| *m.0)
     }
 
-    /// Returns the masters that wait for a place, in order of arrival.
+    /// Returns the clients that wait for a connection slot, in order of arrival.
     fn waiting(&self) -> Vec<Conn> {
-        let mut all: Vec<_> = (self.masters.iter())
+        let mut all: Vec<_> = (self.clients.iter())
             .filter_map(|(c, m)| m.waits.map(|w| (w.0, *c)))
             .collect();
         all.sort_unstable();
         all.into_iter().map(|w| w.1).collect()
     }
 
-    /// Assigns places: closes idle masters in favour of waiting ones, and refuses those that waited
-    /// too long.
-    pub(super) fn assign_places(&mut self) {
-        self.place_at = None;
+    /// Assigns connection slots: closes idle clients in favour of waiting ones, and refuses those
+    /// that waited too long.
+    pub(super) fn assign_slots(&mut self) {
+        self.slot_at = None;
         for conn in self.waiting() {
-            let full = self.masters.values().filter(|m| m.placed).count() >= self.limits.masters;
+            let full = self.clients.values().filter(|m| m.has_slot).count() >= self.limits.masters;
             let longest_idle = if full { self.longest_idle() } else { None };
             let now = self.now;
             if full && longest_idle.is_none() {
-                if self.masters[&conn].waits.expect("it waits").1 <= now {
+                if self.clients[&conn].waits.expect("it waits").1 <= now {
                     self.dismiss(conn, CloseReason::Full);
                 }
                 continue;
@@ -143,33 +146,33 @@ impl Reference {
             if let Some(longest_idle) = longest_idle {
                 self.dismiss(longest_idle, CloseReason::Idle);
             }
-            let master = self.masters.get_mut(&conn).expect("open");
-            (master.placed, master.busy) = (true, now);
+            let client = self.clients.get_mut(&conn).expect("open");
+            (client.has_slot, client.busy) = (true, now);
         }
-        let next = self.masters.values().filter(|m| !m.placed);
+        let next = self.clients.values().filter(|m| !m.has_slot);
         let dismissed = (self.closing.values())
             .any(|reason| matches!(reason, CloseReason::Full | CloseReason::Idle))
             .then_some(self.now + PLACE_TIMEOUT);
-        self.place_at = next
+        self.slot_at = next
             .filter_map(|m| m.waits.map(|w| w.1))
             .chain(dismissed)
             .min();
     }
 
-    /// Runs the commands of waiting masters that can have a place.
+    /// Runs the commands of waiting clients that can have a connection slot.
     pub(super) fn settle(&mut self) {
         for conn in self.waiting() {
-            let places = self.masters.values().filter(|m| m.placed).count();
+            let slots = self.clients.values().filter(|m| m.has_slot).count();
             let now = self.now;
-            let Some(master) = self.masters.get_mut(&conn) else {
+            let Some(client) = self.clients.get_mut(&conn) else {
                 continue;
             };
-            if self.crashed || (!master.placed && places >= self.limits.masters) {
+            if self.crashed || (!client.has_slot && slots >= self.limits.masters) {
                 continue;
             }
-            (master.placed, master.waits, master.busy) = (true, None, now);
-            let unprocessed = std::mem::take(&mut master.unprocessed);
-            self.master_lines(conn, &unprocessed);
+            (client.has_slot, client.waits, client.busy) = (true, None, now);
+            let unprocessed = std::mem::take(&mut client.unprocessed);
+            self.client_lines(conn, &unprocessed);
         }
     }
 
@@ -197,14 +200,14 @@ impl Reference {
                 self.send_line(conn, format!("alive {}", ids.join(",")));
             }
             "crash" => self.crashed = true,
-            "watch" => self.masters.get_mut(&conn).expect("open").watches = true,
+            "watch" => self.clients.get_mut(&conn).expect("open").watches = true,
             _ if line.starts_with("watch ") && self.is_valid(line.as_bytes()) => {
                 let count = line["watch ".len()..].parse().expect("it is valid");
                 let from = self.history.len().saturating_sub(count);
                 for at in from..self.history.len() {
                     self.send_line(conn, self.history[at].clone());
                 }
-                self.masters.get_mut(&conn).expect("open").watches = true;
+                self.clients.get_mut(&conn).expect("open").watches = true;
             }
             _ => match line.strip_prefix("broadcast ") {
                 Some(text) if !text.contains('\u{fffd}') => {

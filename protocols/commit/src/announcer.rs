@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The pending `coordinator ID` announcements.
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct Masters {
+pub(crate) struct Announcer {
     announcement: String,
     /// [`PAUSE`], or longer in proportion to the suspicion timeout.
     pause: Duration,
@@ -29,10 +29,10 @@ pub(crate) struct Masters {
     due: Option<Instant>,
     /// Newly connected clients, each with the time at which it gets the announcement if it is still
     /// silent.
-    newcomers: VecDeque<(Instant, Conn)>,
+    new_clients: VecDeque<(Instant, Conn)>,
 }
 
-impl Masters {
+impl Announcer {
     pub(crate) fn new<R>(config: &chatroom_core::Config<Options<R>>) -> Self {
         let line = format!("coordinator {}", config.id);
         Self {
@@ -40,7 +40,7 @@ impl Masters {
             pause: config.times.patience(PAUSE),
             quiet_until: Instant::ZERO,
             due: None,
-            newcomers: VecDeque::new(),
+            new_clients: VecDeque::new(),
         }
     }
 
@@ -49,7 +49,7 @@ impl Masters {
     }
 
     pub(crate) fn connected(&mut self, cx: &Cx<'_>, client: Conn) {
-        self.newcomers.push_back((cx.now() + self.pause, client));
+        self.new_clients.push_back((cx.now() + self.pause, client));
     }
 
     /// Announces that this server has become the coordinator, at once or when `quiet_until` is
@@ -57,23 +57,28 @@ impl Masters {
     pub(crate) fn announce(&mut self, cx: &mut Cx<'_>) {
         cx.emit(CommitEvent::Coordinator);
         self.due = Some(self.quiet_until);
-        self.tell(cx, true);
+        self.send_due(cx, true);
     }
 
     /// Returns whether this server has yet to announce itself.
-    pub(crate) const fn are_waiting(&self) -> bool {
+    pub(crate) const fn is_pending(&self) -> bool {
         self.due.is_some()
     }
 
     /// Sends the announcements that are due, or drops them if this server no longer `leads`.
-    pub(crate) fn tell(&mut self, cx: &mut Cx<'_>, leads: bool) {
+    pub(crate) fn send_due(&mut self, cx: &mut Cx<'_>, leads: bool) {
         let now = cx.now();
         if self.due.take_if(|at| *at <= now).is_some() && leads {
-            self.newcomers.clear();
+            self.new_clients.clear();
             cx.announce(self.announcement.as_bytes());
         }
-        while let Some((_, client)) = self.newcomers.front().copied().filter(|it| it.0 <= now) {
-            self.newcomers.pop_front();
+        while let Some((_, client)) = self
+            .new_clients
+            .front()
+            .copied()
+            .filter(|(due, _)| *due <= now)
+        {
+            self.new_clients.pop_front();
             if leads && self.due.is_none() && cx.is_silent(client) {
                 cx.reply(client, self.announcement.as_bytes());
             }
@@ -81,7 +86,7 @@ impl Masters {
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Instant> {
-        let newcomer = self.newcomers.front().map(|(at, _)| *at);
+        let newcomer = self.new_clients.front().map(|(at, _)| *at);
         self.due.into_iter().chain(newcomer).min()
     }
 }
