@@ -158,7 +158,7 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Handles the commit of a round that this server can commit.
+    /// Handles the coordinator's commit decision for the round that this server has pre-committed.
     pub(crate) fn handle_commit(&mut self, cx: &mut Cx<'_>, from: u32, rank: Rank, txn: Txn) {
         let pending = self.ledger.report.pending.as_ref();
         if let Some(pending) = pending.filter(|pending| pending.round.txn == txn) {

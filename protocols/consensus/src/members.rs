@@ -35,7 +35,7 @@ use core::hash::Hash;
 /// same on all servers, forever, because the members are derived from the log alone.
 pub const ALPHA: u64 = 32;
 
-/// Which votes count, and how many are enough.
+/// The quorum rules of a group: whose votes count, and how many make a quorum.
 pub trait Quorums: Clone + Debug + Hash {
     /// Returns whether a group with these members has finished bootstrapping, and may decide the
     /// caller's values. Until then, the leader only registers the members' disk ids.

@@ -170,8 +170,8 @@ impl<S: StateMachine> State<S> {
         )
     }
 
-    /// Restores the output of [`write_checksum`](Self::write_sum), if it belongs to the snapshot
-    /// from which this state was restored.
+    /// Restores the output of [`write_checksum`](Self::write_checksum), if it belongs to the
+    /// snapshot from which this state was restored.
     pub(crate) fn recover_checksum(&mut self, record: &[u8]) {
         let text = core::str::from_utf8(record).unwrap_or_default();
         let mut numbers = text.split(' ').map_while(|word| word.parse().ok());
