@@ -35,7 +35,7 @@ import process_tree     # noqa: E402
 import texts    # noqa: E402
 
 BINARY = os.path.join(HERE, "target", "release", "chatroom")
-LAB_BINARY = os.path.join(HERE, "target", "lab", "chatroom")    # only a server, of ./build --lab
+SERVER_ONLY = os.path.join(HERE, "target", "lab", "chatroom")    # only a server, of ./build --lab
 
 BLANKS = b" \t\r\n\x0b\x0c"
 RECV_BYTES = 1 << 18
@@ -1397,10 +1397,10 @@ def labs_module():
 def ensure_built(lab):
     """Builds what a lab needs if it is missing. Returns False if that failed."""
     build = os.path.join(HERE, "build")
-    if os.path.exists(BINARY) or os.environ.get("LAB_PROGRAM") or not os.path.exists(build):
+    if os.path.exists(BINARY) or os.environ.get("LAB_BINARY") or not os.path.exists(build):
         return True
     only_server = lab.name != "ovid"
-    if only_server and os.path.exists(LAB_BINARY):
+    if only_server and os.path.exists(SERVER_ONLY):
         return True
     print("master.py: target/release/chatroom is missing, so ./build runs first (once)", file=sys.stderr)
     if only_server:

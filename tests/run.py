@@ -56,7 +56,7 @@ def suites(long):
         found["documentation"] = (["nice"] + CARGO + ["--doc"], ROOT, {})
         found["cli/python"] = ([sys.executable, "-m", "unittest", "discover", "tests"], ROOT / "cli/python", {})
         found["lab"] = ([sys.executable, "grading.py", "--no-build", "--jobs", str(2 * PROCESSORS)], ROOT,
-                        {"LAB_PROGRAM": programs["chatroom"]})
+                        {"LAB_BINARY": programs["chatroom"]})
     return found
 
 

@@ -16,7 +16,7 @@ from bench import ROOT, copy_tools, possible
 
 TOOLS = ("stopall", "killall.sh", "process", "master.py", "grading.py")
 # Variables that select the servers to end. A test sets only its own.
-MARKS = ("CHATROOM_HOST", "LAB_MASTER", "LAB_PROGRAM")
+MARKS = ("CHATROOM_HOST", "LAB_MASTER", "LAB_BINARY")
 # Folder names that could confuse a parser of listings, or a shell's $(...).
 ODD_NAMES = ("two\nlines", "newline at the end\n", "a /proc/1/exe -> b", "gone (deleted)", "-n", "$(x) `y` \\ '\"*?")
 SERVE = "echo serving \"$0\" \"$@\"\nwhile :; do sleep 0.1; done\n"
@@ -229,9 +229,9 @@ class Ending(unittest.TestCase):
 
     def test_a_variable_names_another_build(self):
         program = os.path.join(self.make("two"), "target", "release", "chatroom")
-        server = self.launch(["./process", "0", "1", "10000"], marks={"LAB_PROGRAM": program})
+        server = self.launch(["./process", "0", "1", "10000"], marks={"LAB_BINARY": program})
         self.assertEqual(os.readlink("/proc/%d/exe" % server.pid), program)
-        self.run_script("stopall", LAB_PROGRAM=program)
+        self.run_script("stopall", LAB_BINARY=program)
         self.assertEqual(server.wait(), -15)
 
 
