@@ -3,10 +3,9 @@
 //! cut off, and the same run for the same plan. Also tests that a machine which breaks the driver's
 //! contract is found.
 
-mod toy;
-#[path = "toy/transport.rs"]
 mod transport;
 
+use crate::toy::{ECHO, InjectedBug, Toy, ToyEvent, Toys};
 use chatroom_machine::{Duration, Instant};
 use chatroom_machine::{ListenerId, RemoteId};
 use chatroom_sim::engine::{Engine, Outcome, Spawn, World, run};
@@ -17,7 +16,6 @@ use chatroom_sim::random::Choice;
 use chatroom_sim::trace::{Lane, Recorder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::panic_any;
-use toy::{Defect, ECHO, Toy, Toys};
 use transport::Transport;
 
 const SECOND: u64 = 1_000_000;
@@ -117,9 +115,9 @@ fn chaos(seed: u64) -> Plan {
     plan
 }
 
-fn with_defect(defect: Defect) -> Toys {
+fn with_injected_bug(bug: InjectedBug) -> Toys {
     Toys {
-        defect,
+        bug,
         ..Toys::default()
     }
 }
@@ -170,7 +168,7 @@ fn every_pair_reconnects_after_the_heal() {
         fn observe(
             &mut self,
             context: &Context<'_, Toy>,
-            event: &Event<'_, toy::ToyEvent>,
+            event: &Event<'_, ToyEvent>,
         ) -> Result<(), Violation> {
             // Half-open links are the protocol's concern, and the toy has no heartbeats.
             if let Event::Opened {
@@ -279,7 +277,7 @@ fn removing_a_change_does_not_affect_other_links() {
         fn observe(
             &mut self,
             context: &Context<'_, Toy>,
-            event: &Event<'_, toy::ToyEvent>,
+            event: &Event<'_, ToyEvent>,
         ) -> Result<(), Violation> {
             if let Event::Received { who, offset, .. } = event
                 && who.host < Host(2)
@@ -334,7 +332,7 @@ fn input_is_delivered_before_a_suspicion_timeout() {
         fn observe(
             &mut self,
             context: &Context<'_, Toy>,
-            event: &Event<'_, toy::ToyEvent>,
+            event: &Event<'_, ToyEvent>,
         ) -> Result<(), Violation> {
             if context.now == secs(5)
                 && let Event::Received { who, link, .. } | Event::Sent { who, link, .. } = event
@@ -372,7 +370,7 @@ fn a_panicking_observer_ends_the_run_with_a_violation() {
         fn observe(
             &mut self,
             context: &Context<'_, Toy>,
-            _: &Event<'_, toy::ToyEvent>,
+            _: &Event<'_, ToyEvent>,
         ) -> Result<(), Violation> {
             if context.now >= secs(1) {
                 self.0();
@@ -502,7 +500,7 @@ fn an_unanswered_dial_fails_after_its_last_retry() {
         fn observe(
             &mut self,
             context: &Context<'_, Toy>,
-            event: &Event<'_, toy::ToyEvent>,
+            event: &Event<'_, ToyEvent>,
         ) -> Result<(), Violation> {
             if let Event::DialFailed { .. } = event {
                 self.0.push(context.now);
@@ -669,70 +667,70 @@ fn damaged_bytes_are_detected() {
 
 #[test]
 fn breaches_of_the_contract_are_reported() {
-    let found = |defect| {
+    let found = |bug| {
         let mut plan = calm(1, 3, secs(5));
         plan.push(secs(4), Change::Kill(Host(0), CrashMode::Fin));
-        run(&with_defect(defect), &plan, ()).violation
+        run(&with_injected_bug(bug), &plan, ()).violation
     };
-    assert_eq!(found(Defect::None), None);
-    for (defect, property, text) in [
+    assert_eq!(found(InjectedBug::None), None);
+    for (bug, property, text) in [
         (
-            Defect::Panics,
+            InjectedBug::Panics,
             "panic",
             "ten bytes are too many (in or after handle_bytes of host 2)",
         ),
         (
-            Defect::RepeatsTimeout,
+            InjectedBug::RepeatsTimeout,
             "timeout-not-ahead",
             "host 2: after a timeout at 1.100000s and a drain, the next one is due at 1.100000s (tick)",
         ),
         (
-            Defect::ManyActions(u32::MAX),
+            InjectedBug::ManyActions(u32::MAX),
             "livelock",
             "host 2: more than 4000000 actions while time stands still",
         ),
         (
-            Defect::SendsAfterClose,
+            InjectedBug::SendsAfterClose,
             "bad-handle",
             "host 2: Send(0.0): the connection is not open",
         ),
         (
-            Defect::ReusesSlot,
+            InjectedBug::ReusesSlot,
             "bad-handle",
             "host 2: new connection 0.1 while 0.0 is open",
         ),
         (
-            Defect::LargeHandle,
+            InjectedBug::LargeHandle,
             "bad-handle",
             "host 2: new connection 65536.0 when only 0 slots had been used",
         ),
         (
-            Defect::RejectsBytes,
+            InjectedBug::RejectsBytes,
             "misuse",
             "host 2: handle_bytes(1.0, 20 bytes): the connection is not in a state for this call",
         ),
         (
-            Defect::RejectsDials,
+            InjectedBug::RejectsDials,
             "misuse",
             "host 2: handle_dialled(1.0, Connected): the connection is not in a state for this call",
         ),
         (
-            Defect::RejectsSent,
+            InjectedBug::RejectsSent,
             "misuse",
             "host 2: handle_sent(0.0, 20): more was reported as sent or stored than was pending",
         ),
         (
-            Defect::RejectsDisconnects,
+            InjectedBug::RejectsDisconnects,
             "misuse",
             "host 2: handle_disconnected(0.0, Finished): the handle names no open connection",
         ),
     ] {
-        let broken = found(defect).unwrap_or_else(|| panic!("{defect:?} lives"));
+        let broken = found(bug).unwrap_or_else(|| panic!("{bug:?} lives"));
         assert_eq!((broken.property, &*broken.text), (property, text));
     }
     let mut plan = calm(1, 1, secs(1));
     plan.push(Instant::ZERO, Change::Open(client(0), ECHO));
-    let broken = run(&with_defect(Defect::LargeHandle), &plan, ()).violation;
+    let broken = run(&with_injected_bug(InjectedBug::LargeHandle), &plan, ()).violation;
     assert_eq!(
         broken.map(|broken| broken.text),
         Some("host 0: new connection 65536.0 when only 0 slots had been used".to_owned()),
@@ -744,7 +742,12 @@ fn breaches_of_the_contract_are_reported() {
 fn a_drain_has_at_most_four_million_actions() {
     let asks = |count| {
         let plan = calm(1, 1, secs(1));
-        let violation = run(&with_defect(Defect::ManyActions(count)), &plan, ()).violation;
+        let violation = run(
+            &with_injected_bug(InjectedBug::ManyActions(count)),
+            &plan,
+            (),
+        )
+        .violation;
         violation.map(|broken| broken.property)
     };
     assert_eq!(asks(4_000_000), None);
@@ -762,7 +765,11 @@ fn a_machine_may_close_a_connection_at_once() {
         }
         plan.push(secs(2), Change::Open(client(2), ECHO));
         let observer = (Recorder::default(), Transport::default());
-        let outcome = run(&with_defect(Defect::ClosesAtOnce), &plan, observer);
+        let outcome = run(
+            &with_injected_bug(InjectedBug::ClosesAtOnce),
+            &plan,
+            observer,
+        );
         assert_eq!(outcome.violation, None);
         let mut told = BTreeMap::<_, Vec<_>>::new();
         for record in &outcome.observer.0.records {
@@ -785,7 +792,11 @@ fn a_machine_without_a_timeout_receives_input() {
     let mut plan = calm(1, 2, secs(2));
     plan.push(millis(500), Change::Open(client(1), ECHO));
     plan.push(secs(1), Change::Say(client(1), b"are you there".to_vec()));
-    let outcome = run(&with_defect(Defect::NoTimeout), &plan, Transport::default());
+    let outcome = run(
+        &with_injected_bug(InjectedBug::NoTimeout),
+        &plan,
+        Transport::default(),
+    );
     assert_eq!(outcome.violation, None);
     assert_eq!(
         outcome.observer.client_received[&client(1)],
@@ -800,7 +811,7 @@ fn timeouts_follow_the_local_clock() {
         fn observe(
             &mut self,
             _: &Context<'_, Toy>,
-            event: &Event<'_, toy::ToyEvent>,
+            event: &Event<'_, ToyEvent>,
         ) -> Result<(), Violation> {
             if let Event::Sent { who, .. } = event
                 && who.host == Host(1)

@@ -1,12 +1,9 @@
 //! Tests that stored data survives: a counter on simulated disks with all their faults, a checker
-//! of what it acknowledged, and defects of the machine, the store and the disk that the checker
-//! must find.
+//! of what it acknowledged, and injected bugs of the machine, the store and the disk that the
+//! checker must find.
 
-#[path = "storage/checker.rs"]
 mod checker;
-#[path = "storage/faulty_disk.rs"]
 mod faulty_disk;
-#[path = "storage/interrupted.rs"]
 mod interrupted;
 
 use chatroom_machine::{Duration, Instant, ListenerId};
@@ -20,13 +17,13 @@ use chatroom_sim::view::{BandKind, Diagram};
 use chatroom_storage::Disk;
 use chatroom_storage::testing::{self, Counter, Flaw};
 use checker::Checker;
-use faulty_disk::{FaultyDisk, StoreDefect};
+use faulty_disk::{FaultyDisk, StoreBug};
 
 /// A grid of independent counters.
 struct Counters {
     every: u64,
     flaw: Flaw,
-    defect: StoreDefect,
+    bug: StoreBug,
 }
 
 impl World for Counters {
@@ -41,7 +38,7 @@ impl World for Counters {
     }
 
     fn disk(&self, _: Host, disk: SimDisk) -> Box<dyn Disk<Error = DiskError>> {
-        Box::new(FaultyDisk::new(disk, self.defect))
+        Box::new(FaultyDisk::new(disk, self.bug))
     }
 }
 
@@ -49,7 +46,7 @@ fn counters(seed: u64) -> Counters {
     Counters {
         every: Choice::seed(seed).on("every").between(2, 30),
         flaw: Flaw::None,
-        defect: StoreDefect::Nothing,
+        bug: StoreBug::Nothing,
     }
 }
 
@@ -102,9 +99,12 @@ fn plan(seed: u64, families: impl Fn(Choice) -> DiskFamilies) -> Plan {
 
 /// Returns the plan of a seed, with some of the faults or all.
 fn swarm(seed: u64) -> Plan {
-    plan(seed, |choice| match choice.chance(300) {
-        true => DiskFamilies::ALL,
-        false => DiskFamilies::some(choice),
+    plan(seed, |choice| {
+        if choice.chance(300) {
+            DiskFamilies::ALL
+        } else {
+            DiskFamilies::some(choice)
+        }
     })
 }
 
@@ -128,7 +128,9 @@ fn acknowledged_data_survives_all_faults() {
     let count = seeds(1_000);
     // Only half of all damage is a flipped bit, which has more cases than a lost end.
     let flips = |plan: Plan| {
-        { plan.events.iter() }.any(|it| matches!(it.change, Change::Disk(_, DiskFault::Flip(_))))
+        plan.events
+            .iter()
+            .any(|event| matches!(event.change, Change::Disk(_, DiskFault::Flip(_))))
     };
     for seed in (0..2 * count).filter(|seed| *seed < count || flips(swarm(*seed))) {
         let outcome = checked(&counters(seed), &swarm(seed));
@@ -166,7 +168,7 @@ fn a_plan_determines_its_run() {
 /// Asserts that some seed violates one of these properties.
 fn assert_killed(what: &str, properties: &[&str], world: impl Fn(u64) -> Counters) {
     let mut found = (0..3_000).filter_map(|seed| checked(&world(seed), &swarm(seed)).violation);
-    let is_killed = found.any(|it| properties.contains(&it.property));
+    let is_killed = found.any(|violation| properties.contains(&violation.property));
     assert!(is_killed, "{what}: no seed violates any of {properties:?}");
 }
 
@@ -190,21 +192,18 @@ fn defects_of_the_machine_are_found() {
 
 #[test]
 fn defects_of_the_store_and_the_disk_are_found() {
-    for (defect, properties) in [
-        (
-            StoreDefect::SyncSkipped,
-            ["durability", "starts"].as_slice(),
-        ),
-        (StoreDefect::NamesNotSynced, &["durability", "starts"]),
-        (StoreDefect::SnapshotInPlace, &["starts", "durability"]),
-        (StoreDefect::TornTaken, &["no-creation", "durability"]),
-        (StoreDefect::NotWrittenAgain, &["durability", "starts"]),
-        (StoreDefect::TornLeft, &["starts"]),
-        (StoreDefect::CorruptCutOff, &["durability"]),
-        (StoreDefect::ExtentsIgnored, &["durability"]),
+    for (bug, properties) in [
+        (StoreBug::SyncSkipped, ["durability", "starts"].as_slice()),
+        (StoreBug::NamesNotSynced, &["durability", "starts"]),
+        (StoreBug::SnapshotInPlace, &["starts", "durability"]),
+        (StoreBug::TornTaken, &["no-creation", "durability"]),
+        (StoreBug::NotWrittenAgain, &["durability", "starts"]),
+        (StoreBug::TornLeft, &["starts"]),
+        (StoreBug::CorruptCutOff, &["durability"]),
+        (StoreBug::ExtentsIgnored, &["durability"]),
     ] {
-        assert_killed(&format!("{defect:?}"), properties, |seed| Counters {
-            defect,
+        assert_killed(&format!("{bug:?}"), properties, |seed| Counters {
+            bug,
             ..counters(seed)
         });
     }

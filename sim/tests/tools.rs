@@ -1,7 +1,6 @@
 //! Tests of shrinking, sweeping and tracing, with the toy protocol.
 
-mod toy;
-
+use crate::toy::{ECHO, InjectedBug, Toys};
 use chatroom_machine::Machine;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::engine::run;
@@ -15,7 +14,6 @@ use chatroom_sim::sweep::{Sweep, SweepReport, Verdict};
 use chatroom_sim::trace::{Format, Lane, Recorder};
 use std::collections::BTreeMap;
 use std::time::Duration as StdDuration;
-use toy::{Defect, ECHO, Toys};
 
 fn at(ms: u64) -> Instant {
     Instant::from_micros(ms * 1000)
@@ -177,13 +175,13 @@ fn shrinking_keeps_to_its_budget() {
 }
 
 fn verdict(seed: u64) -> Verdict {
-    let defect = if seed % 50 == 37 {
-        Defect::RejectsBytes
+    let bug = if seed % 50 == 37 {
+        InjectedBug::RejectsBytes
     } else {
-        Defect::None
+        InjectedBug::None
     };
     let world = Toys {
-        defect,
+        bug,
         ..Toys::default()
     };
     let mut plan = busy(seed);
@@ -414,7 +412,7 @@ fn a_crash_and_its_consequences_are_recorded() {
     plan.push(Instant::ZERO, Change::Start(Host(0)));
     plan.push(Instant::ZERO, Change::Start(Host(1)));
     let world = Toys {
-        defect: Defect::Crashes,
+        bug: InjectedBug::Crashes,
         ..Toys::default()
     };
     let records = run(&world, &plan, Recorder::default()).observer.records;

@@ -79,17 +79,18 @@ impl Seen {
 struct Ledger {
     sent: BTreeMap<u64, u64>,
     acknowledged: BTreeSet<u64>,
-    /// Its stored data was damaged, so it may refuse to start.
+    /// The host's stored data was damaged, so it may refuse to start.
     damaged: bool,
     /// A file was cut off.
     cut: bool,
-    /// The power or a sync failed since it last started, which may have lost the record of how much it
-    /// stored.
+    /// The power or a sync failed since the host last started, which may have lost the record of
+    /// how much it stored.
     stale: bool,
-    /// Both happened, so the loss may go unnoticed.
+    /// A file was cut off while the record of its size may have been stale, so the loss may go
+    /// unnoticed.
     unnoticed: bool,
     full: bool,
-    /// Its next sync will fail.
+    /// The host's next sync will fail.
     sync_fails: bool,
     records: u64,
 }
@@ -214,8 +215,8 @@ impl Checker {
                     ledger.stale = true;
                     self.seen.power_cuts += 1;
                 }
-                // The plans in this test never erase a disk or bring an old one back, which would lose
-                // acknowledged additions.
+                // The plans in this test never erase a disk or bring an old one back, which would
+                // lose acknowledged additions.
                 DiskFault::Lose
                 | DiskFault::Copy
                 | DiskFault::Restore

@@ -1,12 +1,12 @@
-//! Faulty stores and disks: a layer between a store and its disk does what a faulty store would do.
+//! Injects storage bugs through a layer between the store and its disk.
 
 use chatroom_machine::{Volume, VolumeKind};
 use chatroom_sim::disk::{DiskError, SimDisk};
 use chatroom_storage::{Damage, Disk, RECORD_OVERHEAD, Scan, encode_batch, encode_record};
 
-/// The fault.
+/// A bug injected into the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StoreDefect {
+pub(crate) enum StoreBug {
     Nothing,
     /// Files are never synced.
     SyncSkipped,
@@ -22,7 +22,7 @@ pub(crate) enum StoreDefect {
     TornLeft,
     /// Corrupt data is cut off as if it were torn, and nothing shows that the volume is incomplete.
     CorruptCutOff,
-    /// What shows that a volume is incomplete is not read.
+    /// The extents file, which reveals that a volume is incomplete, is not read.
     ExtentsIgnored,
 }
 
@@ -32,27 +32,24 @@ const EXTENTS: &str = "-18446744073709551615.log.new";
 /// A disk with a fault.
 pub(crate) struct FaultyDisk {
     disk: SimDisk,
-    defect: StoreDefect,
+    bug: StoreBug,
 }
 
 impl FaultyDisk {
-    pub(crate) const fn new(disk: SimDisk, defect: StoreDefect) -> Self {
-        Self { disk, defect }
+    pub(crate) const fn new(disk: SimDisk, bug: StoreBug) -> Self {
+        Self { disk, bug }
     }
 
     /// Returns the snapshot to overwrite in place, if `name` is the file for its next content.
     fn in_place<'a>(&self, name: &'a str) -> Option<&'a str> {
         let snapshot = name.strip_suffix(".new")?;
-        let in_place =
-            self.defect == StoreDefect::SnapshotInPlace && snapshot.ends_with(".snapshot");
+        let in_place = self.bug == StoreBug::SnapshotInPlace && snapshot.ends_with(".snapshot");
         in_place.then_some(snapshot)
     }
 
     /// Returns whether this is the copy of a log's file that should replace a torn one.
     fn is_left(&self, name: &str) -> bool {
-        self.defect == StoreDefect::TornLeft
-            && name.ends_with(".log.new")
-            && !name.ends_with(EXTENTS)
+        self.bug == StoreBug::TornLeft && name.ends_with(".log.new") && !name.ends_with(EXTENTS)
     }
 }
 
@@ -99,26 +96,24 @@ impl Disk for FaultyDisk {
 
     fn read(&mut self, name: &str) -> Result<Vec<u8>, DiskError> {
         let file = self.disk.read(name)?;
-        let ignores_extents = matches!(
-            self.defect,
-            StoreDefect::ExtentsIgnored | StoreDefect::CorruptCutOff
-        );
+        let ignores_extents =
+            matches!(self.bug, StoreBug::ExtentsIgnored | StoreBug::CorruptCutOff);
         if ignores_extents && name.ends_with(EXTENTS) {
             return Ok(Vec::new());
         }
         if !name.ends_with(".log") {
             return Ok(file);
         }
-        Ok(match self.defect {
-            StoreDefect::TornTaken => completed(file),
-            StoreDefect::CorruptCutOff => cut(file),
-            StoreDefect::Nothing
-            | StoreDefect::SyncSkipped
-            | StoreDefect::NamesNotSynced
-            | StoreDefect::SnapshotInPlace
-            | StoreDefect::NotWrittenAgain
-            | StoreDefect::TornLeft
-            | StoreDefect::ExtentsIgnored => file,
+        Ok(match self.bug {
+            StoreBug::TornTaken => completed(file),
+            StoreBug::CorruptCutOff => cut(file),
+            StoreBug::Nothing
+            | StoreBug::SyncSkipped
+            | StoreBug::NamesNotSynced
+            | StoreBug::SnapshotInPlace
+            | StoreBug::NotWrittenAgain
+            | StoreBug::TornLeft
+            | StoreBug::ExtentsIgnored => file,
         })
     }
 
@@ -136,7 +131,7 @@ impl Disk for FaultyDisk {
                 .read(name)
                 .is_ok_and(|there| !there.is_empty())
         };
-        let skipped = self.defect == StoreDefect::NotWrittenAgain && offset == 0 && again();
+        let skipped = self.bug == StoreBug::NotWrittenAgain && offset == 0 && again();
         if skipped || self.is_left(name) {
             return Ok(());
         }
@@ -144,7 +139,7 @@ impl Disk for FaultyDisk {
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        if self.defect == StoreDefect::SyncSkipped || self.is_left(name) {
+        if self.bug == StoreBug::SyncSkipped || self.is_left(name) {
             return Ok(());
         }
         let name = self.in_place(name).unwrap_or(name);
@@ -163,7 +158,7 @@ impl Disk for FaultyDisk {
     }
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
-        if self.defect == StoreDefect::NamesNotSynced {
+        if self.bug == StoreBug::NamesNotSynced {
             return Ok(());
         }
         self.disk.sync_names()

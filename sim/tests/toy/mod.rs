@@ -14,10 +14,10 @@ use std::fmt;
 /// The listener for clients, which echoes what it receives.
 pub(crate) const ECHO: ListenerId = ListenerId(1);
 
-/// An intentional defect of a toy.
+/// A bug injected into the toy protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Defect {
-    /// No defect.
+pub(crate) enum InjectedBug {
+    /// No injected bug.
     None,
     /// It panics on the tenth byte.
     Panics,
@@ -80,7 +80,7 @@ pub(crate) struct Connection {
 #[derive(Debug)]
 pub(crate) struct Toy {
     args: Spawn,
-    defect: Defect,
+    bug: InjectedBug,
     every: Duration,
     size: u64,
     /// The connections, by slot.
@@ -100,19 +100,19 @@ fn byte(index: u64) -> u8 {
 impl Toy {
     fn allocate(&mut self, dialling: Option<u32>, echo: bool) -> Conn {
         let slot = match self.connections.iter().position(Option::is_none) {
-            Some(slot) if self.defect != Defect::ReusesSlot => slot,
+            Some(slot) if self.bug != InjectedBug::ReusesSlot => slot,
             Some(_) | None => {
                 self.connections.push(None);
                 self.generations.push(0);
                 self.connections.len() - 1
             }
         };
-        let slot = if self.defect == Defect::ReusesSlot {
+        let slot = if self.bug == InjectedBug::ReusesSlot {
             0
         } else {
             slot
         };
-        if self.defect == Defect::LargeHandle {
+        if self.bug == InjectedBug::LargeHandle {
             return Conn::new(65_536, 0);
         }
         let conn = Conn::new(u32::try_from(slot).unwrap(), self.generations[slot]);
@@ -154,7 +154,7 @@ impl Toy {
     }
 
     fn close_if_defective(&mut self, conn: Conn) {
-        if self.defect == Defect::ClosesAtOnce {
+        if self.bug == InjectedBug::ClosesAtOnce {
             self.remove(conn);
             self.actions.push_back(Action::Close(conn));
         }
@@ -210,7 +210,7 @@ impl Machine for Toy {
         outcome: Dialled,
     ) -> Result<(), ApiMisuse> {
         self.connection(conn)?;
-        if self.defect == Defect::RejectsDials {
+        if self.bug == InjectedBug::RejectsDials {
             return Err(ApiMisuse::WrongState);
         }
         match outcome {
@@ -221,9 +221,9 @@ impl Machine for Toy {
     }
 
     fn handle_bytes(&mut self, _: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse> {
-        let defect = self.defect;
+        let bug = self.bug;
         let connection = self.connection(conn)?;
-        if defect == Defect::RejectsBytes {
+        if bug == InjectedBug::RejectsBytes {
             return Err(ApiMisuse::WrongState);
         }
         if connection.finished {
@@ -242,11 +242,11 @@ impl Machine for Toy {
             }
             connection.received += 1;
             assert!(
-                defect != Defect::Panics || connection.received < 10,
+                bug != InjectedBug::Panics || connection.received < 10,
                 "ten bytes are too many"
             );
         }
-        if defect == Defect::SendsAfterClose && connection.received > 50 {
+        if bug == InjectedBug::SendsAfterClose && connection.received > 50 {
             self.remove(conn);
             self.actions.push_back(Action::Close(conn));
             self.actions.push_back(Action::Send(conn));
@@ -255,9 +255,9 @@ impl Machine for Toy {
     }
 
     fn handle_sent(&mut self, _: Instant, conn: Conn, count: usize) -> Result<(), ApiMisuse> {
-        let defect = self.defect;
+        let bug = self.bug;
         let connection = self.connection(conn)?;
-        if count > connection.output.len() || defect == Defect::RejectsSent {
+        if count > connection.output.len() || bug == InjectedBug::RejectsSent {
             return Err(ApiMisuse::TooMuch);
         }
         connection.output.drain(..count);
@@ -270,9 +270,9 @@ impl Machine for Toy {
         conn: Conn,
         loss: Disconnect,
     ) -> Result<(), ApiMisuse> {
-        let defect = self.defect;
+        let bug = self.bug;
         let connection = self.connection(conn)?;
-        if defect == Defect::RejectsDisconnects {
+        if bug == InjectedBug::RejectsDisconnects {
             return Err(ApiMisuse::Stale);
         }
         connection.finished = true;
@@ -289,10 +289,10 @@ impl Machine for Toy {
             return;
         }
         self.tick = now + self.every;
-        if self.defect == Defect::RepeatsTimeout && now > Instant::from_micros(1_000_000) {
+        if self.bug == InjectedBug::RepeatsTimeout && now > Instant::from_micros(1_000_000) {
             self.tick = now;
         }
-        if self.defect == Defect::Crashes && now > Instant::from_micros(1_000_000) {
+        if self.bug == InjectedBug::Crashes && now > Instant::from_micros(1_000_000) {
             self.halted = true;
             self.actions.push_back(Action::Halt(Halt::Crash));
             return;
@@ -322,8 +322,8 @@ impl Machine for Toy {
     }
 
     fn poll(&mut self) -> Option<Action<ToyEvent>> {
-        if let Defect::ManyActions(left @ 1..) = self.defect {
-            self.defect = Defect::ManyActions(left - 1);
+        if let InjectedBug::ManyActions(left @ 1..) = self.bug {
+            self.bug = InjectedBug::ManyActions(left - 1);
             return Some(match left % 2 {
                 0 => Action::PauseAccept(ListenerId(0)),
                 _ => Action::ResumeAccept(ListenerId(0)),
@@ -342,7 +342,7 @@ impl Machine for Toy {
     }
 
     fn poll_timeout(&self) -> Option<Timeout> {
-        let has_no_timeout = self.halted || self.defect == Defect::NoTimeout;
+        let has_no_timeout = self.halted || self.bug == InjectedBug::NoTimeout;
         (!has_no_timeout).then_some(Timeout {
             at: self.tick,
             reason: "tick",
@@ -354,8 +354,8 @@ impl Machine for Toy {
 /// A grid of toys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Toys {
-    /// The defect of the last host.
-    pub(crate) defect: Defect,
+    /// The bug injected into the last host.
+    pub(crate) bug: InjectedBug,
     /// The time between two writes.
     pub(crate) every: Duration,
     /// The number of bytes in each write.
@@ -365,7 +365,7 @@ pub(crate) struct Toys {
 impl Default for Toys {
     fn default() -> Self {
         Self {
-            defect: Defect::None,
+            bug: InjectedBug::None,
             every: Duration::from_millis(100),
             size: 20,
         }
@@ -379,7 +379,7 @@ impl World for Toys {
         let last = args.host == Host(args.hosts - 1);
         Toy {
             args: *args,
-            defect: if last { self.defect } else { Defect::None },
+            bug: if last { self.bug } else { InjectedBug::None },
             every: self.every,
             size: self.size,
             connections: Vec::new(),

@@ -339,9 +339,10 @@ fn recording_without_its_start_can_be_drawn() {
             context: &Context<'_, M>,
             event: &Event<'_, M::Event>,
         ) -> Result<(), Violation> {
-            match context.now > at(1000) {
-                true => self.0.observe(context, event),
-                false => Ok(()),
+            if context.now > at(1000) {
+                self.0.observe(context, event)
+            } else {
+                Ok(())
             }
         }
     }
