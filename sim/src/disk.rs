@@ -9,18 +9,20 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
-/// The shortest commit on a healthy disk, and how much longer one may take, in microseconds.
+/// The minimum latency of a commit (a batch of writes and its sync) on a healthy disk, and the
+/// random addition to it, in microseconds.
 const LATENCY: u64 = 50;
 const JITTER: u64 = 450;
-/// The calls of a commit that creates a segment, replaces a snapshot and erases a spare file.
+/// The number of file system calls in a commit that creates a segment, replaces a snapshot and
+/// erases a spare file.
 const COMMIT_CALLS: u64 = 13;
 
 /// A simulated directory of files, shared by the engine and the incarnation that uses it.
 ///
 /// It simulates the failures that POSIX allows:
 ///
-/// - After a power cut, any set of the blocks survives that unsynced writes wrote. A file that they
-///   extended has any length up to the new one, with zeros in the place of lost blocks.
+/// - After a power cut, any subset of the unsynced blocks survives. A file that unsynced writes
+///   extended has any length between the old and the new one, with zeros in place of lost blocks.
 /// - The same holds for unsynced creations, renames and removals, independently of the files'
 ///   contents.
 /// - When a process dies, everything that it wrote remains, but it may die in the middle of a
@@ -69,14 +71,14 @@ struct Image {
     full: bool,
     /// How much longer each commit takes.
     slow: Duration,
-    /// Whether no commit ends.
+    /// Whether the disk hangs, so that no commit completes.
     hangs: bool,
     sync_fails: bool,
     /// How many calls the process completes before it dies, if it does.
-    fuse: Option<u64>,
+    calls_until_crash: Option<u64>,
     drawn: u64,
     choice: Option<Choice>,
-    /// The files as they were when somebody copied them.
+    /// The latest disk image, from which a rollback restores the files.
     copy: Option<BTreeMap<String, Vec<u8>>>,
 }
 
@@ -167,9 +169,9 @@ impl Image {
         choice.at(self.drawn)
     }
 
-    /// Deducts one call from the fuse, and fails if the process is dead.
+    /// Counts one file system call towards the process's death, and fails if the process is dead.
     fn call(&mut self) -> Result<(), DiskError> {
-        match &mut self.fuse {
+        match &mut self.calls_until_crash {
             Some(0) => Err(DiskError::Dead),
             Some(calls) => {
                 *calls -= 1;
@@ -184,8 +186,8 @@ impl Image {
         Ok(&mut self.files[*file])
     }
 
-    /// Returns the file that contains a stored unit, and the unit's place in it: unit `number` of all
-    /// files, modulo their size. A byte has `units`. Files that will replace others do not count.
+    /// Maps `number`, modulo the total stored size, to a file and an offset in it. `units` is 8 to
+    /// count in bits and 1 to count in bytes. Temporary `.new` files are skipped.
     fn locate(&self, number: u64, units: usize) -> Option<(String, usize)> {
         let files = self
             .names
@@ -222,7 +224,7 @@ impl SimDisk {
         self.0.borrow_mut().draw()
     }
 
-    /// Loses a drawn part of the unsynced changes, as in a power cut.
+    /// Loses a random part of the unsynced changes, as in a power cut.
     pub fn lose_power(&self) {
         let mut image = self.0.borrow_mut();
         let choice = image.draw();
@@ -260,7 +262,7 @@ impl SimDisk {
         self.0.borrow_mut().hangs = on;
     }
 
-    /// Returns whether no commit ends.
+    /// Returns whether the disk hangs, so that no commit completes.
     #[must_use]
     pub fn is_hanging(&self) -> bool {
         self.0.borrow().hangs
@@ -317,8 +319,8 @@ impl SimDisk {
         self.0.borrow_mut().sync_fails = fails;
     }
 
-    /// Flips a stored bit: bit `number`, modulo the number of stored bits. The zeros at the end of a
-    /// file do not count.
+    /// Flips a stored bit: bit `number`, modulo the number of stored bits. The zeros at the end of
+    /// a file do not count.
     pub fn flip(&self, number: u64) {
         let image = &mut *self.0.borrow_mut();
         let Some((name, bit)) = image.locate(number, 8) else {
@@ -355,17 +357,18 @@ impl SimDisk {
         }
     }
 
-    /// Runs `work` as a process that dies during it or after it, after a drawn number of calls.
+    /// Runs `work`, and simulates a crash of the process after a random number of file system
+    /// calls. Later calls fail. The crash may also come after `work` is done.
     pub fn interrupt(&self, work: impl FnOnce()) {
-        let fuse = self.draw().below(COMMIT_CALLS + 1);
-        self.set_fuse(Some(fuse));
+        let calls_until_crash = self.draw().below(COMMIT_CALLS + 1);
+        self.crash_after(Some(calls_until_crash));
         work();
-        self.set_fuse(None);
+        self.crash_after(None);
     }
 
-    /// Makes the process die after `fuse` more calls; `None` cancels that.
-    fn set_fuse(&self, fuse: Option<u64>) {
-        self.0.borrow_mut().fuse = fuse;
+    /// Makes the process die after `calls_until_crash` more calls; `None` cancels that.
+    fn crash_after(&self, calls_until_crash: Option<u64>) {
+        self.0.borrow_mut().calls_until_crash = calls_until_crash;
     }
 }
 
@@ -394,7 +397,7 @@ impl Disk for SimDisk {
         };
         let mut bytes = bytes;
         if failure.is_some() {
-            // A part of them is written all the same.
+            // A failed write still writes a random prefix of its bytes.
             let count = image.draw().below(bytes.len() as u64);
             bytes = &bytes[..usize::try_from(count).unwrap_or(0)];
         }
@@ -571,10 +574,10 @@ mod tests {
     fn a_process_that_dies_in_a_write_leaves_a_prefix() {
         let mut disk = disk();
         disk.write("a", 0, b"").unwrap();
-        disk.set_fuse(Some(0));
+        disk.crash_after(Some(0));
         assert_eq!(disk.write("a", 0, b"many bytes"), Err(DiskError::Dead));
         assert_eq!(disk.sync("a"), Err(DiskError::Dead));
-        disk.set_fuse(None);
+        disk.crash_after(None);
         let left = disk.read("a").unwrap();
         assert!(left.len() < 10 && b"many bytes".starts_with(&left));
     }

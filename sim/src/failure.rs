@@ -25,7 +25,7 @@ pub struct Failure {
     pub plan: Plan,
     /// The violation.
     pub violation: Violation,
-    /// The number of plans that were run to find it.
+    /// The number of plans that were run while shrinking.
     pub runs: u64,
     /// The relevant lines of the trace.
     pub lines: Vec<String>,

@@ -1,6 +1,6 @@
-//! Generates plans from a seed and a profile: warm-up, trouble, heal, and a quiet end in which the
-//! grid must recover. The faults of hosts and networks are the same for every protocol; what
-//! clients send is defined by the protocol's [`Commands`].
+//! Generates plans from a seed and a profile. A plan has a warm-up, a period of faults, the *heal*
+//! at which all faults end, and a quiet period in which the servers must recover. Host and network
+//! faults are the same for every protocol; the protocol's [`Commands`] define the client workload.
 
 mod profile;
 
@@ -15,17 +15,19 @@ use chatroom_machine::{Duration, Instant, ListenerId};
 
 /// A millisecond in microseconds, the unit of a [`PlanBuilder`]'s times.
 pub const MS: u64 = 1000;
-/// The end of the warm-up, in which the servers start.
+/// When the warm-up ends, in microseconds. The servers start during the warm-up, and faults begin
+/// after it.
 pub const WARM_UP: u64 = 1_000 * MS;
 /// The longest time between the heal and the start of a host that is still dead.
 const REVIVAL: u64 = 200 * MS;
-/// How long after the heal the run ends, which is the deadline for liveness properties.
+/// How long a run continues after all faults have ended, in microseconds. This is the deadline for
+/// liveness properties.
 pub const END: u64 = 4_500 * MS;
 
 /// What the clients of a protocol do in a plan. Client 0 of a host connects whenever the host
 /// starts.
 pub trait Commands {
-    /// The name from which the choices of the plans are derived.
+    /// A label mixed into the seed, so that each workload gets different plans for the same seed.
     const NAME: &'static str;
     /// The listener that clients connect to.
     const LISTENER: ListenerId;
@@ -39,8 +41,8 @@ pub trait Commands {
         false
     }
 
-    /// Returns whether servers notice that a disk went back to an earlier state, so that plans contain
-    /// that fault.
+    /// Returns whether servers have rollback detection. If so, plans may restore an old image of a
+    /// disk.
     fn notices_old_disks(&self) -> bool {
         false
     }
@@ -61,7 +63,7 @@ pub trait Commands {
         None
     }
 
-    /// Adds what the clients of `host` do before the heal.
+    /// Adds what the clients of `host` do until all faults end.
     fn add_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host)
     where
         Self: Sized;
@@ -88,7 +90,7 @@ pub struct PlanBuilder<'a, C> {
     pub plan: Plan,
     /// The faults that may happen.
     pub families: Families,
-    /// The choice from which all others are derived.
+    /// The source from which all random choices of this plan are derived.
     pub choice: Choice,
     /// When all faults end.
     pub heal: u64,
@@ -113,7 +115,7 @@ pub fn generate<C: Commands>(
     generate_for(hosts, seed, profile, setup)
 }
 
-/// Generates the plan of a seed for so many hosts: see [`generate`].
+/// Like [`generate`], but with a fixed number of `hosts`.
 #[must_use]
 pub fn generate_for<C: Commands>(
     hosts: u16,
@@ -182,7 +184,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         self.plan.push(Instant::from_micros(at), change);
     }
 
-    /// Returns a moment between the warm-up and the heal.
+    /// Returns a random time in the period of faults, in microseconds.
     #[must_use]
     pub fn moment(&self, choice: Choice) -> u64 {
         choice.between(WARM_UP, self.heal - 1)

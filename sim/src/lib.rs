@@ -1,13 +1,18 @@
 //! A deterministic simulator of networks, hosts and disks for sans-IO protocols.
 //!
-//! A [`Plan`](plan::Plan) lists what happens to a grid of hosts (starts, crashes, pauses, clock
-//! errors, cuts, delays, resets, slow readers) and what external clients send. The
+//! A [`Plan`](plan::Plan) lists what happens to a *grid*, or cluster, of hosts (starts, crashes,
+//! pauses, clock errors, cuts, delays, resets, slow readers) and what external clients send. The
 //! [`Engine`](engine::Engine) executes it with the machines of a [`World`](engine::World), and an
 //! [`Observer`](observer::Observer) checks every [`Event`](observer::Event). A run depends on
 //! nothing but its plan: it uses no clock, no threads and no entropy, only integers, and every
 //! choice that the plan leaves open is a hash of the seed and the purpose of the choice
 //! ([`random`]). A failing seed can therefore be replayed, [shrunk](shrink) and [drawn](trace); a
 //! [`sweep`] runs many seeds.
+//!
+//! Throughout this crate, a *machine* is a server's sans-IO state machine, and an *incarnation* is
+//! one process of a host, from its start to its exit. A *change* is one scheduled fault, repair or
+//! client action. The *heal* is the time at which all faults end. Items named `Judge` or `judge`
+//! are checkers, or run one.
 //!
 //! # Putting a protocol on the simulator
 //!
@@ -142,8 +147,8 @@
 //! # What the network does
 //!
 //! A link consists of two byte streams between two incarnations. A write is accepted as far as the
-//! buffer has room. It travels whole or in pieces, each with its own latency but in order, and may
-//! be read in different pieces. Kernels are simulated as far as other hosts can observe them: they
+//! buffer has room. It travels whole or in chunks, each with its own latency but in order, and may
+//! be read in different chunks. Kernels are simulated as far as other hosts can observe them: they
 //! complete handshakes for a paused host, retransmit what was lost in a cut, answer data for an
 //! unknown connection with a reset, and close the connections of a dead process. The driver follows
 //! the rules of [`Machine`](chatroom_machine::Machine): it drains after every call, and before a

@@ -74,8 +74,8 @@ impl<O> ByLine<O> {
     fn lines(&mut self, link: u64, direction: usize, bytes: &[u8]) -> Vec<Vec<u8>> {
         let rest = &mut self.unfinished.entry(link).or_default()[direction];
         let mut lines = Vec::new();
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            rest.extend_from_slice(piece);
+        for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
+            rest.extend_from_slice(chunk);
             if rest.pop_if(|last| *last == b'\n').is_some() {
                 lines.push(std::mem::take(rest));
             }

@@ -20,7 +20,8 @@ impl fmt::Display for Host {
     }
 }
 
-/// One incarnation of a host. The first has number 0.
+/// One process of a host, from its start to its exit. Each restart begins a new incarnation; the
+/// first has number 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation {
     /// The host.

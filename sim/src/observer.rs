@@ -141,12 +141,12 @@ pub enum Event<'a, N> {
         /// The change.
         change: &'a Change,
     },
-    /// An incarnation starts.
+    /// A process starts on a host.
     Started {
         /// The incarnation.
         who: Incarnation,
     },
-    /// An incarnation ends.
+    /// A process exits or is killed.
     Ended {
         /// The incarnation.
         who: Incarnation,
@@ -456,7 +456,7 @@ pub enum Ending {
     Killed(CrashMode),
     /// The machine halted with a crash.
     Crashed,
-    /// The machine shut down in order.
+    /// The machine shut down gracefully.
     Done,
     /// The disk failed, or its contents were unusable: the driver ended the incarnation.
     Failed,
@@ -472,6 +472,6 @@ pub enum Cause {
     /// The other side no longer knows the connection: it received bytes after its own end of it was
     /// gone.
     Unknown,
-    /// The plan broke it.
+    /// A fault in the plan broke the connection.
     Plan,
 }

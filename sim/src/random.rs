@@ -1,8 +1,9 @@
 //! Keyed random choices. Each is a hash of its purpose, so removing one changes no other.
 
-/// A node in the tree of choices that grows from one seed. Select a branch with [`on`](Choice::on)
-/// and [`at`](Choice::at), then draw. Different paths give independent values; the same path always
-/// gives the same value, on every machine and in every build.
+/// A deterministic source of randomness: a node in the tree of choices that grows from one seed.
+/// Select a branch with [`on`](Choice::on) and [`at`](Choice::at), then draw. Different paths give
+/// independent values; the same path always gives the same value, on every machine and in every
+/// build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Choice(u64);
 
@@ -13,7 +14,7 @@ impl Choice {
         Self(mix(seed ^ 0x5851_f42d_4c95_7f2d))
     }
 
-    /// Returns the branch for a purpose.
+    /// Derives an independent source of randomness for the label `purpose`.
     #[must_use]
     pub const fn on(self, purpose: &str) -> Self {
         // FNV-1a: purposes are short, and most of these calls are evaluated at compile time.
@@ -27,7 +28,7 @@ impl Choice {
         self.at(hash)
     }
 
-    /// Returns the branch with a number.
+    /// Derives an independent source of randomness for `index`.
     #[must_use]
     pub const fn at(self, index: u64) -> Self {
         Self(mix(self

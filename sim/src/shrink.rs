@@ -120,7 +120,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Removes hosts. The numbers of those above decrease.
+    /// Tries to remove each host, renumbering the hosts after it.
     fn drop_hosts(&mut self) {
         for host in (0..self.best.hosts).rev() {
             self.edit(|plan| without_host(plan, Host(host)));

@@ -1,8 +1,9 @@
-//! Counters of interesting cases. A safety check shows nothing if its case never came up.
+//! Coverage counters ("sometimes" assertions). A safety check proves nothing if the situation that
+//! it guards never occurred.
 
 use std::collections::BTreeMap;
 
-/// How often each interesting case came up, by name.
+/// Coverage counters: how often each named situation (a *case*) occurred in one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sometimes(BTreeMap<&'static str, u64>);
 

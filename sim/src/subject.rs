@@ -1,5 +1,5 @@
 //! What a sweep, the shrinker and a command line need from a protocol: a plan for each seed, a
-//! world of machines, and a judge.
+//! world of machines, and a checker.
 
 mod erased;
 
@@ -14,18 +14,18 @@ use crate::sometimes::Sometimes;
 use crate::sweep::Verdict;
 use crate::trace::{Record, Recorder};
 
-/// A protocol with its plan generator and its judge.
+/// A system under test: a protocol's servers, with a plan generator and a checker.
 pub trait Subject {
     /// Creates the machines.
     type World: World;
-    /// Checks the run.
+    /// The checker, which observes a run and reports violations of the protocol's properties.
     type Judge: Observer<<Self::World as World>::Machine>;
 
     /// Returns the plan of a seed. It must be within bounds and accepted by
     /// [`prepare`](Self::prepare).
     fn plan(&self, seed: u64, profile: Profile) -> Plan;
 
-    /// Creates the world and the judge for a plan.
+    /// Creates the world and the checker for a plan.
     ///
     /// # Errors
     /// The plan is unsuitable for this protocol.
@@ -43,7 +43,7 @@ pub trait Subject {
         Vec::new()
     }
 
-    /// Returns the interesting cases that a judge met.
+    /// Returns the checker's coverage counters at the end of a run.
     fn sometimes(judge: Self::Judge) -> Sometimes {
         drop(judge);
         Sometimes::new()
@@ -63,13 +63,13 @@ pub trait AnySubject {
     /// See [`Subject::plan`].
     fn plan(&self, seed: u64, profile: Profile) -> Plan;
 
-    /// Runs a plan and judges it.
+    /// Runs a plan and checks it.
     ///
     /// # Errors
     /// The plan is out of bounds, or unsuitable for this protocol.
     fn judge(&self, plan: &Plan) -> Result<Judged, PlanError>;
 
-    /// Like [`judge`](Self::judge), but faster, since it has no hash.
+    /// Like [`judge`](Self::judge), but faster, since it does not compute the hash of the run.
     ///
     /// # Errors
     /// The plan is out of bounds, or unsuitable for this protocol.
@@ -77,7 +77,7 @@ pub trait AnySubject {
         self.judge(plan).map(|judged| judged.verdict)
     }
 
-    /// Runs a plan, judges it and records everything.
+    /// Runs a plan, checks it and records everything.
     ///
     /// # Errors
     /// The plan is out of bounds, or unsuitable for this protocol.
@@ -125,7 +125,7 @@ impl<S: Subject> AnySubject for S {
     }
 }
 
-/// The result of a judged run.
+/// The result of a checked run.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Judged {
@@ -135,10 +135,10 @@ pub struct Judged {
     pub hash: u64,
 }
 
-/// The outcome of a run with an optional recorder and a judge.
+/// The outcome of a run with an optional recorder and a checker.
 type ObservedOutcome<J> = Outcome<(Option<Recorder>, J)>;
 
-/// Runs a plan with the judge, and with a recorder if there is one.
+/// Runs a plan with the checker, and with a recorder if there is one.
 fn run_observed<S: Subject>(
     subject: &S,
     plan: &Plan,
@@ -148,9 +148,10 @@ fn run_observed<S: Subject>(
     plan.check()?;
     let (world, judge) = subject.prepare(plan)?;
     let engine = Engine::new(&world, plan, (recorder, judge));
-    Ok(match has_hash {
-        true => engine.run(),
-        false => engine.without_hash().run(),
+    Ok(if has_hash {
+        engine.run()
+    } else {
+        engine.without_hash().run()
     })
 }
 
@@ -168,7 +169,7 @@ fn judged<S: Subject>(outcome: ObservedOutcome<S::Judge>) -> Judged {
     }
 }
 
-/// Runs a plan and judges it.
+/// Runs a plan and checks it.
 ///
 /// # Errors
 /// The plan is out of bounds, or unsuitable for this protocol.
@@ -184,7 +185,8 @@ pub fn run_seed(subject: &dyn AnySubject, seed: u64, profile: Profile) -> Judged
     generated(seed, subject.judge(&subject.plan(seed, profile)))
 }
 
-/// Runs the plan of a seed as a sweep does, without a hash.
+/// Generates, runs and checks the plan of a seed. Unlike [`run_seed`], it saves the time of hashing
+/// the run.
 ///
 /// # Panics
 /// If the generator creates a plan that is out of bounds.
@@ -196,7 +198,7 @@ fn generated<T>(seed: u64, result: Result<T, PlanError>) -> T {
     result.unwrap_or_else(|error| panic!("the plan of seed {seed} is out of bounds: {error}"))
 }
 
-/// Runs a plan, judges it and records everything.
+/// Runs a plan, checks it and records everything.
 ///
 /// # Errors
 /// The plan is out of bounds, or unsuitable for this protocol.
@@ -215,7 +217,10 @@ pub fn shrink_plan(
     budget: Budget,
 ) -> Shrunk {
     shrink(plan, budget, &mut |plan| {
-        let violation = subject.verdict(plan).ok().and_then(|it| it.violation);
+        let violation = subject
+            .verdict(plan)
+            .ok()
+            .and_then(|verdict| verdict.violation);
         violation.is_some_and(|violation| violation.property == property)
     })
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// The number of seeds after which a sweep should have met every expected case.
+/// The number of seeds after which every expected coverage counter of a sweep should be above zero.
 pub const SEEDS_FOR_ALL_CASES: u64 = 2_000;
 
 /// The seeds to run, and the limits.
@@ -26,7 +26,7 @@ pub struct Sweep {
 pub struct Verdict {
     /// The violation, if there is one.
     pub violation: Option<Violation>,
-    /// The interesting cases that came up.
+    /// The coverage counters of the run.
     pub sometimes: Sometimes,
     /// The number of events, which is also the number of records in a trace of the run.
     pub events: u64,
@@ -43,7 +43,7 @@ pub struct SweepReport {
     pub first: Option<(u64, Violation)>,
     /// The number of completed seeds.
     pub seeds: u64,
-    /// The interesting cases of all seeds.
+    /// The coverage counters, summed over all seeds.
     pub sometimes: Sometimes,
     /// The number of events of all seeds.
     pub events: u64,

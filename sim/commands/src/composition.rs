@@ -18,7 +18,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// What may go wrong in the simulated grids, in turn.
+/// The fault profiles, which consecutive seeds cycle through.
 const PROFILES: [Profile; 4] = [
     Profile::Crash,
     Profile::Chaos,
@@ -35,7 +35,9 @@ pub(crate) fn read(path: &Path) -> Result<AgentServers, Failure> {
 /// Returns the number of hosts for the servers of a grid's file, if it can be simulated.
 pub(crate) fn hosts(path: &Path, agents: &Composition, servers: u32) -> Result<u16, Failure> {
     let path = path.display();
-    let hosts = u16::try_from(servers).ok().filter(|it| *it <= MAX_HOSTS);
+    let hosts = u16::try_from(servers)
+        .ok()
+        .filter(|count| *count <= MAX_HOSTS);
     let hosts = hosts.ok_or_else(|| {
         Failure::usage(
             format!("{path}: a grid of {servers} can't be simulated: expected at most {MAX_HOSTS}"),
@@ -56,9 +58,12 @@ fn servers(path: &Path, agents: Composition, servers: u32) -> Result<AgentServer
     Ok(AgentServers::new(agents, hosts, format!(" --grid {path}")))
 }
 
-/// Simulates the agents of a grid's file for some time, while servers, disks and links fail, and compares
-/// everything that clients and agents receive with what the agents' code says. Prints that this holds, or a
-/// small plan that shows what does not, with a page that draws it.
+/// Simulates the agents of the grid file at `path` for `time`, while servers, disks and links fail.
+/// Everything that clients and agents receive is compared with a reference execution of the agents'
+/// code.
+///
+/// Prints a summary on success. On a violation, saves a shrunk plan that reproduces it and an HTML
+/// diagram in `sim-failures`.
 ///
 /// # Errors
 /// The grid is too large, or the result can't be written.
@@ -130,7 +135,7 @@ mod tests {
     use super::*;
     use chatroom_agents::{Agent, AgentType, Turn};
 
-    /// A counter that its snapshots leave out.
+    /// A counter with an injected bug: its snapshots omit the count.
     #[derive(Clone, Debug, Default, Hash)]
     struct Forgetful(u64);
 

@@ -98,9 +98,10 @@ impl Explore {
                 From::Down => Start::Down,
             },
         };
-        let reduction = match self.unreduced {
-            true => Reduction::None,
-            false => Reduction::SleepSets,
+        let reduction = if self.unreduced {
+            Reduction::None
+        } else {
+            Reduction::SleepSets
         };
         let limit = Limit {
             states: self.states,

@@ -73,7 +73,7 @@ pub struct Sim {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run one seed.
+    /// Simulate the faults and client requests that one seed generates, and check the run.
     #[command(after_long_help = "\
 EXAMPLE
     A seed that a sweep found, its plan kept:
@@ -85,7 +85,7 @@ EXIT STATUS
     1  a property was violated, or a file could not be written
     2  the command line is wrong")]
     Run(With<Run>),
-    /// Run many seeds.
+    /// Simulate many seeds in parallel, and stop at the first violation.
     #[command(after_long_help = "\
 EXAMPLE
     As many of a million seeds as ten minutes allow, on two threads:
@@ -115,7 +115,7 @@ EXIT STATUS
     1  a property was violated, seeds are missing, or a report could not be read
     2  the command line is wrong")]
     Merge(Merge),
-    /// Run a saved plan.
+    /// Run a saved plan (a schedule of faults and client requests).
     #[command(after_long_help = "\
 EXAMPLE
     chatroom sim replay sim-failures/3-fifo-seed-77.plan
@@ -160,7 +160,7 @@ EXIT STATUS
     2  the command line is wrong")]
     CheckDeterminism(With<CheckDeterminism>),
     Explore(Explore),
-    /// List the intentionally broken servers, for --broken.
+    /// List the bugs that --broken can inject into the servers.
     #[command(after_long_help = "\
 EXAMPLE
     The names, and what becomes of one of them:
@@ -181,8 +181,8 @@ EXIT STATUS
 
 #[derive(Clone, Debug, Args)]
 struct ServerOptions {
-    /// The protocol to simulate: by default that of --broken or --commit, or that which the plan names,
-    /// or else chat.
+    /// The protocol to simulate. Defaults to the one that --broken or --commit implies, then to the
+    /// one that the plan names, then to chat.
     #[arg(long, value_enum)]
     protocol: Option<Protocol>,
     /// The order of the messages of `--protocol chat`.
@@ -191,14 +191,14 @@ struct ServerOptions {
     /// The algorithm of `--protocol commit`.
     #[arg(long, value_enum)]
     commit: Option<CommitBy>,
-    /// Run intentionally broken servers: `chatroom sim broken` lists them.
+    /// Inject this bug into the servers. `chatroom sim broken` lists the names.
     #[arg(long, value_name = "NAME")]
-    broken: Option<Flaw>,
+    broken: Option<InjectedBug>,
     /// Simulate the agents of this grid's file.
     #[cfg(unix)]
     #[arg(long, value_name = "FILE", conflicts_with_all = ["protocol", "order", "commit", "broken"])]
     grid: Option<PathBuf>,
-    /// The driver of the servers.
+    /// The I/O layer between each server and the simulated network.
     #[cfg(unix)]
     #[arg(long, value_enum, default_value = "engine", conflicts_with_all = ["broken", "commit"])]
     driver: Driver,
@@ -208,15 +208,15 @@ struct ServerOptions {
 #[cfg(unix)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Driver {
-    /// The simulator itself.
+    /// The simulator calls each server's state machine directly.
     Engine,
     /// The production driver, on simulated sockets and files.
     Real,
 }
 
-/// A defect of the intentionally broken servers.
+/// A bug that `--broken` injects into the servers of one protocol.
 #[derive(Clone, Copy, Debug)]
-enum Flaw {
+enum InjectedBug {
     Agents(agents::Flaw),
     Chain(chain::Defect),
     Chat(Defect),
@@ -224,27 +224,27 @@ enum Flaw {
     Paxos(paxos::Defect),
 }
 
-impl FromStr for Flaw {
+impl FromStr for InjectedBug {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        if let Some(defect) = paxos::Defect::ALL.iter().find(|d| d.name() == name) {
-            return Ok(Self::Paxos(*defect));
+        if let Some(bug) = paxos::Defect::ALL.iter().find(|d| d.name() == name) {
+            return Ok(Self::Paxos(*bug));
         }
-        if let Some(flaw) = agents::Flaw::ALL.iter().find(|it| it.name() == name) {
-            return Ok(Self::Agents(*flaw));
+        if let Some(bug) = agents::Flaw::ALL.iter().find(|bug| bug.name() == name) {
+            return Ok(Self::Agents(*bug));
         }
-        if let Some(defect) = chain::Defect::ALL.iter().find(|it| it.name() == name) {
-            return Ok(Self::Chain(*defect));
+        if let Some(bug) = chain::Defect::ALL.iter().find(|bug| bug.name() == name) {
+            return Ok(Self::Chain(*bug));
         }
         match commit::Defect::ALL.iter().find(|d| d.name() == name) {
-            Some(defect) => Ok(Self::Commit(*defect)),
+            Some(bug) => Ok(Self::Commit(*bug)),
             None => name.parse().map(Self::Chat),
         }
     }
 }
 
-impl Flaw {
+impl InjectedBug {
     const fn protocol(self) -> Protocol {
         match self {
             Self::Agents(_) => Protocol::Agents,
@@ -266,21 +266,22 @@ impl ServerOptions {
         Ok(Simulation::new(self.protocol()?, self.broken, self.commit).model)
     }
 
-    /// Returns these options, or if none of them chooses the servers, those that the plan names.
+    /// Returns these options if they select a protocol. Otherwise fills them in from the notes of
+    /// the plan at `path`.
     fn or_of_plan(&self, path: &Path) -> Result<Self, Failure> {
-        let mut it = self.clone();
+        let mut options = self.clone();
         #[cfg(unix)]
         if self.grid.is_some() {
-            return Ok(it);
+            return Ok(options);
         }
         let chosen = self.protocol.is_some() || self.order.is_some();
         if chosen || self.commit.is_some() || self.broken.is_some() {
-            return Ok(it);
+            return Ok(options);
         }
-        // Whoever runs the plan reports its faults.
+        // An unreadable or invalid plan is reported later, by the command that runs it.
         let text = read(path, MAX_TEXT).map(utf8);
         let Some(plan) = text.ok().and_then(|text| Plan::parse(&text).ok()) else {
-            return Ok(it);
+            return Ok(options);
         };
         let unknown = |name: &str, value: &str, expected: &str| {
             Failure::denied(
@@ -293,8 +294,8 @@ impl ServerOptions {
         };
         if let Some(name) = plan.notes.get("protocol") {
             match (Protocol::from_str(name, false), &**name) {
-                (Ok(protocol), _) => it.protocol = Some(protocol),
-                (Err(_), "order") => it.order = Some(Order::Total),
+                (Ok(protocol), _) => options.protocol = Some(protocol),
+                (Err(_), "order") => options.order = Some(Order::Total),
                 (Err(_), _) => {
                     return Err(unknown(
                         "protocol",
@@ -306,29 +307,29 @@ impl ServerOptions {
         }
         if let Some(name) = plan.notes.get("broken") {
             let expected = "a name that `chatroom sim broken` lists";
-            it.broken = Some(
+            options.broken = Some(
                 name.parse()
                     .map_err(|_| unknown("broken", name, expected))?,
             );
         }
         if let Some(how) = plan.notes.get("commit") {
             let by = CommitBy::from_str(how, false);
-            it.commit = Some(by.map_err(|_| unknown("commit", how, "3pc, 2pc or paxos"))?);
+            options.commit = Some(by.map_err(|_| unknown("commit", how, "3pc, 2pc or paxos"))?);
         }
-        Ok(it)
+        Ok(options)
     }
 
     /// Returns the protocol to simulate.
     fn protocol(&self) -> Result<Protocol, Failure> {
-        let broken = self.broken.map(Flaw::protocol);
+        let broken = self.broken.map(InjectedBug::protocol);
         let protocol = self.protocol.or(broken);
-        if self.commit.is_some() && protocol.is_some_and(|it| it != Protocol::Commit) {
+        if self.commit.is_some() && protocol.is_some_and(|chosen| chosen != Protocol::Commit) {
             return Err(Failure::usage(
                 "--commit is an option of --protocol commit only",
                 "leave it out",
             ));
         }
-        if self.order.is_some() && self.protocol.is_some_and(|it| it != Protocol::Chat) {
+        if self.order.is_some() && self.protocol.is_some_and(|chosen| chosen != Protocol::Chat) {
             return Err(Failure::usage(
                 "--order is an option of --protocol chat only",
                 "leave it out",
@@ -340,7 +341,7 @@ impl ServerOptions {
             (None, commit) => self.protocol.or(commit.map(|_| Protocol::Commit)),
         };
         match (implied, broken) {
-            // These services run on Paxos and have the same defects.
+            // These services run on Paxos and have the same injected bugs.
             (Some(service @ (Protocol::Kv | Protocol::Ordered)), Some(Protocol::Paxos)) => {
                 Ok(service)
             }
@@ -382,16 +383,16 @@ impl ServerOptions {
     }
 }
 
-/// What [`program`] returns in a program with own agents.
+/// The result of [`program`] in a user's program with custom agents.
 static OWN_PROGRAM: OnceLock<String> = OnceLock::new();
 
-/// Names the program whose command `sim` this is, for the commands that it suggests. Only the first call
-/// counts.
+/// Sets the program name used in suggested commands, such as `NAME sim replay`. Only the first call
+/// has an effect.
 pub fn set_program(name: &str) {
     let _ = OWN_PROGRAM.set(format!("{name} sim"));
 }
 
-/// Returns the text before the name of a command.
+/// Returns the prefix of suggested commands, by default `chatroom sim`.
 fn program() -> &'static str {
     OWN_PROGRAM.get().map_or("chatroom sim", String::as_str)
 }
@@ -428,7 +429,7 @@ impl Sim {
             Command::CheckDeterminism(with) => with.command.run(&*with.servers.subject()?),
             Command::Explore(explore) => explore.run(),
             Command::Broken { protocol } => {
-                for line in (Simulation::new(protocol, None, None).defects)() {
+                for line in (Simulation::new(protocol, None, None).list_bugs)() {
                     print_line(line)?;
                 }
                 Ok(ExitCode::SUCCESS)

@@ -89,9 +89,10 @@ fn print_errors(script: &[u8], printed: &Printed, numbers: &[usize]) {
         print_error(error);
         let line = script.split(|byte| *byte == b'\n').nth(number - 1);
         let line = String::from_utf8_lossy(line.unwrap_or_default());
-        let hint = match error.starts_with(b"Invalid Response") {
-            true => String::new(),
-            false => input::odd_character(&line),
+        let hint = if error.starts_with(b"Invalid Response") {
+            String::new()
+        } else {
+            input::odd_character(&line)
         };
         let is_command = error.starts_with(b"Invalid command") && hint.is_empty();
         let meant = is_command.then(|| suggestion(&line)).flatten();
@@ -156,9 +157,10 @@ impl Script {
             };
             print(format.write(&page).as_bytes())?;
         }
-        match printed.errors.is_empty() && printed.violation.is_none() {
-            true => Ok(ExitCode::SUCCESS),
-            false => Ok(ExitCode::FAILURE),
+        if printed.errors.is_empty() && printed.violation.is_none() {
+            Ok(ExitCode::SUCCESS)
+        } else {
+            Ok(ExitCode::FAILURE)
         }
     }
 
@@ -176,12 +178,11 @@ impl Script {
             let text = read(path).map_err(|e| unread(path, hint, e))?;
             let name = path.file_stem().unwrap_or_default().to_string_lossy();
             let beside = path.with_extension("output");
-            let expected = match self.print {
-                true => None,
-                false => {
-                    let hint = "with --print the script needs no expected output";
-                    Some(read(&beside).map_err(|e| unread(&beside, hint, e))?)
-                }
+            let expected = if self.print {
+                None
+            } else {
+                let hint = "with --print the script needs no expected output";
+                Some(read(&beside).map_err(|e| unread(&beside, hint, e))?)
             };
             for seed in self.seeds.clone() {
                 let (printed, numbers) = script::check(&text, seed);

@@ -1,6 +1,6 @@
 //! The simulated servers of each protocol.
 
-use crate::Flaw;
+use crate::InjectedBug;
 use chatroom_cli::commit_by::CommitBy;
 #[cfg(unix)]
 use chatroom_process::Driven;
@@ -18,26 +18,27 @@ use chatroom_worlds::paxos::{self, ChatRoom, OrderedChat, Servers, Service};
 
 type Subject = Box<dyn AnySubject + Sync>;
 
-/// What can be done with the servers of a protocol.
+/// The ways to simulate one protocol.
 pub(crate) struct Simulation {
     /// The servers on the simulator's own driver.
     pub(crate) servers: Subject,
-    /// Those without a defect on the production driver.
+    /// The servers on the production driver, always without an injected bug.
     #[cfg(unix)]
     pub(crate) driven: Subject,
     /// The model for the explorer, if it supports these servers.
     pub(crate) model: Option<Box<dyn AnyModel>>,
-    /// Lists the intentionally broken servers.
-    pub(crate) defects: fn() -> Vec<String>,
+    /// Lists the bugs that can be injected, one per line.
+    pub(crate) list_bugs: fn() -> Vec<String>,
 }
 
 macro_rules! simulations {
     ($($(#[$about:meta])* $variant:ident: $name:literal, $type:ty, $options:expr, $server:expr, $simulation:expr;)*) => {
         impl Simulation {
-            /// Returns the servers of a protocol, with a defect or an algorithm of atomic commit.
-            pub(crate) fn new(protocol: Choice, flaw: Option<Flaw>, by: Option<CommitBy>) -> Self {
+            /// Returns the simulations of `protocol`, optionally with an injected bug or a specific
+            /// atomic commit algorithm.
+            pub(crate) fn new(protocol: Choice, bug: Option<InjectedBug>, by: Option<CommitBy>) -> Self {
                 match protocol {
-                    $(Choice::$variant => $simulation(flaw, by),)*
+                    $(Choice::$variant => $simulation(bug, by),)*
                 }
             }
         }
@@ -45,10 +46,10 @@ macro_rules! simulations {
 }
 chatroom_serve::protocols!(simulations);
 
-fn chat(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
-    let (servers, model): (Subject, Box<dyn AnyModel>) = match flaw {
-        Some(Flaw::Chat(defect)) => {
-            let broken = broken_servers(defect);
+fn chat(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
+    let (servers, model): (Subject, Box<dyn AnyModel>) = match bug {
+        Some(InjectedBug::Chat(bug)) => {
+            let broken = broken_servers(bug);
             let make = broken.make;
             (Box::new(broken), Box::new(Explored(make)))
         }
@@ -62,27 +63,27 @@ fn chat(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
         #[cfg(unix)]
         driven: Box::new(Driven::new(erased(ChatServers::new(server)))),
         model: Some(model),
-        defects: || {
+        list_bugs: || {
             let all = chat::broken::Defect::ALL.iter();
-            let line = |it: &chat::broken::Defect| {
-                format!("{:<16}{:<19}{}", it.name(), it.property(), it.about())
+            let line = |bug: &chat::broken::Defect| {
+                format!("{:<16}{:<19}{}", bug.name(), bug.property(), bug.about())
             };
             all.map(line).collect()
         },
     }
 }
 
-fn commit(flaw: Option<Flaw>, by: Option<CommitBy>) -> Simulation {
+fn commit(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
     let by = by.unwrap_or(CommitBy::ThreePhases);
-    let defect = match flaw {
-        Some(Flaw::Commit(defect)) => Some(defect),
+    let bug = match bug {
+        Some(InjectedBug::Commit(bug)) => Some(bug),
         _ => None,
     };
-    let (servers, is_explored): (Subject, _) = match (defect, by) {
-        (Some(defect), _) if defect.is_of_paxos_commit() => {
-            (Box::new(commit::broken_paxos_servers(defect)), false)
+    let (servers, is_explored): (Subject, _) = match (bug, by) {
+        (Some(bug), _) if bug.is_of_paxos_commit() => {
+            (Box::new(commit::broken_paxos_servers(bug)), false)
         }
-        (Some(defect), _) => (Box::new(commit::broken_servers(defect)), true),
+        (Some(bug), _) => (Box::new(commit::broken_servers(bug)), true),
         (None, CommitBy::ThreePhases) => (Box::new(commit::servers()), true),
         (None, by) => (Box::new(commit::paxos_servers(by.faults())), false),
     };
@@ -90,74 +91,74 @@ fn commit(flaw: Option<Flaw>, by: Option<CommitBy>) -> Simulation {
         servers,
         #[cfg(unix)]
         driven: Box::new(Driven::new(erased(commit::servers()))),
-        model: is_explored.then(|| Box::new(commit::Explored::new(defect)) as _),
-        defects: || {
+        model: is_explored.then(|| Box::new(commit::Explored::new(bug)) as _),
+        list_bugs: || {
             let all = commit::Defect::ALL.iter();
-            all.map(|it| format!("{:<21}{}", it.name(), it.about()))
+            all.map(|bug| format!("{:<21}{}", bug.name(), bug.about()))
                 .collect()
         },
     }
 }
 
-fn chain(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
+fn chain(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
     Simulation {
-        servers: Box::new(match flaw {
-            Some(Flaw::Chain(defect)) => ChainServers(Some(defect)),
+        servers: Box::new(match bug {
+            Some(InjectedBug::Chain(bug)) => ChainServers(Some(bug)),
             _ => ChainServers(None),
         }),
         #[cfg(unix)]
         driven: Box::new(Driven::new(erased(ChainServers(None)))),
         model: None,
-        defects: || {
-            let line = |it: &chain::Defect| format!("{:<21}{}", it.name(), it.about());
+        list_bugs: || {
+            let line = |bug: &chain::Defect| format!("{:<21}{}", bug.name(), bug.about());
             chain::Defect::ALL.iter().map(line).collect()
         },
     }
 }
 
-fn replicated<S: Service>(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
+fn replicated<S: Service>(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
     Simulation {
-        servers: Box::new(Servers::<S>::new(defect_of_paxos(flaw))),
+        servers: Box::new(Servers::<S>::new(paxos_bug(bug))),
         #[cfg(unix)]
         driven: Box::new(Driven::new(erased(Servers::<S>::new(None)))),
         model: None,
-        defects: || {
+        list_bugs: || {
             let all = paxos::Defect::ALL.iter();
-            all.map(|it| format!("{:<21}{}", it.name(), it.about()))
+            all.map(|bug| format!("{:<21}{}", bug.name(), bug.about()))
                 .collect()
         },
     }
 }
 
 /// The lab's chat room, which the explorer supports too.
-fn chat_room(flaw: Option<Flaw>, by: Option<CommitBy>) -> Simulation {
+fn chat_room(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
     Simulation {
-        model: Some(Box::new(paxos::Explored::new(defect_of_paxos(flaw)))),
-        ..replicated::<ChatRoom>(flaw, by)
+        model: Some(Box::new(paxos::Explored::new(paxos_bug(bug)))),
+        ..replicated::<ChatRoom>(bug, by)
     }
 }
 
-/// A chain of agents, in many compositions.
-fn agents(flaw: Option<Flaw>, _: Option<CommitBy>) -> Simulation {
+/// The test application of agents that call each other, in many configurations.
+fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
     Simulation {
-        servers: match flaw {
-            Some(Flaw::Agents(flaw)) => Box::new(agents::broken_servers(flaw)),
+        servers: match bug {
+            Some(InjectedBug::Agents(bug)) => Box::new(agents::broken_servers(bug)),
             _ => Box::new(AgentServers::default()),
         },
         #[cfg(unix)]
         driven: Box::new(Driven::new(erased(AgentServers::default()))),
         model: None,
-        defects: || {
+        list_bugs: || {
             let all = agents::Flaw::ALL.iter();
-            all.map(|it| format!("{:<21}{}", it.name(), it.about()))
+            all.map(|bug| format!("{:<21}{}", bug.name(), bug.about()))
                 .collect()
         },
     }
 }
 
-fn defect_of_paxos(flaw: Option<Flaw>) -> Option<paxos::Defect> {
-    match flaw {
-        Some(Flaw::Paxos(defect)) => Some(defect),
+fn paxos_bug(bug: Option<InjectedBug>) -> Option<paxos::Defect> {
+    match bug {
+        Some(InjectedBug::Paxos(bug)) => Some(bug),
         _ => None,
     }
 }

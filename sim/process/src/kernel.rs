@@ -82,7 +82,7 @@ struct Socket {
     ending: bool,
     /// The engine was told that the output has ended.
     ended: bool,
-    /// Whether the process has a descriptor of it.
+    /// Whether the process has a descriptor for this socket.
     has_descriptor: bool,
 }
 
@@ -92,9 +92,10 @@ impl Socket {
     }
 }
 
-/// The kernel of one process. `FLAW` is the number of a fault planted in its driver.
+/// The simulated kernel of one process. `INJECTED_BUG` selects a bug to inject into its driver; 0
+/// is none.
 #[derive(Debug)]
-pub(crate) struct Kernel<N, const FLAW: u8> {
+pub(crate) struct Kernel<N, const INJECTED_BUG: u8> {
     shared: Rc<Shared<N>>,
     now: Instant,
     choice: Choice,
@@ -114,7 +115,7 @@ pub(crate) struct Kernel<N, const FLAW: u8> {
     is_draining: bool,
 }
 
-impl<N, const FLAW: u8> Kernel<N, FLAW> {
+impl<N, const INJECTED_BUG: u8> Kernel<N, INJECTED_BUG> {
     pub(crate) fn new(shared: Rc<Shared<N>>, choice: Choice, listeners: usize) -> Self {
         let capacity = choice.on("buffer").between(BUFFER.0, BUFFER.1);
         Self {
@@ -227,8 +228,9 @@ impl<N, const FLAW: u8> Kernel<N, FLAW> {
         }
     }
 
-    /// Closes the sockets of an ending process if all their output has been sent, and returns whether it has.
-    /// Until then they linger, since the driver's own wait for that takes no simulated time.
+    /// Closes the sockets of an ending process if all their output has been sent, and returns
+    /// whether it has. Until then they linger, since the driver's own wait for that takes no
+    /// simulated time.
     pub(crate) fn close_if_flushed(&mut self) -> bool {
         let open = self.sockets.iter().flatten();
         if open
@@ -358,12 +360,12 @@ impl<N, const FLAW: u8> Kernel<N, FLAW> {
     }
 }
 
-impl<N: chatroom_machine::Event, const FLAW: u8> System for Kernel<N, FLAW> {
+impl<N: chatroom_machine::Event, const INJECTED_BUG: u8> System for Kernel<N, INJECTED_BUG> {
     type Listener = ListenerId;
     type Stream = Descriptor;
     type Disk = DriverDisk;
 
-    const INJECTED_FAULT: Option<InjectedFault> = match FLAW {
+    const INJECTED_FAULT: Option<InjectedFault> = match INJECTED_BUG {
         1 => Some(InjectedFault::LostWakeUp),
         2 => Some(InjectedFault::NoLinger),
         3 => Some(InjectedFault::SuspectsUnread),
@@ -394,7 +396,8 @@ impl<N: chatroom_machine::Event, const FLAW: u8> System for Kernel<N, FLAW> {
     }
 
     fn is_gone(&mut self, descriptor: &Descriptor) -> bool {
-        // The driver asks this right before it admits a connection, which may be long after `accept`.
+        // The driver asks this right before it admits a connection, which may be long after
+        // `accept`.
         self.shared.admitting.set(descriptor.socket);
         let socket = self.socket(descriptor.socket);
         socket.is_none_or(|socket| socket.finished || socket.broken)
@@ -427,7 +430,7 @@ impl<N: chatroom_machine::Event, const FLAW: u8> System for Kernel<N, FLAW> {
         }
     }
 
-    fn send(&mut self, descriptor: &Descriptor, pieces: &[IoSlice<'_>]) -> Attempt<usize> {
+    fn send(&mut self, descriptor: &Descriptor, chunks: &[IoSlice<'_>]) -> Attempt<usize> {
         let (choice, capacity) = (self.draw(), self.capacity);
         let Some(socket) = self.socket_mut(descriptor.socket) else {
             return Attempt::Broken;
@@ -436,14 +439,14 @@ impl<N: chatroom_machine::Event, const FLAW: u8> System for Kernel<N, FLAW> {
             return Attempt::Broken;
         }
         let before = socket.output.get().len();
-        let total: usize = pieces.iter().map(|piece| piece.len()).sum();
+        let total: usize = chunks.iter().map(|chunk| chunk.len()).sum();
         let count = part(total.min(capacity.saturating_sub(before)), choice);
         if count == 0 {
             return Attempt::Blocked;
         }
         let mut left = count;
-        for piece in pieces {
-            let taken = &piece[..piece.len().min(left)];
+        for chunk in chunks {
+            let taken = &chunk[..chunk.len().min(left)];
             socket.output.add(taken);
             left -= taken.len();
         }

@@ -8,7 +8,7 @@
 //! that waits while a process is not scheduled, and files that are full or fail to sync.
 //!
 //! [`Driven`] wraps any [`Subject`](chatroom_sim::subject::Subject). It uses the same plans and the
-//! same judge, which sees what passes between the machine and its driver.
+//! same checker, which sees what passes between the machine and its driver.
 //!
 //! ```
 //! use chatroom_process::Driven;

@@ -34,13 +34,13 @@ struct ClientStream {
 #[derive(Clone, Debug, Default)]
 pub struct MachineObserver<O> {
     observer: O,
-    /// By host, then by the slot of the kernel's handle.
+    /// The known sockets, indexed by host and then by the slot of the kernel's handle.
     sockets: Vec<Vec<Option<Socket>>>,
     /// The machine's handle of the socket that is dialled next.
     dialling: Option<Conn>,
     /// Whether the next process that ends does so because its disk failed.
     failed: bool,
-    /// Indexed by link.
+    /// The client connections, by link number.
     clients: BTreeMap<u64, ClientStream>,
     stopped_reading: BTreeSet<Client>,
 }
@@ -103,9 +103,10 @@ impl<O> MachineObserver<O> {
             change: Change::StopReading(client, has_stopped),
         } = event
         {
-            match has_stopped {
-                true => self.stopped_reading.insert(*client),
-                false => self.stopped_reading.remove(client),
+            if *has_stopped {
+                self.stopped_reading.insert(*client)
+            } else {
+                self.stopped_reading.remove(client)
             };
         } else if let Event::ClientReceived {
             link,
@@ -357,10 +358,12 @@ fn disk_event(event: &DriverDiskEvent) -> DiskEvent<'_> {
     }
 }
 
-impl<M: Machine, O: Observer<M>, const FLAW: u8> Observer<Process<M, FLAW>> for MachineObserver<O> {
+impl<M: Machine, O: Observer<M>, const INJECTED_BUG: u8> Observer<Process<M, INJECTED_BUG>>
+    for MachineObserver<O>
+{
     fn observe(
         &mut self,
-        context: &Context<'_, Process<M, FLAW>>,
+        context: &Context<'_, Process<M, INJECTED_BUG>>,
         event: &Event<'_, DriverEvent<M::Event>>,
     ) -> Result<(), Violation> {
         if let Some(text) = self.follow_client(context.now, event) {

@@ -84,7 +84,7 @@ impl System for Preempting {
         is_gone(socket: &Descriptor) -> bool;
         dial(address: SocketAddr) -> io::Result<(Descriptor, bool)>;
         end_dial(socket: &Descriptor) -> Attempt<()>;
-        send(socket: &Descriptor, pieces: &[IoSlice<'_>]) -> Attempt<usize>;
+        send(socket: &Descriptor, chunks: &[IoSlice<'_>]) -> Attempt<usize>;
         receive(socket: &Descriptor, buffer: &mut [u8]) -> Attempt<usize>;
         shutdown_write(socket: &Descriptor);
         shutdown(socket: &Descriptor);
@@ -232,8 +232,8 @@ fn start(probe: Probe, pause_before: u32) -> Driver<Checked<Probe>, NoObserver, 
     driver
 }
 
-/// Runs the scenario with each possible pause, and passes the paused call's number and the machine to
-/// `check`.
+/// Runs the scenario with each possible pause, and passes the paused call's number and the machine
+/// to `check`.
 fn with_each_pause(check: impl Fn(u32, &Probe)) {
     for pause_before in 0.. {
         let mut driver = start(Probe::default(), pause_before);

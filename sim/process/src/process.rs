@@ -52,17 +52,17 @@ enum Ready {
 
 /// A machine with the production driver, on a simulated kernel.
 ///
-/// Whatever is ready is served in a drawn order, as if threads competed for a lock, and after a
-/// drawn delay. `FLAW` is the number of a fault planted in the driver for tests; 0 is none.
+/// Ready events are served in a random order, as if threads competed for a lock, and after a random
+/// delay. `INJECTED_BUG` selects a bug to inject into the driver for tests; 0 is none.
 #[derive(Debug)]
-pub struct Process<M: Machine, const FLAW: u8 = 0> {
-    driver: Driver<ObservedMachine<M>, NoObserver, Kernel<M::Event, FLAW>>,
+pub struct Process<M: Machine, const INJECTED_BUG: u8 = 0> {
+    driver: Driver<ObservedMachine<M>, NoObserver, Kernel<M::Event, INJECTED_BUG>>,
     shared: Rc<Shared<M::Event>>,
     remotes: Remotes,
     disk: SimDisk,
-    /// Indexed by the machine's slot.
+    /// The readiness that the process waits for on each connection, indexed by the machine's slot.
     watched: Vec<Option<Watched>>,
-    /// Indexed by listener.
+    /// Whether each listener accepts connections.
     accepts: Vec<bool>,
     files: Option<Files<DriverDisk>>,
     commit: Option<(Instant, Batch)>,
@@ -76,7 +76,7 @@ pub struct Process<M: Machine, const FLAW: u8 = 0> {
     halted: bool,
 }
 
-impl<M: Machine, const FLAW: u8> Process<M, FLAW> {
+impl<M: Machine, const INJECTED_BUG: u8> Process<M, INJECTED_BUG> {
     /// Creates a process that has not started, with its host's disk.
     ///
     /// # Panics
@@ -134,7 +134,7 @@ impl<M: Machine, const FLAW: u8> Process<M, FLAW> {
     }
 
     /// Returns the kernel, to be told of an event, and makes sure that the process will run.
-    fn kernel(&mut self, now: Instant) -> &mut Kernel<M::Event, FLAW> {
+    fn kernel(&mut self, now: Instant) -> &mut Kernel<M::Event, INJECTED_BUG> {
         let kernel = self.driver.system_mut();
         kernel.set_now(now);
         if self.scheduled_at.is_none() {
@@ -356,8 +356,8 @@ impl<M: Machine, const FLAW: u8> Process<M, FLAW> {
     }
 }
 
-/// When a process is killed during a commit, a drawn part of the commit is written.
-impl<M: Machine, const FLAW: u8> Drop for Process<M, FLAW> {
+/// When a process is killed during a commit, a random part of the commit is written.
+impl<M: Machine, const INJECTED_BUG: u8> Drop for Process<M, INJECTED_BUG> {
     fn drop(&mut self) {
         if let (Some((_, batch)), Some(files)) = (self.commit.take(), &mut self.files) {
             self.disk.interrupt(|| {
@@ -367,7 +367,7 @@ impl<M: Machine, const FLAW: u8> Drop for Process<M, FLAW> {
     }
 }
 
-impl<M: Machine, const FLAW: u8> Machine for Process<M, FLAW> {
+impl<M: Machine, const INJECTED_BUG: u8> Machine for Process<M, INJECTED_BUG> {
     type Event = DriverEvent<M::Event>;
 
     fn handle_start(&mut self, now: Instant) {
@@ -478,7 +478,7 @@ impl<M: Machine, const FLAW: u8> Machine for Process<M, FLAW> {
     }
 }
 
-impl<M: Machine, const FLAW: u8> Process<M, FLAW> {
+impl<M: Machine, const INJECTED_BUG: u8> Process<M, INJECTED_BUG> {
     /// Returns when the process runs next, which is never twice at the same moment.
     fn due(&self) -> Option<Instant> {
         let timer = Some(self.driver.deadline()).filter(|at| at.as_micros() < u64::MAX);

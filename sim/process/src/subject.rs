@@ -15,10 +15,10 @@ use chatroom_sim::trace::Record;
 
 /// A world whose machines run in [`Process`]es.
 #[derive(Clone, Copy, Debug)]
-pub struct Processes<W, const FLAW: u8 = 0>(W);
+pub struct Processes<W, const INJECTED_BUG: u8 = 0>(W);
 
-impl<W: World, const FLAW: u8> World for Processes<W, FLAW> {
-    type Machine = Process<W::Machine, FLAW>;
+impl<W: World, const INJECTED_BUG: u8> World for Processes<W, INJECTED_BUG> {
+    type Machine = Process<W::Machine, INJECTED_BUG>;
 
     fn spawn(&self, args: &Spawn) -> Self::Machine {
         self.spawn_on(args, &mut || SimDisk::new(Choice::seed(args.seed)))
@@ -41,9 +41,9 @@ impl<W: World, const FLAW: u8> World for Processes<W, FLAW> {
     }
 }
 
-/// A protocol that runs under the production driver, with its own plans and judge.
+/// A protocol that runs under the production driver, with its own plans and checker.
 #[derive(Clone, Copy, Debug)]
-pub struct Driven<S, const FLAW: u8 = 0>(S);
+pub struct Driven<S, const INJECTED_BUG: u8 = 0>(S);
 
 impl<S: Subject> Driven<S> {
     /// Creates a subject that runs `subject` under the production driver.
@@ -52,17 +52,17 @@ impl<S: Subject> Driven<S> {
     }
 }
 
-impl<S: Subject, const FLAW: u8> Driven<S, FLAW> {
-    /// Plants fault `FLAW` in the driver, to test that a sweep finds it: 1 loses a wake-up, 2
-    /// closes without lingering, 3 suspects a peer whose bytes are unread.
+impl<S: Subject, const INJECTED_BUG: u8> Driven<S, INJECTED_BUG> {
+    /// Injects bug number `INJECTED_BUG` into the driver, to test that a sweep finds it: 1 loses a
+    /// wake-up, 2 closes without lingering, 3 suspects a peer whose bytes are unread.
     #[doc(hidden)]
     pub const fn flawed(subject: S) -> Self {
         Self(subject)
     }
 }
 
-impl<S: Subject, const FLAW: u8> Subject for Driven<S, FLAW> {
-    type World = Processes<S::World, FLAW>;
+impl<S: Subject, const INJECTED_BUG: u8> Subject for Driven<S, INJECTED_BUG> {
+    type World = Processes<S::World, INJECTED_BUG>;
     type Judge = MachineObserver<S::Judge>;
 
     fn plan(&self, seed: u64, profile: Profile) -> Plan {

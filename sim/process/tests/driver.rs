@@ -1,5 +1,5 @@
-//! Tests the production driver on the simulator: the protocols hold on it, and faults planted in it
-//! are found.
+//! Tests the production driver on the simulator: the protocols hold on it, and bugs injected into
+//! it are found.
 
 use chatroom_process::Driven;
 use chatroom_sim::generate::Profile;
@@ -67,8 +67,8 @@ fn a_seed_always_gives_the_same_run() {
 }
 
 /// Checks that a seed finds a fault injected into the driver.
-fn finds<const FLAW: u8>(text: &str) {
-    let flawed = Driven::<_, FLAW>::flawed(ChatServers::new(server));
+fn finds<const INJECTED_BUG: u8>(text: &str) {
+    let flawed = Driven::<_, INJECTED_BUG>::flawed(ChatServers::new(server));
     let found = first(&flawed, Profile::Chaos, 0..400);
     let (_, violation) = found.expect("a seed finds it");
     assert!(violation.text.contains(text), "{}", violation.text);

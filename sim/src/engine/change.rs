@@ -143,7 +143,7 @@ impl Run<'_> {
         }
     }
 
-    /// Breaks all links between two hosts. The bytes in flight are lost from a drawn position on.
+    /// Breaks all links between two hosts. The bytes in flight are lost from a random position on.
     fn break_links(&mut self, direction: Direction, notify_both: bool) {
         let both = Direction {
             both: true,

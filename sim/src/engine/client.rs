@@ -14,7 +14,8 @@ pub(super) struct ClientState {
     accepted: usize,
     finishing: bool,
     stopped_reading: bool,
-    /// The number of earlier connections, which is part of the next link's key.
+    /// The number of this client's earlier connections, which seeds the random choices of the next
+    /// one.
     dials: u64,
 }
 

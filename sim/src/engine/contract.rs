@@ -19,7 +19,8 @@ const fn property(rule: Rule) -> &'static str {
     }
 }
 
-/// Converts a breach by the machine of `whose`, or by its driver, into a violation.
+/// Converts a breach of the contract between a state machine and its driver into a violation.
+/// `whose` names the host in the violation's text.
 #[must_use]
 pub fn violation(whose: &str, breach: &Breach) -> Violation {
     Violation {

@@ -47,7 +47,7 @@ impl Run<'_> {
         bytes as usize
     }
 
-    /// Frees the entry of a link that no longer matters to anybody.
+    /// Frees a link's entry if no server or client can receive anything through it any more.
     pub(super) fn release(&mut self, link: usize) {
         let held = &mut self.links[link];
         if held.used && !held.matters() {

@@ -27,7 +27,8 @@ struct DiskUse {
     store: Store<Box<dyn Disk<Error = DiskError>>>,
     batcher: Batcher,
     batch: Option<Batch>,
-    /// The commit was due while the host was paused or its disk hung.
+    /// Whether a commit became due while the host was paused or its disk hung, and still has to
+    /// complete.
     ended: bool,
 }
 
@@ -97,11 +98,12 @@ impl Run<'_> {
         };
         // Some runs use a file for each batch, others put several into one.
         let choice = Choice::seed(self.plan.seed).on("segment");
-        let segment = match choice.on("each").chance(400) {
-            true => 1,
-            false => choice.between(200, 4_000),
+        let segment = if choice.on("each").chance(400) {
+            1
+        } else {
+            choice.between(200, 4_000)
         };
-        // Snapshots are small here, but some are written in pieces too.
+        // Snapshots are small here, but some are written in chunks too.
         let blocks = choice.on("piece").between(1, 8) as usize;
         let mut batcher = Batcher::new(volumes).with_pieces_of(blocks);
         for (volume, number, bytes) in found {
@@ -264,9 +266,9 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Ends an incarnation that can't run with the contents of its disk. This is a violation if
-    /// they are what its predecessors stored, and no damaged byte has reached the host. Whether a
-    /// machine without a disk may refuse to go on is for the observer to judge.
+    /// Terminates a process that refuses to run with the contents of its disk. That is a violation
+    /// unless an injected fault explains it, such as tampered files or a corrupted byte. For a
+    /// machine without a disk, the observer decides whether the refusal is justified.
     pub(super) fn check_refusal(&mut self, host: usize) -> Flow {
         let Some(machine) = &self.machines[host] else {
             return Ok(());
@@ -279,7 +281,8 @@ impl Run<'_> {
             let exemption = if self.disk(host).is_tampered {
                 "exempt: refused files that were replaced or shortened"
             } else if self.rollback.has_reached(host) && self.disk(host).in_use.is_some() {
-                // A slot may have been decided twice, and this host outvoted. It must still read its own files.
+                // A slot may have been decided twice, and this host outvoted. It must still read
+                // its own files.
                 "exempt: ended after hearing from a host with older files"
             } else if self.damage.has_reached(host) {
                 "exempt: refused to run after a damaged byte"
@@ -299,7 +302,7 @@ impl Run<'_> {
         self.end(host, Ending::Failed)
     }
 
-    /// Releases the disk of an incarnation that ends. If a commit is in progress, a drawn part of
+    /// Releases the disk of an incarnation that ends. If a commit is in progress, a random part of
     /// it is written.
     pub(super) fn release_disk(&mut self, host: usize, how: Ending) {
         let Some(disk) = self.hosts[host].disk.as_mut() else {

@@ -53,10 +53,9 @@ pub(super) struct HostState {
     /// When the armed timer event is due; `u64::MAX` if there is none.
     timer_at: u64,
     timer_stamp: u32,
-    /// The number of timers armed so far, which is the key of the next one's delay.
+    /// The number of timers armed so far, which seeds the next timer's random delay.
     timers: u64,
-    /// The number of resumes so far, which is the key of the order in which the next one reports
-    /// events.
+    /// The number of resumes so far, which seeds the order in which the next resume reports events.
     resumes: u64,
     /// Created when a machine has volumes, or when the plan changes the disk.
     pub(super) disk: Option<Box<DiskState>>,
@@ -467,7 +466,7 @@ impl Run<'_> {
     }
 
     /// Resumes a paused host: accepts the queued links, then reports outcomes of dials, bytes and
-    /// ends of connections in a drawn order, then sets the timer.
+    /// ends of connections in a random order, then sets the timer.
     pub(super) fn resume(&mut self, host: usize) -> Flow {
         if !self.hosts[host].up || !self.hosts[host].paused {
             return Ok(());

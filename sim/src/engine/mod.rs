@@ -45,7 +45,7 @@ pub trait World {
     /// The protocol's state machine.
     type Machine: Machine + 'static;
 
-    /// Creates the machine of an incarnation.
+    /// Creates the state machine for a process that starts on a host.
     fn spawn(&self, args: &Spawn) -> Self::Machine;
 
     /// Creates a machine that uses its host's disk directly, as a whole process does, instead of
@@ -79,22 +79,22 @@ pub trait World {
         false
     }
 
-    /// Returns whether a machine may refuse intact files for this reason, because the world has changed the
-    /// program between incarnations. By default that is a violation.
+    /// Returns whether a machine may refuse intact files for this reason, because the world has
+    /// changed the program between incarnations. By default that is a violation.
     fn may_refuse(&self, reason: &str) -> bool {
         let _ = reason;
         false
     }
 
     /// Returns the disk that an incarnation's store uses: `disk` itself, unless a test wraps it to
-    /// plant a fault.
+    /// inject a fault.
     fn disk(&self, host: Host, disk: SimDisk) -> Box<dyn Disk<Error = DiskError>> {
         let _ = host;
         Box::new(disk)
     }
 }
 
-/// The start of an incarnation.
+/// The parameters with which a host starts a new process (an incarnation).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spawn {
     /// The host.
@@ -124,7 +124,8 @@ pub struct Outcome<O> {
     pub ended: Instant,
     /// The observer.
     pub observer: O,
-    /// How often a fault excused what would otherwise be a violation of the engine's own properties.
+    /// How often a fault excused what would otherwise be a violation of the engine's own
+    /// properties.
     pub(crate) exemptions: Sometimes,
 }
 
@@ -246,20 +247,21 @@ struct Run<'a> {
     plan: &'a Plan,
     /// The indices of the plan's changes, in chronological order.
     order: Vec<u32>,
-    /// How many of them were applied.
+    /// The number of changes applied so far.
     done: usize,
-    /// When the next of them, or the heal, is due; `u64::MAX` if there is none.
+    /// When the next change, or the end of all faults, is due; `u64::MAX` if neither is left.
     change_at: u64,
     healed: bool,
     now: u64,
     queue: Queue,
-    /// Separate from `hosts`, so that observers can borrow them.
+    /// The state machine of each running host. Separate from `hosts`, so that observers can borrow
+    /// them.
     machines: Vec<Option<Checked<AnyMachine>>>,
     hosts: Vec<HostState>,
     links: Vec<Link>,
     free: Vec<u32>,
     serials: u64,
-    /// Indexed by `from * hosts + to`.
+    /// The network conditions between each two hosts, indexed by `from * hosts + to`.
     directions: Vec<DirectionState>,
     reporter: EventReporter<'a>,
     recall: Recall,
@@ -275,7 +277,7 @@ struct Run<'a> {
     over: bool,
 }
 
-/// An error ends the run.
+/// The result of a step of the engine. A violation ends the run.
 type Flow = Result<(), Box<Violation>>;
 
 impl<'a> Run<'a> {

@@ -23,12 +23,12 @@ pub(super) enum Kind {
     Reset(At),
     Timer {
         host: u16,
-        /// Only the last armed timer counts.
+        /// Identifies the timer. The event is ignored if a later timer has been armed.
         stamp: u32,
     },
     Commit {
         host: u16,
-        /// Only the last commit counts.
+        /// Identifies the commit. The event is ignored if a later commit has begun.
         stamp: u32,
     },
     /// A host accepts from the queue of a listener.

@@ -1,11 +1,13 @@
-//! Which hosts a fault has reached: directly, or through what another such host sent afterwards.
+//! Taint tracking: the hosts that a fault has affected, directly or through bytes that an affected
+//! host sent afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub(super) struct Spread {
     hosts: BTreeSet<usize>,
-    /// The offset from which a stream is affected, by the link's serial number and the sending side.
+    /// The offset from which a stream is affected, by the link's serial number and the sending
+    /// side.
     streams: BTreeMap<(u64, usize), u64>,
 }
 

@@ -20,8 +20,8 @@ const SPLIT: u64 = 0;
 const SHORT: u64 = 1;
 const SHORT_BY: u64 = 2;
 const SHORT_WAIT: u64 = 3;
-const PIECES: u64 = 4;
-const PIECE: u64 = 16;
+const CHUNKS: u64 = 4;
+const CHUNK: u64 = 16;
 const CUT: u64 = 32;
 const DAMAGE: u64 = 48;
 
@@ -88,33 +88,33 @@ impl Run<'_> {
         }
     }
 
-    /// Sends the last `count` appended bytes, whole or in pieces.
+    /// Sends the last `count` appended bytes, whole or in chunks.
     pub(super) fn transmit(&mut self, link: usize, side: usize, count: usize, choice: Choice) {
         if self.links[link].pipes[side].severed {
             return;
         }
-        let mut pieces = 1;
+        let mut chunks = 1;
         if choice.at(SPLIT).chance(self.plan.net.split) {
-            pieces = choice.at(PIECES).between(2, 4);
+            chunks = choice.at(CHUNKS).between(2, 4);
         }
         let damage = self
             .direction(link, side)
             .map_or(0, |direction| direction.damage);
         let mut left = count;
-        for piece in 0..pieces {
+        for chunk in 0..chunks {
             if left == 0 {
                 break;
             }
-            let len = if piece + 1 == pieces {
+            let len = if chunk + 1 == chunks {
                 left
             } else {
-                let len = choice.at(CUT + piece).between(1, left as u64);
+                let len = choice.at(CUT + chunk).between(1, left as u64);
                 usize::try_from(len).unwrap_or(left)
             };
-            let at = self.flight(link, side, choice.at(PIECE + piece));
+            let at = self.flight(link, side, choice.at(CHUNK + chunk));
             let serial = self.links[link].serial;
             let pipe = &mut self.links[link].pipes[side];
-            let harm = choice.at(DAMAGE + piece);
+            let harm = choice.at(DAMAGE + chunk);
             if harm.chance(damage) {
                 pipe.damage(left, len, harm.at(0));
                 self.damage.mark(serial, side, pipe.sent - left as u64);
@@ -125,7 +125,7 @@ impl Run<'_> {
         self.arm(link, side);
     }
 
-    /// Makes sure that an event is queued for the arrival of the next piece that `side` sent.
+    /// Makes sure that an event is queued for the arrival of the next chunk that `side` sent.
     pub(super) fn arm(&mut self, link: usize, side: usize) {
         let now = self.now;
         let pipe = &mut self.links[link].pipes[side];
@@ -323,7 +323,7 @@ impl Run<'_> {
         self.reporter.report(self.now, &self.machines, &event)
     }
 
-    /// Closes a side: in order, or with a reset if bytes are unread, as kernels do.
+    /// Closes a side: gracefully, or with a reset if bytes are unread, as kernels do.
     pub(super) fn close_side(&mut self, link: usize, side: usize) {
         if self.links[link].pipes[1 - side].arrived(self.now, 1) > 0 {
             self.reset_side(link, side);

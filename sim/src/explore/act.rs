@@ -261,10 +261,12 @@ impl<M: Model> State<M> {
             conn,
             link: number,
             loss,
-            cause: match gone {
-                true => observer::Cause::Ended(Ending::Killed(CrashMode::Fin)),
-                false if loss == Disconnect::Finished => observer::Cause::Closed,
-                false => observer::Cause::Plan,
+            cause: if gone {
+                observer::Cause::Ended(Ending::Killed(CrashMode::Fin))
+            } else if loss == Disconnect::Finished {
+                observer::Cause::Closed
+            } else {
+                observer::Cause::Plan
             },
         })?;
         let live = self.live_mut(host);
@@ -505,8 +507,8 @@ impl<M: Model> State<M> {
         self.check_contract(host)?;
         let live = self.live_mut(host);
         let Some((wire, side)) = live.conns.get(&conn).copied() else {
-            // Either a reply to the client, which the model obtains with `reply_to`, or a connection
-            // that was closed in the meantime.
+            // Either a reply to the client, which the model obtains with `reply_to`, or a
+            // connection that was closed in the meantime.
             return Ok(());
         };
         let side = usize::from(side);

@@ -115,9 +115,10 @@ impl Bounds {
             crashes: number("crashes"),
             restarts: number("restarts"),
             losses: number("losses"),
-            start: match text.ends_with("from down") {
-                true => Start::Down,
-                false => Start::Linked,
+            start: if text.ends_with("from down") {
+                Start::Down
+            } else {
+                Start::Linked
             },
         };
         if bounds.to_string() != text {
@@ -185,7 +186,7 @@ pub struct Report {
     /// The sum of the hashes of all states, which is equal for two searches that found the same
     /// states.
     pub digest: u64,
-    /// The same for the final states.
+    /// The sum of the hashes of all final states.
     pub finals_digest: u64,
     /// The elapsed time.
     pub took: StdDuration,
@@ -206,10 +207,10 @@ pub fn explore<M: Model>(
     progress: &mut dyn FnMut(&Report),
 ) -> (Report, Option<Found>) {
     let search = search::Search::new(model, reduction, limit);
-    let (report, broken) = search.run(bounds, progress);
-    let found = broken.map(|broken| Found {
-        steps: broken.path,
-        violation: broken.violation,
+    let (report, counterexample) = search.run(bounds, progress);
+    let found = counterexample.map(|counterexample| Found {
+        steps: counterexample.path,
+        violation: counterexample.violation,
     });
     (report, found)
 }

@@ -39,11 +39,11 @@ pub enum Cause {
 pub trait Model: Sized {
     /// A server. It can be cloned; equal servers behave alike and have the same [`Hash`].
     type Server: Machine + Clone + Hash;
-    /// The data kept for a running server.
+    /// What the model's checks remember about a running server. It is lost when the server crashes.
     type Memory: Clone + Hash + Default;
-    /// The data kept for one side of a connection.
+    /// What the model's checks remember about one side of a connection.
     type End: Clone + Hash + Default;
-    /// The data kept for all servers, including dead ones.
+    /// What the model's checks remember about the whole run, across crashes.
     type History: Clone + Hash + Default;
 
     /// The listener for other servers.
@@ -125,7 +125,7 @@ impl<M: Model> AnyModel for M {
 }
 
 impl<M: Model> State<M> {
-    /// Returns the data kept for all servers.
+    /// Returns the model's [`History`](Model::History) in this state.
     #[must_use]
     pub const fn history(&self) -> &M::History {
         &self.history
@@ -163,7 +163,8 @@ impl<M: Model> State<M> {
         count.copied().unwrap_or(0)
     }
 
-    /// Returns the data kept for a running server.
+    /// Returns the model's [`Memory`](Model::Memory) of a server, or `None` while the server is
+    /// down.
     #[must_use]
     pub fn memory(&self, host: u8) -> Option<&M::Memory> {
         Some(&self.live(host)?.memory)
@@ -214,10 +215,10 @@ impl<M: Model> State<M> {
             if !matches!(action, Action::Send(conn) if conn == live.client) {
                 continue;
             }
-            let piece = gather(&server, live.client, usize::MAX).into_owned();
-            let sent = server.handle_sent(live.now, live.client, piece.len());
+            let chunk = gather(&server, live.client, usize::MAX).into_owned();
+            let sent = server.handle_sent(live.now, live.client, chunk.len());
             if sent.is_ok() {
-                reply.extend(piece);
+                reply.extend(chunk);
             }
         }
         reply

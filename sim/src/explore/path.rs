@@ -1,4 +1,5 @@
-//! A path through the states, which can be saved as a plan, and walked again to be read and drawn.
+//! A sequence of steps that the explorer found. It can be saved as a plan, and replayed to print or
+//! draw it.
 
 use super::search::root;
 use super::state::{Item, State, Tail};
@@ -92,11 +93,11 @@ pub fn walk<M: Model>(model: &M, bounds: &Bounds, steps: &[Step]) -> Walked {
     let walked = follow(bounds, steps, &mut reporter, &mut lines);
     let recorder = reporter.recorder.unwrap_or_default();
     let stopped = walked.as_ref().ok().copied().flatten();
-    let violation = walked.err().map(|broken| Violation {
-        events: violating_event(model, &recorder.records, &broken)
+    let violation = walked.err().map(|violation| Violation {
+        events: violating_event(model, &recorder.records, &violation)
             .into_iter()
             .collect(),
-        ..broken
+        ..violation
     });
     Walked {
         lines,
@@ -108,10 +109,10 @@ pub fn walk<M: Model>(model: &M, bounds: &Bounds, steps: &[Step]) -> Walked {
 
 /// Returns the event that violates a property: the one in the last step that shows the violation
 /// according to the model, or else the last event.
-fn violating_event<M: Model>(model: &M, records: &[Record], broken: &Violation) -> Option<u64> {
+fn violating_event<M: Model>(model: &M, records: &[Record], violation: &Violation) -> Option<u64> {
     let last = records.last()?;
     let mut step = records.iter().rev().take_while(|each| each.at == last.at);
-    let shows = |record: &&Record| model.shows_violation(broken.property, record);
+    let shows = |record: &&Record| model.shows_violation(violation.property, record);
     Some(step.find(shows).unwrap_or(last).step)
 }
 

@@ -29,7 +29,7 @@ struct Waiting<M: Model> {
 }
 
 /// A violation and the path to it.
-pub(super) struct Broken {
+pub(super) struct Counterexample {
     pub(super) path: Vec<Step>,
     pub(super) violation: Violation,
 }
@@ -96,11 +96,11 @@ impl<'a, M: Model> Search<'a, M> {
         mut self,
         bounds: &Bounds,
         progress: &mut dyn FnMut(&Report),
-    ) -> (Report, Option<Broken>) {
+    ) -> (Report, Option<Counterexample>) {
         let began = Instant::now();
-        let broken = self.levels(bounds, began, progress).err();
+        let counterexample = self.levels(bounds, began, progress).err();
         self.report.took = began.elapsed();
-        (self.report, broken)
+        (self.report, counterexample)
     }
 
     fn levels(
@@ -108,8 +108,8 @@ impl<'a, M: Model> Search<'a, M> {
         bounds: &Bounds,
         began: Instant,
         progress: &mut dyn FnMut(&Report),
-    ) -> Result<(), Broken> {
-        let found = |violation| Broken {
+    ) -> Result<(), Counterexample> {
+        let found = |violation| Counterexample {
             path: Vec::new(),
             violation,
         };
@@ -131,7 +131,7 @@ impl<'a, M: Model> Search<'a, M> {
         Ok(())
     }
 
-    fn expand(&mut self, waiting: &Waiting<M>) -> Result<(), Broken> {
+    fn expand(&mut self, waiting: &Waiting<M>) -> Result<(), Counterexample> {
         let Waiting {
             state,
             fingerprint,
@@ -146,7 +146,7 @@ impl<'a, M: Model> Search<'a, M> {
             }
             self.report.transitions += 1;
             let next = state.apply(step, &mut EventReporter::new(self.model, None));
-            let next = next.map_err(|violation| Broken {
+            let next = next.map_err(|violation| Counterexample {
                 path: self.path(Some((*fingerprint, step))),
                 violation,
             })?;
@@ -166,7 +166,7 @@ impl<'a, M: Model> Search<'a, M> {
         mut state: State<M>,
         by: Option<(u64, Step)>,
         sleep: Vec<Step>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Counterexample> {
         let fingerprint = state.fingerprint();
         let (sleep, only) = match self.seen.entry(fingerprint) {
             Entry::Vacant(entry) => {
@@ -181,7 +181,7 @@ impl<'a, M: Model> Search<'a, M> {
                 let quiescent =
                     state
                         .check_if_quiescent(self.model, &enabled)
-                        .map_err(|violation| Broken {
+                        .map_err(|violation| Counterexample {
                             path: self.path(by),
                             violation,
                         })?;

@@ -19,7 +19,7 @@ pub(super) struct Live<S, L> {
     /// hashed.
     pub(super) paused: BTreeSet<Conn>,
     pub(super) client: Conn,
-    /// The data that the model keeps for it.
+    /// The data that the model keeps for this server.
     pub(super) memory: L,
     pub(super) fingerprint: u64,
 }
@@ -101,10 +101,10 @@ pub(super) struct Pipe {
 pub struct End<T> {
     /// The incarnation of the server.
     pub incarnation: u8,
-    /// Whether the server's kernel still holds it.
+    /// Whether the server's kernel still has the socket open.
     pub open: bool,
     pub(super) conn: Option<Conn>,
-    /// The data that the model keeps for it.
+    /// The data that the model keeps for this side.
     pub memory: T,
 }
 

@@ -73,7 +73,8 @@ macro_rules! families {
         }
 
         impl Families {
-            /// Returns the families of a profile. The choice decides for [`Profile::Swarm`].
+            /// Returns the kinds of faults that `profile` enables. For [`Profile::Swarm`], `choice`
+            /// selects a random subset.
             #[must_use]
             pub fn of(profile: Profile, choice: Choice) -> Self {
                 match profile {
@@ -101,14 +102,14 @@ families! {
     /// The last server is removed from the grid and added again. Each other server is told at a
     /// different moment.
     members: false false true false false,
-    /// Servers are asked to shut down in order, and started again.
+    /// Servers are asked to shut down gracefully, and started again.
     stop: false false false true false,
     /// Servers are paused for a while.
     pause: false false false true false,
     /// All servers are paused at the same time, as if their machine stood still.
     freeze: false false false true false,
-    /// Many masters connect, send one command and leave; more connect than there are places. Other
-    /// clients connect to the port for servers.
+    /// Many clients connect, send one command and leave; more connect than there are connection
+    /// slots. Other clients connect to the port for servers.
     crowd: false false false true false,
     /// Nothing gets through in one or both directions.
     cut: false false false true false,
@@ -124,9 +125,9 @@ families! {
     connects: false false false true false,
     /// Clocks drift and jump, and timers fire late.
     clocks: false false false true false,
-    /// No descriptors are left.
+    /// Servers run out of file descriptors.
     starve: false false false true false,
-    /// Masters send requests and do not read the replies.
+    /// Clients send requests and do not read the replies.
     deaf: false false false true true,
     /// Connections have small buffers.
     small_buffers: false false false true true,

@@ -13,7 +13,8 @@ pub(crate) struct DirectionState {
     pub(crate) damage: u32,
     /// The size of the buffer in bytes; 0 for the default.
     pub(crate) buffer: u32,
-    /// The number of dials in this direction, which is part of the key of the next one.
+    /// The number of dials in this direction so far, which seeds the random choices of the next
+    /// connection.
     pub(crate) dials: u64,
 }
 

@@ -16,9 +16,9 @@ pub(crate) enum State {
     SynReceived,
     /// Side 1 in the listener's queue.
     Queued,
-    /// A machine or a client uses it.
+    /// A machine or a client has the socket open.
     Live,
-    /// Nobody uses it any more: the kernel answers with a reset.
+    /// The socket is closed: the kernel answers with a reset.
     Gone,
     /// Its host went silent and answers nothing.
     Silent,

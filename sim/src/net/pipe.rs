@@ -10,7 +10,7 @@ struct Chunk {
     len: usize,
 }
 
-/// An ordered stream of bytes in flight, with the arrival time of each piece.
+/// An ordered stream of bytes in flight, with the arrival time of each chunk.
 #[derive(Debug)]
 pub(crate) struct Pipe {
     /// `bytes[head..]` was sent and not yet read. Reading advances `head`, which is cheap and keeps
@@ -22,11 +22,11 @@ pub(crate) struct Pipe {
     fin: Option<u64>,
     /// Whether the reader was told of the end of the stream, which happens once.
     ended: bool,
-    /// The arrival time of the last piece: no piece overtakes another.
+    /// The arrival time of the last chunk: no chunk overtakes another.
     last_at: u64,
     /// How many bytes fit between writer and reader.
     pub(crate) capacity: usize,
-    /// The choice from which those of this direction are derived.
+    /// The source of this direction's random choices.
     pub(crate) choice: Choice,
     pub(crate) drawn: u64,
     /// The total number of bytes sent.
@@ -134,7 +134,7 @@ impl Pipe {
         }
     }
 
-    /// Returns when the next piece, or the end of the stream, arrives.
+    /// Returns when the next chunk, or the end of the stream, arrives.
     pub(crate) fn next_at(&self) -> Option<u64> {
         match self.chunks.front() {
             Some(chunk) => Some(chunk.at),
@@ -196,7 +196,7 @@ impl Pipe {
         self.ended = true;
     }
 
-    /// Drops the bytes that have not arrived by `now`, from a drawn position to the end.
+    /// Drops the bytes that have not arrived by `now`, from a random position to the end.
     pub(crate) fn truncate(&mut self, now: u64, choice: Choice) {
         self.fin = None;
         let there = self.arrived(now, usize::MAX);

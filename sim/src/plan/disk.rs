@@ -17,14 +17,15 @@ pub enum DiskFault {
     PowerCut,
     /// The host dies as with [`CrashMode::Silence`], and its next incarnation finds an empty disk.
     Lose,
-    /// Somebody copies the disk, as a snapshot of a volume does. Nothing else happens.
+    /// Takes an image of the disk, for a later [`Restore`](Self::Restore). The host is not
+    /// affected.
     Copy,
     /// The host dies as with [`CrashMode::Silence`], and its next incarnation finds what the last
     /// [`Copy`](Self::Copy) contains. Nothing happens if there is none.
     Restore,
-    /// Each commit takes longer by this duration; zero ends it.
+    /// Each commit takes longer by this duration; zero restores the normal speed.
     Slow(Duration),
-    /// While the flag is on, no commit ends.
+    /// While the flag is on, the disk hangs and no commit completes.
     Hang(bool),
     /// While the flag is on, the disk is full, and writes fail in the middle.
     Full(bool),
@@ -32,9 +33,10 @@ pub enum DiskFault {
     FailSync,
     /// A stored bit flips: the one with this number, modulo the number of stored bits.
     Flip(u64),
-    /// A file is cut off before the stored byte with this number, modulo the number of stored bytes.
+    /// A file is cut off before the stored byte with this number, modulo the number of stored
+    /// bytes.
     CutFile(u64),
-    /// The file is removed that contains the stored byte with this number, modulo the number of stored
+    /// Removes the file that contains the stored byte with this number, modulo the number of stored
     /// bytes.
     LoseFile(u64),
 }
@@ -57,7 +59,8 @@ impl DiskFault {
         }
     }
 
-    /// Draws damage of stored data: half of it flipped bits, else files that are cut off or removed.
+    /// Returns a random corruption of stored data: a flipped bit in half of the cases, otherwise a
+    /// truncated or removed file.
     #[must_use]
     pub fn damage(choice: Choice) -> Self {
         let number = choice.on("bit").bits();
@@ -181,8 +184,8 @@ impl DiskFamilies {
     }
 }
 
-/// In one plan of eight, lets the disk of one host go back to what it was earlier, between the warm-up
-/// and the heal.
+/// In one plan of eight, restores one host's disk from an earlier image during the period of
+/// faults, and restarts the host.
 pub fn add_old_disk(plan: &mut Plan, choice: Choice) {
     if !choice.on("happens").chance(125) {
         return;

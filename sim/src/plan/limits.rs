@@ -57,9 +57,10 @@ pub fn fault<T>(line: usize, text: impl Into<String>) -> Result<T, PlanError> {
 }
 
 fn within(name: &str, value: u64, low: u64, high: u64) -> Result<(), PlanError> {
-    match (low..=high).contains(&value) {
-        true => Ok(()),
-        false => fault(0, format!("{name} is {value}, expected {low} to {high}")),
+    if (low..=high).contains(&value) {
+        Ok(())
+    } else {
+        fault(0, format!("{name} is {value}, expected {low} to {high}"))
     }
 }
 

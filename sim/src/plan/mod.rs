@@ -18,7 +18,8 @@ use chatroom_machine::ListenerId;
 use chatroom_machine::{Duration, Instant};
 use std::collections::BTreeMap;
 
-/// Everything that one run does.
+/// The complete input of one simulated run: a seed, the network's settings, and a schedule of
+/// faults and client actions, called changes.
 ///
 /// Any list of changes is a valid plan: a change that is impossible when its time comes (a second
 /// start, the death of a dead host) does nothing. A shrinker can therefore remove any of them.
@@ -40,12 +41,12 @@ pub struct Plan {
 }
 
 /// The moments that divide a run. The engine uses only [`heal`](Phases::heal) and
-/// [`end`](Phases::end); the others are for judges and generators.
+/// [`end`](Phases::end); the others are for checkers and generators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Phases {
     /// The end of the warm-up, in which the grid starts undisturbed.
     pub warm_up: Instant,
-    /// The end of the trouble, in which faults happen.
+    /// The end of the period in which faults are injected.
     pub trouble: Instant,
     /// When the engine ends every fault of the network and resumes paused hosts, as
     /// [`Change::Heal`] does. Dead hosts stay dead: the plan must start them.
@@ -63,7 +64,7 @@ pub struct Net {
     pub jitter: Duration,
     /// The shortest latency between clients and hosts; at least 1 µs.
     pub client_latency: Duration,
-    /// The most that is added to it, drawn uniformly.
+    /// The maximum random addition to `client_latency`, drawn uniformly.
     pub client_jitter: Duration,
     /// How many of 1000 writes are split into chunks that travel separately.
     pub split: u32,
@@ -92,7 +93,8 @@ pub struct ScheduledChange {
     pub change: Change,
 }
 
-/// A change made from outside: to hosts, to the network between them, or by clients.
+/// An action that a plan schedules: a fault or repair of a host, disk or link, or something that a
+/// client does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Starts the next incarnation of a host that is down.
@@ -104,7 +106,7 @@ pub enum Change {
     Pause(Host),
     /// Resumes a paused host. It first handles what has arrived, then its timers, late.
     Resume(Host),
-    /// Asks a host to shut down in order (SIGTERM).
+    /// Asks a host to shut down gracefully (SIGTERM).
     Stop(Host),
     /// Moves a host's clock ahead.
     Jump(Host, Duration),
@@ -119,7 +121,7 @@ pub enum Change {
     /// Drops everything that one host sends to the other. TCP retransmits it after
     /// [`Mend`](Change::Mend).
     Cut(Direction),
-    /// Ends a cut.
+    /// Repairs a [`Cut`](Change::Cut).
     Mend(Direction),
     /// Holds back everything that one host sends to the other until [`Unclog`](Change::Unclog).
     Clog(Direction),
@@ -171,23 +173,23 @@ pub struct Direction {
 /// How the connections of a killed host end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CrashMode {
-    /// The kernel closes them in order.
+    /// The kernel closes the connections gracefully, with a FIN.
     Fin,
-    /// The kernel resets them.
+    /// The kernel resets the connections.
     Rst,
-    /// They are abandoned: the host answers nothing, not even dials, as if its cable were
-    /// unplugged. The next incarnation answers again.
+    /// The connections are abandoned: the host answers nothing, not even dials, as if its cable
+    /// were unplugged. The next incarnation answers again.
     Silence,
 }
 
 /// The outcome of dials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Connects {
-    /// They work.
+    /// Connection attempts succeed.
     Work,
-    /// They are refused.
+    /// Connection attempts are refused.
     Refused,
-    /// They get no answer.
+    /// Connection attempts get no answer.
     Hang,
 }
 

@@ -174,7 +174,7 @@ impl Plan {
             Some((number, line)) if line.starts_with("chatroom-plan ") => {
                 return wrong(number, &format!("{HEAD:?}"), line);
             }
-            // Another file, which may be secret.
+            // The line is not quoted: this is some other file, which may hold secrets.
             Some((number, _)) => {
                 return fault(number, format!("expected {HEAD:?}: this is no plan"));
             }
@@ -270,7 +270,7 @@ impl Head {
         line.end()
     }
 
-    /// Returns the plan with these events, which are on these lines.
+    /// Builds and validates the plan. `lines` has the line number of each event, for errors.
     fn plan(self, events: Vec<ScheduledChange>, lines: &[usize]) -> Result<Plan, PlanError> {
         let missing = |name: &str| PlanError {
             line: 0,

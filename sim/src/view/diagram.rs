@@ -50,7 +50,7 @@ pub enum BandKind {
     Fault,
 }
 
-/// A lasting condition.
+/// A shaded interval in a diagram, such as the lifetime of a process, a pause or a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Band {
     /// The kind of the band.
@@ -70,9 +70,9 @@ pub struct Band {
 pub struct Diagram {
     /// The plan's lane, then each host's, followed by its clients'.
     pub lanes: Vec<Lane>,
-    /// Ordered by the records at which they start.
+    /// The arrows, ordered by the records at which they start.
     pub arrows: Vec<Arrow>,
-    /// Ordered by the records at which they begin.
+    /// The bands, ordered by the records at which they begin.
     pub bands: Vec<Band>,
 }
 

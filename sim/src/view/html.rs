@@ -1,4 +1,4 @@
-//! The page: the run as compact data, and the script and style that draw it, in one file.
+//! Renders a run as one interactive HTML file, with its data, script and style inline.
 
 use super::Page;
 use super::diagram::{ArrowKind, BandKind, Diagram, index_of};

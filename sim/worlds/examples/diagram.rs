@@ -1,6 +1,6 @@
 //! Writes the diagrams for the browser tests: `diagram small FILE` shows a short run with one of
-//! every fault, malicious texts and a planted violation, `diagram wide FILE` a grid of 20 servers,
-//! and `diagram large FILE` at least 100,000 events. FILE ends in `.html` or `.svg`.
+//! every fault, malicious texts and a deliberate violation, `diagram wide FILE` a grid of 20
+//! servers, and `diagram large FILE` at least 100,000 events. FILE ends in `.html` or `.svg`.
 
 use chatroom_sim::engine::run;
 use chatroom_sim::observer::{Context, Event, Observer, Violation};

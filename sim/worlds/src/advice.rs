@@ -1,11 +1,12 @@
-//! A warning about plans for another protocol, whose runs would say nothing.
+//! Warns about a plan that was written for another protocol. Its run would pass without testing
+//! anything.
 
 use chatroom_core::{Limits, MASTERS, Protocol};
 use chatroom_sim::names::Client;
 use chatroom_sim::plan::{Change, Plan, excerpt};
 use std::collections::BTreeMap;
 
-/// Returns a warning if masters send commands, and servers with the protocol `P` refuse them all.
+/// Returns a warning if clients send commands, and servers with the protocol `P` refuse them all.
 pub(crate) fn refused<P: Protocol>(plan: &Plan) -> Option<String> {
     let mut said: BTreeMap<Client, Vec<u8>> = BTreeMap::new();
     let mut masters = BTreeMap::new();
@@ -27,7 +28,9 @@ pub(crate) fn refused<P: Protocol>(plan: &Plan) -> Option<String> {
     let mut first = None;
     for line in lines {
         let text = std::str::from_utf8(line).ok();
-        if line == b"status" || text.is_some_and(|it| P::parse(&Limits::default(), it).is_ok()) {
+        if line == b"status"
+            || text.is_some_and(|command| P::parse(&Limits::default(), command).is_ok())
+        {
             return None;
         }
         first = first.or(Some(line));

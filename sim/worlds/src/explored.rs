@@ -4,9 +4,9 @@ use chatroom_core::{Config, Node, Protocol, Times};
 use chatroom_machine::Duration;
 use chatroom_sim::observer::Violation;
 
-/// The times of explored servers. Only the backoff before a dial ever expires: with heartbeats and
-/// their timeouts the search would not terminate.
-pub(crate) fn timeless() -> Times {
+/// Returns the timeouts of explored servers. Only the backoff before a dial ever expires: with
+/// heartbeats and their timeouts the search would not terminate.
+pub(crate) fn without_timeouts() -> Times {
     let never = Duration::from_millis(3_600_000);
     let at_once = Duration::from_micros(1);
     Times {
@@ -19,9 +19,9 @@ pub(crate) fn timeless() -> Times {
     }
 }
 
-/// Creates a server for the explorer, with [`timeless`] times and all events enabled.
+/// Creates a server for the explorer, with [`without_timeouts`] times and all events enabled.
 pub(crate) fn server<P: Protocol>(mut config: Config<P::Options>) -> Node<P> {
-    (config.observe, config.times) = (true, timeless());
+    (config.observe, config.times) = (true, without_timeouts());
     match Node::new(config) {
         Ok(server) => server.without_witness(),
         Err(error) => panic!("the times are out of bounds: {error}"),
@@ -29,7 +29,7 @@ pub(crate) fn server<P: Protocol>(mut config: Config<P::Options>) -> Node<P> {
 }
 
 /// Returns a violation of `property`.
-pub(crate) fn broken<T>(property: &'static str, text: impl Into<String>) -> Result<T, Violation> {
+pub(crate) fn violated<T>(property: &'static str, text: impl Into<String>) -> Result<T, Violation> {
     Err(Violation {
         property,
         text: text.into(),

@@ -1,7 +1,11 @@
-//! The protocols as simulated by [`chatroom_sim`]: each has a world, a plan generator and a judge.
-//! The simulator itself knows none of the protocols.
+//! Simulation tests of Chatroom's protocols for [`chatroom_sim`], which itself knows no protocol.
 //!
-//! The chat servers of one seed, with crashes:
+//! Each protocol has a *world*, which creates its servers; a generator of *plans*, which are
+//! schedules of faults and client requests; and a checker of its properties, named `Judge`. A
+//! *grid* is a cluster of servers. Types named `Defect` or `Flaw` select an injected bug, which
+//! shows that the checker can fail.
+//!
+//! This example runs the chat with the crashes that seed 7 generates:
 //!
 //! ```
 //! use chatroom_sim::engine::run;

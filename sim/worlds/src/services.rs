@@ -1,4 +1,4 @@
-//! A chat and a replicated store on one node, each with a judge that sees only its own service.
+//! A chat and a replicated store on one node, each with a checker that sees only its own service.
 
 use crate::kv::{self, Store};
 use crate::slow;
@@ -19,22 +19,24 @@ use chatroom_sim::subject::Subject;
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 
-/// Every entry of a chat's log is a text that a client broadcast.
+/// Property: every entry of a chat's log is a message that a client broadcast.
 pub const INVENTED: &str = "invented";
-/// The texts of one client are in each log at most once and in the order in which it sent them.
+/// Property: the messages of one client are in each log at most once and in the order in which it
+/// sent them.
 pub const ORDER: &str = "order";
-/// What is broadcast after the faults have ended is in the logs of all servers that are up.
+/// Property: what is broadcast after the faults have ended is in the logs of all servers that are
+/// up.
 pub const ARRIVAL: &str = "arrival";
 
 type Server = Node<Services>;
 type StoreServer = Paxos<Store, Broken>;
 
-/// The clients of the chat: one that talks during the faults, and one that talks and reads afterwards.
-/// Those of the store have lower numbers.
+/// The clients of the chat: one that talks during the faults, and one that talks and reads
+/// afterwards. Those of the store have lower numbers.
 const TALKER: u8 = 100;
 const READER: u8 = 101;
 
-/// The choice of a service, as a line.
+/// The line with which a client selects the store.
 const STORE: &[u8] = b"service store\n";
 
 /// Servers that run a store and a chat with the protocol `P`.
@@ -45,7 +47,7 @@ pub struct Together<P: Protocol> {
 }
 
 impl<P: Protocol> Together<P> {
-    /// Creates the subject.
+    /// Creates the system under test, with `options` for the chat.
     #[must_use]
     pub fn new(options: P::Options) -> Self {
         Self {
@@ -72,7 +74,7 @@ impl<P: Chat> World for Together<P> {
         config.incarnation = u64::from(args.incarnation + 1) << 32;
         (config.seed, config.observe) = (args.seed, true);
         config.times = self.times.clone();
-        // So that records are often written again.
+        // Small, so that the stored records are compacted often.
         config.limits.high_water = 4_000;
         let store = Options::<Broken> {
             snapshot: 2_000,
@@ -88,7 +90,7 @@ impl<P: Chat> World for Together<P> {
 /// Returns the plan of a seed: that of a store, with clients of a chat.
 fn generate(seed: u64, profile: Profile) -> Plan {
     let mut plan = kv::generate(seed, profile);
-    // A service that starts again alone would forget everything, unnoticed by the judge.
+    // A service that starts again alone would forget everything, unnoticed by the checker.
     plan.notes.remove("durability");
     let mut events = Vec::new();
     for event in core::mem::take(&mut plan.events) {
@@ -130,19 +132,19 @@ fn generate(seed: u64, profile: Profile) -> Plan {
     plan
 }
 
-/// Shows a judge of one service only that service: its clients, its events and its nodes.
+/// Wraps the checker of one service so that it sees only that service's clients, events and nodes.
 #[derive(Debug)]
 pub struct Part<P, O> {
     name: &'static str,
-    judge: O,
+    checker: O,
     protocol: PhantomData<fn() -> P>,
 }
 
 impl<P, O> Part<P, O> {
-    const fn new(name: &'static str, judge: O) -> Self {
+    const fn new(name: &'static str, checker: O) -> Self {
         Self {
             name,
-            judge,
+            checker,
             protocol: PhantomData,
         }
     }
@@ -164,7 +166,7 @@ where
     ) -> Result<(), Violation> {
         let machine = |host| context.machine(host)?.protocol().get::<P>(self.name);
         let context = Context::with_machines(context.now, context.step, &machine);
-        call(&mut self.judge, &context)
+        call(&mut self.checker, &context)
     }
 }
 
@@ -182,8 +184,8 @@ where
         if !self.has(client) || STORE.strip_suffix(b"\n") == Some(line) {
             return Ok(());
         }
-        self.pass(context, |judge, context| {
-            judge.client_sent(context, client, line)
+        self.pass(context, |checker, context| {
+            checker.client_sent(context, client, line)
         })
     }
 
@@ -196,12 +198,12 @@ where
         if !self.has(client) {
             return Ok(());
         }
-        self.pass(context, |judge, context| {
+        self.pass(context, |checker, context| {
             // The choice of a service has a reply only if it fails.
             if line.starts_with(b"error unknown service") {
-                judge.client_sent(context, client, STORE.trim_ascii_end())?;
+                checker.client_sent(context, client, STORE.trim_ascii_end())?;
             }
-            judge.client_received(context, client, line)
+            checker.client_received(context, client, line)
         })
     }
 
@@ -211,13 +213,13 @@ where
         event: &Event<'_, NodeEvent<ServiceEvent>>,
     ) -> Result<(), Violation> {
         match event.map(|event| of_service(event, self.name)) {
-            Some(event) => self.pass(context, |judge, context| judge.observe(context, &event)),
+            Some(event) => self.pass(context, |checker, context| checker.observe(context, &event)),
             None => Ok(()),
         }
     }
 }
 
-/// Returns the event of a service, if it is one of its own.
+/// Unwraps `event` if the service `name` emitted it.
 fn of_service<'a, E: 'static>(
     event: &'a NodeEvent<ServiceEvent>,
     name: &str,
@@ -234,7 +236,7 @@ pub struct ChatJudge {
     sent: BTreeSet<String>,
     /// The servers that have been up since shortly after the faults.
     up: BTreeSet<Host>,
-    /// From then on.
+    /// The time by which a server must have started to count as up.
     settled: Instant,
     is_damaged: bool,
     logs: BTreeMap<Host, (u64, BTreeSet<String>)>,
@@ -263,9 +265,12 @@ impl ChatJudge {
             let (client, number) = text.rsplit_once('.').unwrap_or((text, "0"));
             let number: u64 = number.parse().unwrap_or(u64::MAX);
             let before = last.insert(client, number);
-            Violation::unless(before.is_none_or(|it| it < number), ORDER, [step], || {
-                format!("the log has {text:?} after number {before:?} of the same client")
-            })?;
+            Violation::unless(
+                before.is_none_or(|previous| previous < number),
+                ORDER,
+                [step],
+                || format!("the log has {text:?} after number {before:?} of the same client"),
+            )?;
         }
         Ok(())
     }
@@ -347,8 +352,8 @@ impl<P: Chat> Subject for Together<P> {
     }
 
     fn sometimes((mut store, mut chat): Self::Judge) -> Sometimes {
-        let mut all = store.observer().judge.sometimes();
-        all.merge(&chat.observer().judge.sometimes);
+        let mut all = store.observer().checker.sometimes();
+        all.merge(&chat.observer().checker.sometimes);
         all
     }
 }

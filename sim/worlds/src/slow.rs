@@ -1,5 +1,5 @@
-//! Links and disks that are slow to the end of a run. They are no faults: a group must work with them,
-//! only later.
+//! Links and disks that stay slow for a whole run. They do not count as faults: a group must make
+//! progress with them, and only its deadlines are extended.
 
 use chatroom_core::Times;
 use chatroom_machine::Duration;
@@ -8,12 +8,12 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 
-/// The note in plans whose servers have the times for distant networks.
+/// The key and value of the plan note that selects the timeouts for wide-area networks.
 const TIMES: (&str, &str) = ("times", "wan");
-/// The highest latency of ordinary plans.
+/// The highest latency of plans without slow links, in microseconds.
 const ORDINARY: u64 = 5 * MS;
 
-/// Makes the links, the disks or both slow in one plan in four, to its end.
+/// In one plan in four, makes the links, the disks or both slow for the whole run.
 pub(crate) fn draw(plan: &mut Plan, profile: Profile, choice: Choice) {
     let choice = choice.on("slow");
     let what = choice.on("what").below(16);
@@ -22,7 +22,7 @@ pub(crate) fn draw(plan: &mut Plan, profile: Profile, choice: Choice) {
     }
     if what != 2 {
         let far = choice.on("far").chance(600);
-        // The default times suit links within a continent.
+        // The default timeouts suit links within a continent.
         let most = if far { 300 } else { 120 };
         plan.net.latency = Duration::from_micros(choice.on("latency").between(50, most) * MS);
         // Only one buffer is under way at a time.
@@ -36,7 +36,7 @@ pub(crate) fn draw(plan: &mut Plan, profile: Profile, choice: Choice) {
         let all = choice.on("all").chance(500);
         let one = choice.on("one").below(plan.hosts.into());
         for host in (0..plan.hosts).filter(|host| all || u64::from(*host) == one) {
-            // The heal ends what was slow before.
+            // Healing resets slow disks, so the fault is applied again afterwards.
             let slow = Change::Disk(Host(host), DiskFault::Slow(by));
             plan.push(chatroom_machine::Instant::ZERO, slow.clone());
             plan.push(plan.phases.heal, slow);
@@ -45,21 +45,25 @@ pub(crate) fn draw(plan: &mut Plan, profile: Profile, choice: Choice) {
     plan.phases.end = plan.phases.end + allowance(plan).times(2);
 }
 
-/// Returns the times that the servers of a plan are configured with.
+/// Returns the timeouts that the servers of a plan are configured with.
 pub(crate) fn times(plan: &Plan) -> Times {
-    match plan.notes.get(TIMES.0).is_some_and(|it| it == TIMES.1) {
-        true => Times::wan(),
-        false => Times::default(),
+    if plan.notes.get(TIMES.0).is_some_and(|note| note == TIMES.1) {
+        Times::wan()
+    } else {
+        Times::default()
     }
 }
 
-/// Returns how much later than usual a group may have recovered from all faults, and how much longer
-/// than usual it may then take to answer: some twenty messages one after the other and ten syncs, and
-/// the time after which a silent peer is suspected.
+/// Returns the time that permanently slow links and disks add to the deadlines for recovery and for
+/// replies: twenty message delays, ten syncs, and twice the increase of the suspicion timeout over
+/// its default.
 pub(crate) fn allowance(plan: &Plan) -> Duration {
     let latency = plan.net.latency.as_micros();
     let latency = if latency > ORDINARY { latency } else { 0 };
-    let lasting = plan.events.iter().filter(|it| it.at >= plan.phases.heal);
+    let lasting = plan
+        .events
+        .iter()
+        .filter(|event| event.at >= plan.phases.heal);
     let sync = lasting.map(|event| {
         if let Change::Disk(_, DiskFault::Slow(by)) = event.change {
             by.as_micros()

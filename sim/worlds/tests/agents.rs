@@ -1,5 +1,5 @@
-//! Agents on the simulator: those that ship do what their own code says under all faults, and each planted
-//! flaw is found.
+//! Agents on the simulator: the production servers match the reference model under all faults, and
+//! each injected bug is found.
 
 use chatroom_agents::Reference;
 use chatroom_agents::flaws::Flaw;
@@ -38,16 +38,16 @@ fn a_server_hands_its_leaders_over_before_it_ends() {
         let later = run
             .records
             .iter()
-            .filter(|it| it.at.as_micros() >= 1_000_000);
+            .filter(|record| record.at.as_micros() >= 1_000_000);
         let leads: Vec<_> = later
             .clone()
-            .filter(|it| it.text.starts_with("leading"))
+            .filter(|record| record.text.starts_with("leading"))
             .collect();
         let ends = later
             .clone()
-            .find(|it| it.text.starts_with("shutting down"))
+            .find(|record| record.text.starts_with("shutting down"))
             .unwrap();
-        assert!(leads.iter().all(|it| it.step < ends.step), "{host}");
+        assert!(leads.iter().all(|record| record.step < ends.step), "{host}");
         assert!(ends.at.as_micros() < 1_100_000, "{host}");
         // Two successors may win a group one after the other.
         handed_over += BTreeSet::from_iter(leads.iter().map(|record| &record.text)).len();
@@ -56,7 +56,7 @@ fn a_server_hands_its_leaders_over_before_it_ends() {
     assert_eq!(handed_over, 4);
 }
 
-/// Each flaw with the property that it breaks on its shrunk plan.
+/// Each injected bug with the property that it breaks on its shrunk plan.
 const FLAWS: [(Flaw, &str); 41] = [
     (Flaw::GapAdmitted, Reference::DELIVERY),
     (Flaw::InboxForgotten, Reference::AGREEMENT),
@@ -101,15 +101,15 @@ const FLAWS: [(Flaw, &str); 41] = [
     (Flaw::ReadOvertakes, Reference::READS),
 ];
 
-/// Returns the properties that the broken servers and those that ship violate.
+/// Returns the property that the plan violates with the injected bug, and without it.
 fn violated(flaw: Flaw, plan: &Plan) -> [Option<&'static str>; 2] {
     let broken = judge(&broken_servers(flaw), plan).expect("it is in bounds");
     let sound = judge(&AgentServers::default(), plan).expect("it is in bounds");
-    [broken, sound].map(|judged| judged.verdict.violation.map(|it| it.property))
+    [broken, sound].map(|judged| judged.verdict.violation.map(|violation| violation.property))
 }
 
-/// `CHATROOM_GOLDEN=write` in the environment replaces the plans that no longer show their flaw, because
-/// messages have another length: the delays of another seed do.
+/// A change in message sizes shifts the random delays, so a saved plan may stop exposing its bug.
+/// `CHATROOM_GOLDEN=write` in the environment gives such plans a seed that does.
 #[test]
 fn each_flaw_is_found() {
     assert_eq!(FLAWS.map(|(flaw, _)| flaw), Flaw::ALL);
@@ -135,7 +135,7 @@ fn read_plan(path: &str) -> Plan {
     Plan::parse(&fs::read(&path).expect(&path)).expect(&path)
 }
 
-/// Plans of violations that were found earlier and are fixed, in the servers or in the judge.
+/// Plans of violations that were found earlier and are fixed, in the servers or in the checker.
 #[test]
 fn found_violations_stay_fixed() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/agents/found");

@@ -1,5 +1,5 @@
-//! Each checker of the agents' world catches an injected bug. The reference runs the same buggy code as the
-//! servers, so it agrees with them, and only an independent checker can object.
+//! Each checker of the agents' world catches an injected bug. The reference runs the same buggy
+//! code as the servers, so it agrees with them, and only an independent checker can object.
 
 use chatroom_agents::{Agent, AgentType, Agents, AgentsEvent, Composition, Key, Locks, Turn};
 use chatroom_core::{CloseReason, Node, NodeEvent};
@@ -11,7 +11,8 @@ use chatroom_sim::plan::Plan;
 use chatroom_sim::subject::{Subject, judge};
 use chatroom_worlds::agents::AgentServers;
 
-/// Returns a plan of 20 s with four servers, in which client 0/0 is connected and has asked for error codes.
+/// Returns a plan of 20 s with four servers, in which client 0/0 is connected and has asked for
+/// error codes.
 fn plan(scenario: &str, changes: &str) -> Plan {
     let text = format!(
         "chatroom-plan 1\nseed 1\nhosts 4\nwarm-up 1000000\ntrouble 20000000\nheal 20000000\nend 20000000\n\

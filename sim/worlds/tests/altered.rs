@@ -1,5 +1,4 @@
-//! The chat server with a fault that is injected from outside: the server itself has no hooks for
-//! it.
+//! The chat server with a bug that is injected from outside: the server itself has no hooks for it.
 
 use chatroom_chat::{ChatEvent, ChatServer, Config, Counters, Gauges, LINKS, MASTERS, NodeEvent};
 use chatroom_machine::Instant;
@@ -184,7 +183,7 @@ impl Altered {
         ]);
     }
 
-    /// Returns the false answer to a master's command, if there is one.
+    /// Returns the false answer to a client's command, if there is one.
     fn false_reply(&self, command: &[u8]) -> Option<&'static [u8]> {
         match (self.fault, command) {
             (Fault::ForgetsLog, b"get\n") if !self.dead.is_empty() => Some(b"messages \n"),
@@ -225,18 +224,20 @@ impl Altered {
                 return self.inner.handle_bytes(now, conn, b"\xff\n");
             }
         } else if is_message && let Some(rest) = self.completed_line() {
-            let lines = match self.fault == Fault::CompletesLineBeforeNext {
-                true => [&rest, bytes],
-                false => [bytes, &rest],
+            let lines = if self.fault == Fault::CompletesLineBeforeNext {
+                [&rest, bytes]
+            } else {
+                [bytes, &rest]
             };
             return lines
                 .into_iter()
                 .try_for_each(|line| self.inner.handle_bytes(now, conn, line));
         }
         self.inner.handle_bytes(now, conn, bytes)?;
-        match self.fault == Fault::DeliversTwice && is_message {
-            true => self.inner.handle_bytes(now, conn, bytes),
-            false => Ok(()),
+        if self.fault == Fault::DeliversTwice && is_message {
+            self.inner.handle_bytes(now, conn, bytes)
+        } else {
+            Ok(())
         }
     }
 

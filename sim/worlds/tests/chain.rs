@@ -1,5 +1,5 @@
-//! Chain replication on the simulator: the servers that ship keep their promises, and each planted bug is
-//! found.
+//! Chain replication on the simulator: the production servers violate no property, and each
+//! injected bug is found.
 
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
@@ -23,7 +23,8 @@ fn a_chain_survives_crashes_and_is_whole_again_after_any_fault() {
     assert_eq!(sometimes.missing(), [""; 0]);
 }
 
-/// A tail admits server 0, but the other members follow a second tail, to which the first then yields.
+/// A tail admits server 0, but the other members follow a second tail, to which the first then
+/// yields.
 #[test]
 fn a_member_that_only_a_deposed_tail_knew_joins_again() {
     let plan = include_bytes!("chain/admitted-by-a-deposed-tail.plan");
@@ -48,11 +49,15 @@ fn each_defect_is_found() {
         let runs =
             (0..2_000).map(|seed| run_seed(&ChainServers(Some(defect)), seed, Profile::Crash));
         let mut violations = runs.filter_map(|judged| judged.verdict.violation);
-        assert!(violations.any(|it| it.property == property), "{defect}");
+        assert!(
+            violations.any(|violation| violation.property == property),
+            "{defect}"
+        );
     }
 }
 
-/// Each replica counts as failed then, but none has gone on without the others.
+/// When all replicas pause together, each counts as failed, but none has continued without the
+/// others.
 #[test]
 fn the_history_survives_if_all_replicas_stand_still_together() {
     let mut text = "chatroom-plan 1\nseed 1\nhosts 3\nend 12000000\n".to_owned();
@@ -64,7 +69,12 @@ fn the_history_survives_if_all_replicas_stand_still_together() {
     }
     let plan = Plan::parse(text.as_bytes()).expect("it is valid");
     let (recorder, violation) = record(&ChainServers(None), &plan).expect("it is in bounds");
-    let has = |text: &str| recorder.records.iter().any(|it| it.text.contains(text));
+    let has = |text: &str| {
+        recorder
+            .records
+            .iter()
+            .any(|record| record.text.contains(text))
+    };
     assert_eq!(violation, None);
     assert!(has("left its chain") && has("resp u") && !has("resp NONE"));
 }

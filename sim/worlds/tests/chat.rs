@@ -345,7 +345,8 @@ fn pausing_the_whole_grid_causes_no_suspicion() {
 }
 
 /// A peer that reads some 10 MB/s, while its server has more to send than it may lag behind: the
-/// master has to wait. A server that does not hold up masters drops the peer, and the judge says so.
+/// client has to wait. A server that does not hold up clients drops the peer, and the checker says
+/// so.
 #[test]
 fn a_steady_reader_keeps_its_session() {
     let text = format!("broadcast {}\\n", "x".repeat(60_000)).repeat(17);

@@ -1,5 +1,5 @@
-//! Atomic commit on the simulator: the protocols that ship keep their promises, and each rule that
-//! is broken on purpose is caught by its checker.
+//! Atomic commit on the simulator: the production protocols violate no property, and each injected
+//! bug is caught by its checker.
 
 use chatroom_commit::{Broken, PaxosCommit};
 use chatroom_core::Node;
@@ -37,9 +37,10 @@ fn found_violations_stay_fixed() {
     for entry in fs::read_dir(folder().join("found")).unwrap() {
         let path = entry.unwrap().path();
         let plan = Plan::parse(&fs::read(&path).unwrap()).unwrap();
-        let found = match path.to_string_lossy().contains("/paxos-") {
-            true => violation(&paxos_servers(None), &plan),
-            false => violation(&servers(), &plan),
+        let found = if path.to_string_lossy().contains("/paxos-") {
+            violation(&paxos_servers(None), &plan)
+        } else {
+            violation(&servers(), &plan)
         };
         assert_eq!(found, None, "{path:?}");
         plans += 1;
@@ -93,25 +94,27 @@ fn violation<S: Subject>(subject: &S, plan: &Plan) -> Option<Violation> {
     judged.verdict.violation
 }
 
-/// Returns the violations with a defect and without it.
+/// Returns the violations with an injected bug and without it.
 fn judge_both(defect: Defect, plan: &Plan) -> [Option<Violation>; 2] {
-    match defect.is_of_paxos_commit() {
-        true => [
+    if defect.is_of_paxos_commit() {
+        [
             violation(&broken_paxos_servers(defect), plan),
             violation(&paxos_servers(None), plan),
-        ],
-        false => [
+        ]
+    } else {
+        [
             violation(&broken_servers(defect), plan),
             violation(&servers(), plan),
-        ],
+        ]
     }
 }
 
-/// Searches the first seeds for a plan that fails only with the defect, and shrinks it.
+/// Searches the first seeds for a plan that fails only with the injected bug, and shrinks it.
 fn search(defect: Defect) -> Option<Plan> {
-    let profile = match defect.is_of_paxos_commit() {
-        true => Profile::Chaos,
-        false => Profile::Crash,
+    let profile = if defect.is_of_paxos_commit() {
+        Profile::Chaos
+    } else {
+        Profile::Crash
     };
     (0..1_500).find_map(|seed| {
         let plan = servers().plan(seed, profile);
@@ -121,16 +124,16 @@ fn search(defect: Defect) -> Option<Plan> {
         let property = broken?.property;
         let mut fails = |plan: &Plan| {
             let [broken, sound] = judge_both(defect, plan);
-            broken.is_some_and(|it| it.property == property) && sound.is_none()
+            broken.is_some_and(|violation| violation.property == property) && sound.is_none()
         };
         let (runs, time) = (3_000, Duration::from_secs(20));
         Some(shrink(&plan, Budget { runs, time }, &mut fails).plan)
     })
 }
 
-/// Each defect has a shrunk plan in tests/commit, which violates a property with the defect, none
-/// without it. `properties.txt` there lists the properties. `CHATROOM_GOLDEN=write` in the
-/// environment writes that file, and searches for missing plans.
+/// Each injected bug has a shrunk plan in tests/commit, which violates a property with the injected
+/// bug, none without it. `properties.txt` there lists the properties. `CHATROOM_GOLDEN=write` in
+/// the environment writes that file, and searches for missing plans.
 #[test]
 fn each_defect_is_caught() {
     let write = env::var("CHATROOM_GOLDEN").is_ok_and(|how| how == "write");
@@ -311,7 +314,7 @@ fn receives<S: Subject>(subject: &S, plan: &Plan, reply: &str) -> bool {
     let (recorder, broke) = record(subject, plan).expect("the plan is in its bounds");
     assert_eq!(broke, None);
     let mut records = recorder.records.iter();
-    records.any(|it| it.kind == "received" && it.text.contains(reply))
+    records.any(|record| record.kind == "received" && record.text.contains(reply))
 }
 
 /// Returns whether the client of server 1, which sends its request after server 0 has died, gets an
@@ -337,7 +340,7 @@ fn dead_coordinator_blocks_only_two_phase_commit() {
     assert!(answers(&servers(), &plan));
 }
 
-/// The other servers are down, so it can't learn the song again.
+/// The other servers are down, so the restarted server can't learn the song again.
 #[test]
 fn restarted_server_still_has_acknowledged_songs() {
     let text = fs::read(folder().join("restarted-alone.plan")).expect("it is there");
@@ -364,7 +367,8 @@ fn disks_lost_in_turn_lose_no_song() {
     assert!(receives(&servers(), &plan, "resp url"));
 }
 
-/// One server misses a song. Then both others end, and it is back together with one that has lost its disk.
+/// One server misses a song. Then both others end, and it is back together with one that has lost
+/// its disk.
 fn lost_beside_one_that_lags(seed: u64, lost: u16) -> Plan {
     let (lags, knows) = (1, 2 - lost);
     // The servers meet before, while and after they store their first records.
@@ -412,8 +416,8 @@ fn acceptors_that_all_but_one_lost_their_disks_go_on_together() {
     assert!(receives(&paxos_servers(None), &plan, "resp url"));
 }
 
-/// The disk of one server stores nothing for some seconds. The others go on without it, and it learns
-/// what they did once it is back.
+/// The disk of one server stores nothing for some seconds. The others go on without it, and it
+/// learns what they did once it is back.
 #[test]
 fn hung_disk_stops_nobody_else() {
     for hangs in 0..3 {
@@ -459,9 +463,13 @@ fn hung_disk_stops_nobody_else() {
 fn answers_of<S: Subject>(subject: &S, plan: &Plan) -> Vec<(u64, String)> {
     let (recorder, broke) = record(subject, plan).expect("the plan is in its bounds");
     assert_eq!(broke, None);
-    let received = recorder.records.iter().filter(|it| it.kind == "received");
-    let answers = received.filter(|it| it.text.contains("ack commit") || it.text.contains("resp "));
+    let received = recorder
+        .records
+        .iter()
+        .filter(|record| record.kind == "received");
+    let answers = received
+        .filter(|record| record.text.contains("ack commit") || record.text.contains("resp "));
     answers
-        .map(|it| (it.at.as_micros(), it.text.clone()))
+        .map(|record| (record.at.as_micros(), record.text.clone()))
         .collect()
 }

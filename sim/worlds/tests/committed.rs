@@ -1,4 +1,4 @@
-//! Comparison with committed texts.
+//! Compares output with golden files.
 
 /// Compares `text` with the file at `path`. If `CHATROOM_GOLDEN` is `write`, writes the file first.
 pub(crate) fn compare(path: &str, text: &str) {

@@ -10,9 +10,12 @@ fn thorough_checks_find_no_breach() {
     for profile in Profile::ALL {
         for seed in 0..30 {
             let checks = Checks::thorough().panicking();
-            let checked = run_seed(|it| Checked::new(server(it), checks), seed, profile);
+            let checked = run_seed(|config| Checked::new(server(config), checks), seed, profile);
             // A breach would be a panic that names the rule.
-            let broken = checked.verdict.violation.map(|it| (it.property, it.text));
+            let broken = checked
+                .verdict
+                .violation
+                .map(|violation| (violation.property, violation.text));
             assert_eq!(broken, None, "{profile}, seed {seed}");
             let hash = run_seed(server, seed, profile).hash;
             assert_eq!(checked.hash, hash, "{profile}, seed {seed}");

@@ -36,7 +36,10 @@ fn violates(model: &impl Model, bounds: &Bounds, property: &str, defect: &str) {
     let found = found.unwrap_or_else(|| panic!("{defect} caused no violation"));
     assert_eq!(found.violation.property, property, "{defect}");
     let walked = walk(model, bounds, &found.steps);
-    assert_eq!(walked.violation.map(|it| it.property), Some(property));
+    assert_eq!(
+        walked.violation.map(|violation| violation.property),
+        Some(property)
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Deploys and mistakes of an agent's developer: the past stands, and other agents go on.
+//! Tests new releases of agents and bugs in their code: acknowledged results never change, and
+//! other agents keep running.
 
 use chatroom_agents::{
     Agent, AgentType, Agents, AgentsEvent, Composition, Key, Supervisor, Turn, types,

@@ -44,7 +44,7 @@ fn stale_reads_break_linearizability() {
     }
 }
 
-/// A store with one of the following flaws.
+/// A store with one of the following injected bugs.
 #[derive(Clone, Debug, Default, Hash)]
 struct Flawed<const FLAW: u8>(Store);
 
@@ -90,7 +90,7 @@ impl<const FLAW: u8> StateMachine for Flawed<FLAW> {
             let reply = self.0.clone().apply(origin, command);
             matches!(reply, Reply::Client(line) if line.starts_with("error"))
         };
-        match command.strip_prefix('@').map(|it| it.splitn(3, ' ')) {
+        match command.strip_prefix('@').map(|rest| rest.splitn(3, ' ')) {
             Some(mut words) if FLAW == FORGETFUL && !is_refused() => self
                 .0
                 .apply(origin, &format!("={}", words.nth(2).unwrap_or(""))),
@@ -110,7 +110,7 @@ impl<const FLAW: u8> StateMachine for Flawed<FLAW> {
     fn read(&self, query: &str) -> Answer {
         match query
             .strip_prefix("watch ")
-            .map(|it| it.trim().parse::<u64>())
+            .map(|number| number.trim().parse::<u64>())
         {
             Some(Ok(after)) if FLAW == SKIPPING => self.0.read(&format!("watch {}", after + 1)),
             _ => self.0.read(query),
@@ -173,7 +173,7 @@ impl<const FLAW: u8> Service for Flawed<FLAW> {
     }
 }
 
-/// Returns the properties that a store with this flaw violates, seed by seed.
+/// Returns the properties that a store with this injected bug violates, seed by seed.
 fn violated<const FLAW: u8>(profile: Profile) -> impl Iterator<Item = &'static str> {
     let servers = Servers::<Flawed<FLAW>>::new(None);
     let violation = move |seed| run_seed(&servers, seed, profile).verdict.violation;

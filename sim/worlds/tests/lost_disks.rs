@@ -34,7 +34,8 @@ fn composition(settings: &str) -> Composition {
 
 struct Servers {
     composition: Composition,
-    /// Without rollback detection only the table knows of earlier disks, and the grid stays at its first format.
+    /// Without rollback detection only the table knows of earlier disks, and the grid stays at its
+    /// first format.
     detect_rollbacks: bool,
 }
 
@@ -98,8 +99,8 @@ impl Observer<Node<Agents>> for Seen {
 
 struct Grid<'a>(Engine<'a, Seen>);
 
-/// Runs a test on a grid with a store, whose servers have just been started. With seed 0 they detect no
-/// rollbacks.
+/// Runs a test on a grid with a store, whose servers have just been started. With seed 0 they
+/// detect no rollbacks.
 fn with_grid(seed: u64, hosts: u16, settings: &str, test: impl FnOnce(&mut Grid<'_>)) {
     println!("seed {seed}: {settings}");
     let plan = format!("chatroom-plan 1\nseed {seed}\nhosts {hosts}\nend 120000000\n");

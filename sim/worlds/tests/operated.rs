@@ -26,7 +26,8 @@ fn recovered<P: Protocol>(mut server: Node<P>, records: &[&str]) -> Node<P> {
     server
 }
 
-/// Returns whether a server keeps its link with a peer of this version that sends an unknown message.
+/// Returns whether a server keeps its link with a peer of this version that sends an unknown
+/// message.
 fn keeps_link<P: Protocol>(version: u32) -> bool {
     let (mut server, now, word) = (started::<P>(3, &[]), Instant::ZERO, P::WORD);
     let link = server.handle_accepted(now, LINKS, Incoming::default());
@@ -37,7 +38,7 @@ fn keeps_link<P: Protocol>(version: u32) -> bool {
         .handle_bytes(now, link, lines.as_bytes())
         .expect("it is open");
     !std::iter::from_fn(|| server.poll())
-        .any(|it| matches!(it, Action::Close(conn) if conn == link))
+        .any(|action| matches!(action, Action::Close(conn) if conn == link))
 }
 
 #[test]
@@ -61,7 +62,7 @@ fn commit_refuses_a_record_that_it_does_not_know() {
     );
     for refusal in [one.refusal(), other.refusal()] {
         assert!(
-            refusal.is_some_and(|it| !it.contains("secret")),
+            refusal.is_some_and(|reason| !reason.contains("secret")),
             "{refusal:?}"
         );
     }
@@ -79,8 +80,8 @@ fn agents_report_whether_they_have_a_quorum() {
         store_all(&mut server, Instant::ZERO);
         let mut gauges = server.protocol().gauges().into_iter();
         gauges
-            .find(|it| it.name == "quorum")
-            .map(|it| it.values[0].1)
+            .find(|metric| metric.name == "quorum")
+            .map(|metric| metric.values[0].1)
     };
     assert_eq!([quorum(1), quorum(3)], [Some(1), Some(0)]);
 }
@@ -89,8 +90,8 @@ fn agents_report_whether_they_have_a_quorum() {
 fn store_all<P: Protocol>(server: &mut Node<P>, now: Instant) {
     loop {
         while server.poll().is_some() {}
-        let mut volumes = (0..server.volumes().len()).map(|it| VolumeId(it as u8));
-        let Some(volume) = volumes.find(|it| server.unsaved(*it, 0).is_some()) else {
+        let mut volumes = (0..server.volumes().len()).map(|index| VolumeId(index as u8));
+        let Some(volume) = volumes.find(|volume| server.unsaved(*volume, 0).is_some()) else {
             return;
         };
         server.handle_stored(now, volume, 1).expect("it is unsaved");
@@ -131,7 +132,7 @@ fn a_server_whose_disk_hangs_is_not_ready() {
         assert!(
             hanging
                 .as_ref()
-                .is_some_and(|it| it.contains("the disk has stored nothing")),
+                .is_some_and(|reason| reason.contains("the disk has stored nothing")),
             "{hanging:?}"
         );
         assert_eq!(later, None);

@@ -1,5 +1,5 @@
-//! The replicated log on the simulator: the protocol that ships violates no property, and each rule
-//! that is broken on purpose is caught by its checker.
+//! The replicated log on the simulator: the production protocol violates no property, and each
+//! injected bug is caught by its checker.
 
 use chatroom_machine::{Duration, Instant};
 use chatroom_paxos::{
@@ -47,7 +47,7 @@ fn sweep(servers: &dyn AnySubject) {
     assert_eq!(sometimes.missing(), [""; 0]);
 }
 
-/// Each defect with the property that it breaks on its shrunk plan in tests/paxos.
+/// Each injected bug with the property that it breaks on its shrunk plan in tests/paxos.
 const MUTANTS: [(Defect, &str); 17] = [
     (Defect::AcceptUnstored, AGREEMENT),
     (Defect::StaleAccepted, AGREEMENT),
@@ -68,7 +68,7 @@ const MUTANTS: [(Defect, &str); 17] = [
     (Defect::CopyUnnoticed, AGREEMENT),
 ];
 
-/// Defects that only the tests of protocols/paxos catch, because they see every line. On the
+/// Injected bugs that only the tests of protocols/paxos catch, because they see every line. On the
 /// simulator a server that returns finds its peers two ballots ahead.
 const SEEN_ALONE: [Defect; 12] = [
     Defect::ReadUnconfirmed,
@@ -112,8 +112,8 @@ fn found_violations_stay_fixed() {
     assert!(plans >= 6);
 }
 
-/// Replaces a plan that no longer shows its defect, because messages have another length: the delays of
-/// another seed do.
+/// Gives a saved plan a new seed if it no longer exposes its injected bug. That happens when a
+/// change in message sizes shifts the random delays.
 fn reseed(defect: Defect, property: &str) {
     let mut plan = read_plan(&defect.to_string());
     let violated = |server: &Servers<ChatRoom>, plan: &Plan| {
@@ -136,7 +136,8 @@ fn reseed(defect: Defect, property: &str) {
     fs::write(path, plan.to_string()).expect("the folder is there");
 }
 
-/// `CHATROOM_GOLDEN=write` in the environment replaces the plans that no longer show their defect.
+/// `CHATROOM_GOLDEN=write` in the environment replaces the plans that no longer show their injected
+/// bug.
 #[test]
 fn each_defect_is_caught_by_its_checker() {
     for (defect, property) in MUTANTS {
@@ -223,7 +224,7 @@ fn messages_are_decided_in_a_partially_connected_grid() {
 
 type Server = Node<Paxos<ChatRoom, Broken>>;
 
-/// What a judge of two servers is told, in order.
+/// What a checker of two servers is told, in order.
 enum Told {
     /// The client of this server sends or receives a line, this many seconds after the heal.
     Sent(u16, &'static str, u64),
@@ -232,7 +233,7 @@ enum Told {
     Decided(u64, &'static str),
 }
 
-/// Returns the property that a judge finds violated.
+/// Returns the property that a checker finds violated.
 fn judged(chat: Chat, told: &[Told]) -> Option<&'static str> {
     let second = Duration::from_millis(1_000);
     let mut plan = Plan::new(1, 2, Instant::from_micros(9_000_000));
@@ -431,7 +432,8 @@ fn leader_reports_how_far_a_follower_is_behind() {
     assert_eq!(of_leader, ["[-,0,5]", "[-,0,0]"], "{statuses:?}");
 }
 
-/// The disk of the leader hangs for some seconds. Another server leads, and clients of both get answers.
+/// The disk of the leader hangs for some seconds. Another server leads, and clients of both get
+/// answers.
 #[test]
 fn leader_whose_disk_hangs_makes_way() {
     let plan = "chatroom-plan 1\nseed 1\nhosts 3\nwarm-up 50000\ntrouble 9000000\nheal 9000000\n\
@@ -445,7 +447,7 @@ fn leader_whose_disk_hangs_makes_way() {
     let told = |text: &str, from: u64, to: u64| {
         let mut records = recorder.records.iter();
         let within = |at: Instant| (from..to).contains(&(at.as_micros() / 1000));
-        let found = records.find(|it| within(it.at) && it.text.starts_with(text));
+        let found = records.find(|record| within(record.at) && record.text.starts_with(text));
         found.map(|found| found.lane)
     };
     let deposed = told("no longer leading", 2_000, 3_000);

@@ -1,4 +1,4 @@
-//! The broken servers that the binary has for teaching, and the plans in the documentation.
+//! Tests the chat's bugs that `--broken` injects for teaching, and the plans in the documentation.
 
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::generate::Profile;
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// The number of seeds within which a broken server must be caught.
+/// The number of seeds within which an injected bug must be caught.
 const SEEDS: u64 = 300;
 
 #[test]
@@ -68,7 +68,7 @@ fn defect_names_round_trip_and_properties_differ() {
     );
 }
 
-/// The chat's plans in `docs/plans`, whose comments name the broken server that each is for. Plans
+/// The chat's plans in `docs/plans`, whose comments name the injected bug that each is for. Plans
 /// of other protocols are in subfolders.
 #[test]
 fn documented_plans_fail_only_with_their_defect() {

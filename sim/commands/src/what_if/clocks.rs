@@ -1,45 +1,48 @@
 //! Corrects the clocks of recordings, so that requests to different servers keep their order.
 //!
-//! Bytes that one server sent and another one received bound the difference of their clocks from one side.
-//! The middle between the tightest bounds is NTP's estimate (Mills, RFC 5905).
+//! Bytes that one server sent and another one received bound the difference of their clocks from
+//! one side. The middle between the tightest bounds is NTP's estimate (Mills, RFC 5905).
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 
 /// How many reads and writes of each link are compared.
 pub(super) const SAMPLES: usize = 400;
-/// Shorter pieces, such as heartbeats, are not unique.
+/// The minimum size in bytes of a chunk that is matched. Shorter ones, such as heartbeats, are not
+/// unique.
 const MIN_LENGTH: usize = 24;
 
-/// What servers sent to each other. A recording is known by its index, and a piece by its hash.
+/// Samples of the traffic between servers. A recording is identified by its index, and a chunk of
+/// bytes by its hash.
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
     hasher: RandomState,
-    /// Who first sent each piece and when, unless several did.
+    /// The recording that first sent each chunk, and when. `None` if several servers sent the same
+    /// bytes.
     sent: HashMap<u64, Option<(usize, u64)>>,
     received: Vec<(u64, usize, u64)>,
 }
 
 impl Clocks {
-    /// Notes a piece that a recording has sent or received at a time.
-    pub(super) fn note(&mut self, recording: usize, at: u64, piece: &[u8], is_received: bool) {
-        if piece.len() < MIN_LENGTH {
+    /// Records that the server of `recording` sent or received `chunk` at time `at`.
+    pub(super) fn note(&mut self, recording: usize, at: u64, chunk: &[u8], is_received: bool) {
+        if chunk.len() < MIN_LENGTH {
             return;
         }
-        let piece = self.hasher.hash_one(piece);
+        let chunk = self.hasher.hash_one(chunk);
         if is_received {
-            self.received.push((piece, recording, at));
+            self.received.push((chunk, recording, at));
         } else {
-            let first = self.sent.entry(piece).or_insert(Some((recording, at)));
+            let first = self.sent.entry(chunk).or_insert(Some((recording, at)));
             first.take_if(|(sender, _)| *sender != recording);
         }
     }
 
-    /// Returns what must be added to the times of each of so many recordings.
+    /// Returns the offset in microseconds to add to each recording's timestamps.
     pub(super) fn corrections(&self, recordings: usize) -> Vec<i64> {
         let mut delays = BTreeMap::new();
-        for (piece, to, at) in &self.received {
-            if let Some(Some((from, sent))) = self.sent.get(piece) {
+        for (chunk, to, at) in &self.received {
+            if let Some(Some((from, sent))) = self.sent.get(chunk) {
                 let delay = at.wrapping_sub(*sent) as i64;
                 let least = delays.entry((*from, *to)).or_insert(delay);
                 *least = delay.min(*least);

@@ -1,14 +1,15 @@
 //! Translates lock tokens, leases and revisions between a recording and its replay.
 //!
-//! Real servers count them from the time of day, and a replay from 0. Where a recorded reply has such an id and
-//! the replay's reply a small number, the two stand for each other.
+//! Real servers count them from the time of day, and a replay from 0. Where a recorded reply has
+//! such an id and the replay's reply a small number, the two stand for each other.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The ids of agents that began between the years 2006 and 2116.
+/// The range of ids that real agents issue if they were created between the years 2006 and 2116.
 const RECORDED: Range<u64> = 1 << 51..1 << 53;
-/// How far a client may count on from an id that it was told, as it does with revisions.
+/// How far above a known id a number is still translated. Clients derive new revisions by
+/// incrementing one that they received.
 const MAX_DISTANCE: u64 = 1 << 10;
 
 /// The replay's id for each recorded one.
@@ -31,7 +32,8 @@ impl Ids {
             .collect()
     }
 
-    /// Learns the ids in a reply of the replay, and returns it with those of the recorded reply.
+    /// Learns which ids correspond by comparing a `replayed` reply with the `recorded` one. Returns
+    /// the replayed reply with the recorded ids substituted.
     pub(super) fn learn(&mut self, replayed: &str, recorded: &str) -> String {
         let mut originals = tokens(recorded);
         let mut translate = |token: &str| {

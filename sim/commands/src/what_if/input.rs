@@ -11,35 +11,38 @@ use std::error::Error;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// How many bytes clients may have sent and read in all recordings, with some more for each line.
+/// The limit on client traffic in all recordings together, in bytes. Each line counts [`LINE_COST`]
+/// bytes extra.
 const MAX_BYTES: usize = 256 << 20;
 const LINE_COST: usize = 128;
-/// A server refuses longer lines than it was configured for. Their beginnings are refused as well.
+/// Requests are truncated to this many bytes. The simulated server rejects the truncated line as
+/// too long, as it would the whole one.
 const MAX_LINE: usize = 1_000_000;
 
 /// A client's message.
 #[derive(Debug)]
 pub(super) struct Request {
-    /// Its place among all requests, from 1.
+    /// The request's position among all requests, from 1.
     pub(super) number: usize,
     /// When its server read it, in microseconds since 1970.
     pub(super) at: u64,
     pub(super) server: u32,
-    /// The same for all requests over a connection.
+    /// Identifies the client connection that carried the request.
     pub(super) connection: usize,
     /// Whether the client has asked for the codes of errors.
     pub(super) has_codes: bool,
-    /// The agent that it has chosen.
+    /// The agent that the client had selected, if any.
     pub(super) agent: Option<String>,
     pub(super) message: String,
-    /// When it was answered, and the lines.
+    /// The time and the lines of the recorded reply, if there was one.
     pub(super) reply: Option<(u64, String)>,
 }
 
 /// Pairs the replies on a connection with its requests, which have the same order.
 #[derive(Debug, Default)]
 pub(super) struct Dialogue {
-    /// `None` for a line that the server answers itself.
+    /// The indices of the unanswered requests, oldest first. `None` stands for a line that the
+    /// server answers itself.
     pub(super) waiting: VecDeque<Option<usize>>,
     last: Option<usize>,
     /// How many lines are left of a reply that began with `@lines COUNT`.
@@ -47,7 +50,8 @@ pub(super) struct Dialogue {
 }
 
 impl Dialogue {
-    /// Returns the request to which a line belongs: the last one again if no other waits.
+    /// Returns the index of the request that a reply line answers. If no request is waiting, the
+    /// line continues the previous reply.
     pub(super) fn pair(&mut self, line: &str) -> Option<usize> {
         if self.lines_left > 0 {
             self.lines_left -= 1;
@@ -60,7 +64,7 @@ impl Dialogue {
             (self.lines_left, self.last) = (count, self.waiting.pop_front().flatten());
             return None;
         }
-        // The only reply to a line that usually has none.
+        // This answers `agent NAME`, which gets no reply when it succeeds.
         if line.starts_with("error ") && line.contains(" there is no agent \"") {
             return None;
         }
@@ -69,7 +73,7 @@ impl Dialogue {
     }
 }
 
-/// Adds a line to a reply, which began at this time if it is the first.
+/// Appends `line` to `reply`. The first line also sets the reply's time to `at`.
 pub(super) fn extend<T>(reply: &mut Option<(T, String)>, at: T, line: &str) {
     match reply {
         Some((_, lines)) => lines.extend(["\n", line]),
@@ -91,7 +95,7 @@ struct Connection {
 #[derive(Debug, Default)]
 struct Input<'a> {
     requests: Vec<Request>,
-    /// Where those of each recording end.
+    /// For each recording, the index in `requests` after its last request.
     ends: Vec<usize>,
     clocks: Clocks,
     connections: usize,
@@ -105,8 +109,8 @@ struct Input<'a> {
 /// Returns the lines that some bytes complete.
 fn lines(rest: &mut Vec<u8>, bytes: &[u8]) -> Vec<String> {
     let mut lines = Vec::new();
-    for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-        rest.extend_from_slice(piece);
+    for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
+        rest.extend_from_slice(chunk);
         if rest.pop_if(|last| *last == b'\n').is_some() {
             lines.push(String::from_utf8_lossy(&std::mem::take(rest)).into_owned());
         }
@@ -114,7 +118,8 @@ fn lines(rest: &mut Vec<u8>, bytes: &[u8]) -> Vec<String> {
     lines
 }
 
-/// Returns the requests in some recordings, in order. Warns of what a replay lacks.
+/// Reads the requests of all recordings, in chronological order. Warns if a server has no
+/// recording, or started with stored state that the replay won't have.
 pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Request>, Failure> {
     let hint = "`serve --grid FILE --record FOLDER` records a server with agents";
     let mut input = Input::default();
@@ -122,7 +127,7 @@ pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Request>, Failure> {
         let read = input.read(path);
         read.map_err(|why| Failure::denied(format!("{}: {why}", path.display()), hint))?;
     }
-    if input.requests.iter().all(|it| it.reply.is_none()) {
+    if input.requests.iter().all(|request| request.reply.is_none()) {
         let why = "the recordings have no message to an agent that was answered";
         return Err(Failure::denied(why, "give those of servers with clients"));
     }
@@ -147,11 +152,11 @@ pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Request>, Failure> {
             *at = at.saturating_add_signed(by);
         }
     }
-    requests.sort_by_key(|it| it.at);
+    requests.sort_by_key(|request| request.at);
     requests
         .iter_mut()
         .zip(1..)
-        .for_each(|(it, number)| it.number = number);
+        .for_each(|(request, number)| request.number = number);
     Ok(requests)
 }
 
@@ -173,7 +178,8 @@ impl<'a> Input<'a> {
         if let Some((other, _)) = self.recordings.get(&identity) {
             return Err(format!("this is the same recording as {}", other.display()).into());
         }
-        // An incarnation is the time of its start in nanoseconds, and so about the zero of its clock.
+        // An incarnation is the time of its start in nanoseconds, and so about the zero of its
+        // clock.
         let zero = config.incarnation / 1_000;
         let (mut clients, mut links) = (BTreeMap::new(), BTreeMap::new());
         let (mut is_client, mut has_state) = (false, false);
@@ -198,9 +204,10 @@ impl<'a> Input<'a> {
                 let is_received = matches!(call, Call::Bytes(..));
                 if let Some(client) = clients.get_mut(&conn) {
                     self.bytes += bytes.len();
-                    match is_received {
-                        true => self.handle_sent(client, (at, config.id), bytes),
-                        false => self.handle_read(client, at, bytes),
+                    if is_received {
+                        self.handle_sent(client, (at, config.id), bytes)
+                    } else {
+                        self.handle_read(client, at, bytes)
                     }
                 } else if let left @ 1.. = links.entry(conn).or_insert(SAMPLES) {
                     *left -= 1;
@@ -224,7 +231,8 @@ impl<'a> Input<'a> {
                 client.agent = Some(agent.chars().take(MAX_LINE / 100).collect());
             } else if line == "codes" || line == "status" || line.starts_with("@grid ") {
                 client.has_codes |= line == "codes";
-                // The replay has the agents of its file, whatever operators wanted.
+                // Recorded reconfigurations are skipped: the replay uses the agents of the given
+                // grid file.
                 if !line.starts_with("@grid want ") {
                     client.dialogue.waiting.push_back(None);
                 }
@@ -238,7 +246,7 @@ impl<'a> Input<'a> {
                     connection: client.number,
                     has_codes: client.has_codes,
                     agent: client.agent.clone(),
-                    message: start.map(|(_, it)| it).collect(),
+                    message: start.map(|(_, character)| character).collect(),
                     reply: None,
                 });
             }

@@ -1,4 +1,5 @@
-//! `grid what-if`: what the clients in recordings would have been answered by other agents, and with faults.
+//! `grid what-if`: replays recorded client requests against another configuration of agents, with
+//! and without faults, and shows which replies change.
 
 mod clocks;
 mod ids;
@@ -17,11 +18,13 @@ use reasons::quote;
 use run::{Fault, Replies};
 use std::process::ExitCode;
 
-/// Replays what clients sent in recordings to the agents of a grid's file, first without faults and then
-/// with each, and prints the replies that differ from the recorded ones, with the likely reasons.
+/// Replays what clients sent in recordings to the agents of a grid's file, first without faults and
+/// then with each, and prints the replies that differ from the recorded ones, with the likely
+/// reasons.
 ///
 /// # Errors
-/// The grid is too large, a file is no recording of a server with agents, or nothing can be printed.
+/// The grid is too large, a file is no recording of a server with agents, or nothing can be
+/// printed.
 pub fn what_if(given: &WhatIf, (agents, size): (Composition, u32)) -> Result<ExitCode, Failure> {
     let hosts = hosts(&given.file, &agents, size)?;
     let requests = input::read(&given.recordings)?;
@@ -43,7 +46,8 @@ pub fn what_if(given: &WhatIf, (agents, size): (Composition, u32)) -> Result<Exi
         print_line(format_args!("{title}: {count} of {all} replies differ"))?;
         for &index in found.iter().take(given.show) {
             let (request, got) = (describe(&requests[index]), run.text(index));
-            let [was, got] = [recorded(index), got].map(|it| it.map_or("no reply".into(), quote));
+            let [was, got] =
+                [recorded(index), got].map(|reply| reply.map_or("no reply".into(), quote));
             let why = why(index);
             print_line(format_args!(
                 "  {request}: {got} instead of {was}\n    {why}"
@@ -63,7 +67,7 @@ pub fn what_if(given: &WhatIf, (agents, size): (Composition, u32)) -> Result<Exi
         let is_new =
             |index: &usize| ![recorded(*index), calm.text(*index)].contains(&run.text(*index));
         let found: Vec<_> = compared.iter().copied().filter(is_new).collect();
-        let why = |index| reasons::of_fault(&agents, &requests[index], (&calm, &run), index);
+        let why = |index| reasons::of_fault(&agents, &requests[index], &calm, &run, index);
         list(&format!("if {fault}"), &found, &run, &why)?;
         any |= !found.is_empty();
     }
@@ -80,7 +84,7 @@ fn faults(kinds: &[FaultKind], hosts: u16) -> Vec<Fault> {
     kinds.iter().flat_map(of_kind).collect()
 }
 
-/// Names a request by its place among all, as in `request 3, "take tea" to stock`.
+/// Names a request by its position among all requests, as in `request 3, "take tea" to stock`.
 fn describe(request: &Request) -> String {
     let (number, message) = (request.number, quote(&request.message));
     match &request.agent {

@@ -1,5 +1,5 @@
-//! Why a reply differs. What a message concerns is only known to its agent, so messages count as related if
-//! they share a word after the first.
+//! Why a reply differs. What a message concerns is only known to its agent, so messages count as
+//! related if they share a word after the first.
 
 use super::describe;
 use super::input::Request;
@@ -28,12 +28,17 @@ fn is_error(reply: &str) -> bool {
 
 /// Returns the agent that gets a request.
 fn agent_of<'a>(agents: &'a Composition, request: &Request) -> Option<&'a AgentSpec> {
-    let is_chosen = |it: &&AgentSpec| request.agent.as_ref().is_none_or(|name| *name == it.name);
+    let is_chosen = |agent: &&AgentSpec| {
+        request
+            .agent
+            .as_ref()
+            .is_none_or(|name| *name == agent.name)
+    };
     agents.agents.iter().find(is_chosen)
 }
 
-/// Says why a request has another reply than in the recording although nothing failed. `changed` has all
-/// requests for which that is so.
+/// Says why a request has another reply than in the recording although nothing failed. `changed`
+/// has all requests for which that is so.
 pub(super) fn of_composition(
     agents: &Composition,
     requests: &[Request],
@@ -46,14 +51,15 @@ pub(super) fn of_composition(
     let Some(agent) = agent_of(agents, request) else {
         return "the file has no such agent".into();
     };
-    let is_related =
-        |it: &&Request| it.number != request.number && are_related(&it.message, &request.message);
-    let overlaps = |it: &&Request| {
-        it.connection != request.connection
-            && it.at <= answered
-            && it.reply.as_ref().is_none_or(|(at, _)| *at >= request.at)
+    let is_related = |other: &&Request| {
+        other.number != request.number && are_related(&other.message, &request.message)
     };
-    let earlier = changed.iter().take_while(|it| **it < index);
+    let overlaps = |other: &&Request| {
+        other.connection != request.connection
+            && other.at <= answered
+            && other.reply.as_ref().is_none_or(|(at, _)| *at >= request.at)
+    };
+    let earlier = changed.iter().take_while(|position| **position < index);
     let got = calm.text(index).unwrap_or_default();
     if is_error(got) && !is_error(&was) {
         format!("it is refused with these settings: {agent}")
@@ -61,7 +67,10 @@ pub(super) fn of_composition(
         "it failed in the recording, and would not have here".into()
     } else if let Some(other) = requests.iter().filter(overlaps).find(is_related) {
         format!("it raced with {}: either may come first", describe(other))
-    } else if let Some(other) = earlier.map(|it| &requests[*it]).find(is_related) {
+    } else if let Some(other) = earlier
+        .map(|position| &requests[*position])
+        .find(is_related)
+    {
         format!("it follows {}, whose reply differs too", describe(other))
     } else {
         format!("the agents' code answers so with the file's settings: {agent}")
@@ -72,7 +81,8 @@ pub(super) fn of_composition(
 pub(super) fn of_fault(
     agents: &Composition,
     request: &Request,
-    (calm, run): (&Replies, &Replies),
+    calm: &Replies,
+    run: &Replies,
     index: usize,
 ) -> String {
     let (Some(got), Some(agent)) = (run.text(index), agent_of(agents, request)) else {
@@ -87,7 +97,9 @@ pub(super) fn of_fault(
     }
     counts.retain(|_, count| *count != 0);
     let is_own = |(by, message): &(Arc<str>, String)| **by == **name && *message == request.message;
-    let is_handled = counts.iter().all(|(it, count)| !is_own(it) || *count > 0);
+    let is_handled = counts
+        .iter()
+        .all(|(handled, count)| !is_own(handled) || *count > 0);
     let rank = |((by, message), _): &(&(Arc<str>, String), i64)| {
         (!are_related(message, &request.message), **by != **name)
     };
@@ -97,7 +109,7 @@ pub(super) fn of_fault(
         format!(
             "{name} answers only while its client's server reaches {majority} of its {voters} replicas"
         )
-    } else if let Some(lost) = run.lost_before(index).min_by_key(|it| it != name) {
+    } else if let Some(lost) = run.lost_before(index).min_by_key(|lost| lost != name) {
         format!("{lost} is not durable, and had lost its state with most of its replicas")
     } else if agent.local_reads && !run.before(index).last().is_some_and(is_own) {
         format!("{name} has local reads, and the replica that answered was behind")

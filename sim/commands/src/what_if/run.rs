@@ -1,7 +1,7 @@
 //! Sends recorded requests to a simulated grid.
 //!
-//! A request is sent as long after the one before it as in the recording, but only once all have been
-//! answered that had been answered before it there. So a slower grid changes no order that clients saw.
+//! Requests keep their recorded spacing. A request also waits for every reply that preceded it in
+//! the recording, so a slower simulation preserves the order that clients observed.
 
 use super::ids::Ids;
 use super::input::{Dialogue, Request, extend};
@@ -24,14 +24,16 @@ use std::sync::Arc;
 const START: Duration = Duration::from_millis(2_000);
 /// How long a fault lasts: longer than a server lets clients wait for an agent without a majority.
 const OUTAGE: Duration = Duration::from_millis(3_000);
-/// How long a reply is waited for. A server gives up earlier, unless the agent has no answer.
-const PATIENCE: Duration = Duration::from_millis(40_000);
+/// How long a client waits for a reply. The server times out earlier, unless the agent sends no
+/// reply to this request.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(40_000);
 /// The latency of links, and how often a client that waits looks for its reply.
 const LATENCY: Duration = Duration::from_micros(100);
-/// How many clients are connected to a server at a time: fewer than it admits. Idle ones make room.
+/// The maximum number of simulated clients per server, which is below the server's limit. An idle
+/// client is replaced when a new one is needed.
 const CLIENTS: u8 = 24;
 
-/// What goes wrong before the request in the middle.
+/// A fault that is injected halfway through the requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Crash(u16),
@@ -50,7 +52,7 @@ impl fmt::Display for Fault {
 }
 
 impl Fault {
-    /// Returns the changes that begin it, each with the one that ends it.
+    /// Returns the changes that inject this fault, each paired with its repair.
     fn changes(self, hosts: u16) -> Vec<(Change, Change)> {
         let all = (0..hosts).map(Host);
         let cut = |from, to| {
@@ -64,7 +66,10 @@ impl Fault {
                 Change::Kill(Host(id), CrashMode::Fin),
                 Change::Start(Host(id)),
             )],
-            Self::Cut(id) => { all.filter(|it| it.0 != id).map(|it| cut(Host(id), it)) }.collect(),
+            Self::Cut(id) => all
+                .filter(|peer| peer.0 != id)
+                .map(|peer| cut(Host(id), peer))
+                .collect(),
             Self::Power => all.map(power).collect(),
         }
     }
@@ -73,9 +78,9 @@ impl Fault {
 /// What happened in a simulated grid.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
-    /// The reply to each request, after the length that `handled` had then.
+    /// For each request: the length of `handled` when its reply arrived, and the reply.
     replies: Vec<Option<(usize, String)>>,
-    /// Every message that took effect, after its agent, in order.
+    /// Every message that took effect, in order, as (agent, message).
     handled: Vec<(Arc<str>, String)>,
     /// The agents that lost their state, each with the length that `handled` had then.
     lost: Vec<(usize, Arc<str>)>,
@@ -93,12 +98,14 @@ impl Replies {
         self.replies[request].as_ref().map(|(_, text)| &**text)
     }
 
-    /// Returns the messages that had taken effect when a request was answered, each after its agent.
+    /// Returns the messages that had taken effect when a request was answered, as (agent, message).
     pub(super) fn before(&self, request: usize) -> &[(Arc<str>, String)] {
-        &self.handled[..self.replies[request].as_ref().map_or(0, |it| it.0)]
+        &self.handled[..self.replies[request]
+            .as_ref()
+            .map_or(0, |(count, _)| *count)]
     }
 
-    /// Returns the agents that had lost their state by then.
+    /// Returns the agents that had lost their state when `request` was answered.
     pub(super) fn lost_before(&self, request: usize) -> impl Iterator<Item = &str> {
         let end = self.before(request).len();
         let lost = self.lost.iter().take_while(move |(at, _)| *at < end);
@@ -115,13 +122,13 @@ impl Replies {
         }
     }
 
-    /// Gives up the requests of some clients, and forgets these.
+    /// Forgets the clients that match `is_meant`, and stops waiting for their replies.
     fn disconnect(&mut self, is_meant: impl Fn(&Client) -> bool) {
-        let meant = self.dialogues.iter().filter(|(it, _)| is_meant(it));
-        for request in meant.flat_map(|(_, it)| it.waiting.iter().flatten()) {
+        let meant = self.dialogues.iter().filter(|(client, _)| is_meant(client));
+        for request in meant.flat_map(|(_, dialogue)| dialogue.waiting.iter().flatten()) {
             self.open.remove(request);
         }
-        self.dialogues.retain(|it, _| !is_meant(it));
+        self.dialogues.retain(|client, _| !is_meant(client));
     }
 }
 
@@ -136,7 +143,7 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Replies {
         if let Some(request) = self
             .dialogues
             .get_mut(&client)
-            .and_then(|it| it.pair(&line))
+            .and_then(|dialogue| dialogue.pair(&line))
         {
             extend(&mut self.replies[request], self.handled.len(), &line);
             self.open.remove(&request);
@@ -155,7 +162,7 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Replies {
             self.up.remove(&who.host);
             self.disconnect(|client| client.host == who.host);
         } else if let Event::ClientLost { client, .. } = event {
-            self.disconnect(|it| it == client);
+            self.disconnect(|other| other == client);
         } else if let Event::Emitted { event, .. } = event
             && let NodeEvent::Protocol(AgentsEvent::Handled {
                 agent, observed, ..
@@ -181,7 +188,7 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Replies {
 struct Clients<'a> {
     engine: Engine<'a, ByLine<Replies>>,
     hosts: u16,
-    /// The recorded connection for which each stands.
+    /// The recorded connection that each simulated client replays.
     connections: BTreeMap<Client, usize>,
     /// When the fault ends, and how.
     recovery: Option<(Instant, Vec<Change>)>,
@@ -201,11 +208,12 @@ impl Clients<'_> {
         self.engine.run_until(at)
     }
 
-    /// Lets time pass while something holds. Returns whether that has ended in time.
+    /// Advances the simulation while `holds` is true. Returns false on a timeout, or if the run is
+    /// over.
     fn wait_while(&mut self, holds: impl Fn(&Replies) -> bool) -> bool {
         let mut now = self.engine.now();
-        let end = now + PATIENCE;
-        while self.with(|it| holds(it)) {
+        let end = now + REPLY_TIMEOUT;
+        while self.with(|replies| holds(replies)) {
             now = now + LATENCY;
             if now > end || !self.run_until(now) {
                 return false;
@@ -219,32 +227,36 @@ impl Clients<'_> {
         self.with(|replies| replies.close(index, request));
     }
 
-    /// Returns the client for a request. Like our own clients, one whose server is down uses the next.
+    /// Returns the client for a request. Like our own clients, one whose server is down uses the
+    /// next.
     fn connect(&mut self, request: &Request) -> Client {
-        let connected = self.with(|it| BTreeSet::from_iter(it.dialogues.keys().copied()));
-        self.connections.retain(|it, _| connected.contains(it));
+        let connected = self.with(|replies| BTreeSet::from_iter(replies.dialogues.keys().copied()));
+        self.connections
+            .retain(|client, _| connected.contains(client));
         let mut connections = self.connections.iter();
-        if let Some((client, _)) = connections.find(|(_, it)| **it == request.connection) {
+        if let Some((client, _)) =
+            connections.find(|(_, connection)| **connection == request.connection)
+        {
             return *client;
         }
-        self.wait_while(|it| it.up.is_empty());
+        self.wait_while(|replies| replies.up.is_empty());
         let home = Host((request.server % u32::from(self.hosts)) as u16);
-        let host = self.with(|it| it.up.range(home..).chain(&it.up).next().copied());
+        let host = self.with(|replies| replies.up.range(home..).chain(&replies.up).next().copied());
         let host = host.unwrap_or(home);
         let all = || (0..CLIENTS).map(|number| Client { host, number });
-        let free = |it: &Replies| {
+        let free = |replies: &Replies| {
             let mut idle = all().filter(|client| {
-                let dialogue = it.dialogues.get(client);
-                dialogue.is_none_or(|it| it.waiting.is_empty())
+                let dialogue = replies.dialogues.get(client);
+                dialogue.is_none_or(|dialogue| dialogue.waiting.is_empty())
             });
-            let unused = all().find(|client| !it.dialogues.contains_key(client));
+            let unused = all().find(|client| !replies.dialogues.contains_key(client));
             unused.or_else(|| idle.next())
         };
-        self.wait_while(|it| free(it).is_none());
+        self.wait_while(|replies| free(replies).is_none());
         let client = self
-            .with(|it| free(it))
+            .with(|replies| free(replies))
             .unwrap_or(Client { host, number: 0 });
-        self.with(|it| it.disconnect(|other| *other == client));
+        self.with(|replies| replies.disconnect(|other| *other == client));
         self.engine.apply(&Change::Open(client, MASTERS));
         self.connections.insert(client, request.connection);
         if request.has_codes {
@@ -253,12 +265,13 @@ impl Clients<'_> {
         client
     }
 
-    /// Sends lines that have one reply: that to a request, if they are one.
+    /// Sends `lines`, which get exactly one reply. `request` is the index of the recorded request
+    /// that they replay, if any.
     fn say(&mut self, client: Client, request: Option<usize>, lines: String) {
-        self.with(|it| {
-            let dialogue = it.dialogues.entry(client).or_default();
+        self.with(|replies| {
+            let dialogue = replies.dialogues.entry(client).or_default();
             dialogue.waiting.push_back(request);
-            it.open.extend(request);
+            replies.open.extend(request);
         });
         self.engine.apply(&Change::Say(client, lines.into()));
     }
@@ -288,7 +301,7 @@ pub(super) fn replay(
     (0..hosts).for_each(|id| plan.push(Instant::ZERO, Change::Start(Host(id))));
     let (world, _) = servers
         .prepare(&plan)
-        .map_err(|it| failure(it.to_string()))?;
+        .map_err(|error| failure(error.to_string()))?;
     let replies = Replies {
         replies: vec![None; requests.len()],
         ..Replies::default()
@@ -302,11 +315,11 @@ pub(super) fn replay(
     // The requests that were sent, by the time of their recorded replies.
     let mut awaited = BTreeSet::<(u64, usize)>::new();
     let mut last = (
-        requests.first().map_or(0, |it| it.at),
+        requests.first().map_or(0, |first| first.at),
         Instant::ZERO + START,
     );
     for (index, request) in requests.iter().enumerate() {
-        while let Some((_, earlier)) = awaited.first().copied().filter(|it| it.0 < request.at) {
+        while let Some((_, earlier)) = awaited.first().copied().filter(|(at, _)| *at < request.at) {
             awaited.pop_first();
             clients.wait_for(earlier, &requests[earlier]);
         }
@@ -316,7 +329,10 @@ pub(super) fn replay(
             clients.begin(fault);
         }
         let client = clients.connect(request);
-        let choice = request.agent.as_ref().map(|it| format!("agent {it}\n"));
+        let choice = request
+            .agent
+            .as_ref()
+            .map(|agent| format!("agent {agent}\n"));
         let message = clients.with(|replies| replies.ids.to_replayed(&request.message));
         let lines = format!("{}{message}\n", choice.unwrap_or_default());
         clients.say(client, Some(index), lines);

@@ -1,5 +1,7 @@
-//! Checks that groups work, and that errors are true, unless the plan's faults explain otherwise. Each
-//! exemption covers the groups of one request for one interval, and is counted.
+//! Checks that replica groups stay available and that their error replies are truthful.
+//!
+//! A check is waived if a fault in the plan explains the failure. Such an exemption covers only the
+//! groups that one request needs, for one interval, and is counted in the run's statistics.
 
 use super::PROGRESS;
 use super::clients::{Exchange, Request};
@@ -14,7 +16,8 @@ use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use std::ops::Range;
 
-/// An error claims nothing that is false.
+/// Property: an error reply names only a cause that existed, and a request that was reported as
+/// refused never takes effect.
 pub(super) const TRUE_ERRORS: &str = "true-errors";
 
 /// Part of the error for a request whose agent has deferred the reply for too long.
@@ -22,15 +25,16 @@ pub(super) const NOT_ANSWERED: &str = "has not answered it";
 
 /// How long after a fault a group must work again, with fast links and disks.
 const RECOVERY: Duration = Duration::from_millis(1_600);
-/// How long a reply may take that needs one unchanging group, with fast links and disks. It is less than
-/// a request's timeout, so waiting for another agent's requests to time out is a violation.
+/// How long a reply may take that needs one unchanging group, with fast links and disks. It is less
+/// than a request's timeout, so waiting for another agent's requests to time out is a violation.
 const PROMPT: Duration = Duration::from_millis(1_500);
-/// The size in bytes of the buffers below which links are narrow.
+/// A link counts as narrow (of low throughput) if its buffer has fewer bytes than this.
 const NARROW: u32 = 16 << 10;
 
-/// Returns how much longer than others a message may wait for its answer: the client's message before it may
-/// be for an agent that is down, and gets its error only after two seconds of the default times.
-pub(super) fn behind_an_error(plan: &Plan) -> Duration {
+/// Returns the extra time allowed for head-of-line blocking. Replies are sent in order, and the
+/// client's previous request may be for an agent that is down. That request times out only after
+/// two seconds, with the default timeouts.
+pub(super) fn head_of_line_delay(plan: &Plan) -> Duration {
     let error = slow::times(plan)
         .patience(Duration::from_millis(2_000))
         .as_micros()
@@ -52,7 +56,8 @@ pub(super) struct Availability {
     bound: Duration,
     /// Whether links carry so little at a time that moving a thousand buckets takes many seconds.
     is_narrow: bool,
-    /// The first event of each moment at which servers reported something.
+    /// Maps steps (event numbers) to simulated time: the first step of each instant at which a
+    /// server emitted an event.
     moments: Vec<(u64, Instant)>,
 }
 
@@ -61,13 +66,13 @@ impl Availability {
         Self {
             faults: Faults::new(plan),
             slow: slow::allowance(plan),
-            bound: PROGRESS_BOUND + slow::allowance(plan) + behind_an_error(plan),
+            bound: PROGRESS_BOUND + slow::allowance(plan) + head_of_line_delay(plan),
             is_narrow: plan.net.buffer < NARROW,
             moments: vec![(0, Instant::ZERO)],
         }
     }
 
-    /// Notes the time of an event to which the reference may refer.
+    /// Records the time of `step`, because the reference model identifies events only by step.
     pub(super) fn note_time(&mut self, step: u64, now: Instant) {
         if self.moments.last().is_none_or(|(_, last)| *last < now) {
             self.moments.push((step, now));
@@ -83,7 +88,7 @@ impl Availability {
         earlier(during.start, RECOVERY + self.slow)..during.end
     }
 
-    /// Returns whether one of the groups may have been busy with a change at or after a moment.
+    /// Returns whether any of `groups` may have been reconfiguring at or after `from`.
     fn was_changing(&self, groups: &[Dependency], from: Instant) -> bool {
         let is_recent = |step| from < self.time_of(step) + self.slow.times(2);
         groups
@@ -91,7 +96,8 @@ impl Availability {
             .any(|group| group.is_changing || group.changed.is_some_and(is_recent))
     }
 
-    /// Returns the exemption for groups that did not work during an interval, if there is one.
+    /// Returns why `groups` were allowed to be unavailable `during` an interval, or `None` if they
+    /// had to be available.
     fn exemption(
         &self,
         groups: &[Dependency],
@@ -102,13 +108,14 @@ impl Availability {
         self.faults
             .exemption(groups, server, &self.with_recovery(during))
             .or_else(|| {
-                // A change is many decisions in a row.
+                // A reconfiguration takes many consensus rounds in a row.
                 (is_slow && self.was_changing(groups, during.start))
                     .then_some("exempt: the group was changing over slow links or disks")
             })
     }
 
-    /// Returns whether groups had to work without a break for `length`, at some time within an interval.
+    /// Returns whether `within` contains an unbroken period of `length` in which no fault excused
+    /// `groups` from being available.
     pub(super) fn worked_for(
         &self,
         groups: &[Dependency],
@@ -153,7 +160,8 @@ impl Availability {
             self.faults
                 .exemption(groups, server, &self.with_recovery(&during))
         } else {
-            // A replica whose sessions end with each version may need a snapshot, which has no replies.
+            // A replica whose connections close with each version of the placement table may have
+            // to catch up from a snapshot, which contains no replies.
             let skipped = code == ErrorCode::Uncertain
                 && reply.ends_with("has missed the answer")
                 && self.was_changing(groups, request.sent);
@@ -206,7 +214,8 @@ impl Availability {
         })
     }
 
-    /// Checks something that has not happened by the end of the run.
+    /// Checks that a delivery, timer or reply that is still pending at the `end` of the run is
+    /// either recent or excused by a fault.
     pub(super) fn check_pending(
         &self,
         pending: Pending,

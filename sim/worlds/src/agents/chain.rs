@@ -1,5 +1,8 @@
-//! Three agents that depend on each other: a till answers its client once the stock has answered it, the
-//! stock once the ledger has, and some time later.
+//! The test application: a shop of three agents (replicated actors) that call each other.
+//!
+//! A client buys at the till, which asks the stock, which asks the ledger. Each replies once its
+//! own request is answered, the stock after an additional delay. "Chain" here means this call
+//! chain, not chain replication.
 
 use chatroom_agents::{Address, Agent, AgentSpec, AgentType, Composition, Key, Locks, Turn};
 use chatroom_machine::Duration;
@@ -11,7 +14,7 @@ use std::fmt::Write;
 #[derive(Clone, Debug, Default, Hash)]
 struct Till {
     sales: u64,
-    /// Who waits, by the number of the order.
+    /// The client that waits for each open order, by order number.
     open: BTreeMap<u64, Address>,
 }
 
@@ -19,7 +22,7 @@ struct Till {
 #[derive(Clone, Debug, Default, Hash)]
 struct Stock {
     taken: BTreeMap<String, u64>,
-    /// Who waits, for which order and goods.
+    /// The reservations in progress: the address to reply to, and the order and its goods.
     open: BTreeMap<u64, (Address, String)>,
 }
 
@@ -31,8 +34,8 @@ struct Depot(Stock);
 #[derive(Clone, Debug, Default, Hash)]
 struct Ledger {
     pages: u64,
-    /// Depends on the order of all entries.
-    sum: u64,
+    /// A checksum of all entries, which depends on their order.
+    checksum: u64,
 }
 
 impl Agent for Till {
@@ -203,27 +206,30 @@ impl Agent for Ledger {
             ["book", order, _, _] => {
                 self.pages += 1;
                 for byte in message {
-                    self.sum = self.sum.wrapping_mul(31).wrapping_add(u64::from(*byte));
+                    self.checksum = self
+                        .checksum
+                        .wrapping_mul(31)
+                        .wrapping_add(u64::from(*byte));
                 }
                 turn.reply(format!("booked {order} {}", self.pages));
             }
-            ["pages"] => turn.reply(format!("pages {} {:x}", self.pages, self.sum)),
+            ["pages"] => turn.reply(format!("pages {} {:x}", self.pages, self.checksum)),
             _ => turn.reply("error expected book ORDER NAME NUMBER or pages"),
         }
     }
 
     fn snapshot(&self, out: &mut Vec<u8>) {
         out.extend(self.pages.to_le_bytes());
-        out.extend(self.sum.to_le_bytes());
+        out.extend(self.checksum.to_le_bytes());
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
-        let (pages, sum) = snapshot.split_first_chunk()?;
-        let (pages, sum) = (
+        let (pages, checksum) = snapshot.split_first_chunk()?;
+        let (pages, checksum) = (
             u64::from_le_bytes(*pages),
-            u64::from_le_bytes(sum.try_into().ok()?),
+            u64::from_le_bytes(checksum.try_into().ok()?),
         );
-        Some(Self { pages, sum })
+        Some(Self { pages, checksum })
     }
 
     fn changes(message: &[u8]) -> bool {
@@ -231,8 +237,9 @@ impl Agent for Ledger {
     }
 }
 
-/// Returns one of many compositions of the chain, for a grid of this size: replicated or not, stored or
-/// not, sharded or not, and on all servers or a few.
+/// Returns a configuration of the test application's agents (till, stock, ledger and locks) for
+/// `hosts` servers. `variant` seeds whether agents are replicated, durable or sharded, and which
+/// servers they may run on.
 #[must_use]
 pub fn chain(variant: u64, hosts: u16) -> Composition {
     let choice = Choice::seed(variant).on("composition");
@@ -287,13 +294,14 @@ pub fn chain(variant: u64, hosts: u16) -> Composition {
     }
 }
 
-/// Returns one of the compositions between which a grid with a table changes. It begins with number 0.
+/// Returns version `number` of a configuration of [`chain`] that operators change at runtime. The
+/// servers start with version 0. Later versions move, reshard, upgrade or remove agents.
 #[must_use]
 pub fn changed_chain(variant: u64, hosts: u16, number: u64) -> Composition {
     let choice = Choice::seed(variant).on("change").at(number);
     let (mut chain, other) = (chain(variant, hosts), chain(variant + number, hosts));
     chain.has_table = true;
-    chain.types.retain(|it| it.name != "stock");
+    chain.types.retain(|kind| kind.name != "stock");
     chain.types.extend([
         AgentType::upgrading::<Depot, Stock>("stock"),
         AgentType::upgrading::<Stock, Depot>("depot"),
@@ -316,12 +324,13 @@ pub fn changed_chain(variant: u64, hosts: u16, number: u64) -> Composition {
         }
     }
     if number > 0 && choice.on("removes").chance(200) {
-        chain.agents.retain(|it| it.name != "locks");
+        chain.agents.retain(|agent| agent.name != "locks");
     }
     chain
 }
 
-/// Returns the chain as `chatroom up` runs it: with agents that can still be moved, replicated and split.
+/// Returns the test application of [`chain`] as `chatroom up` runs it: with agents that can still
+/// be moved, replicated and split.
 #[must_use]
 pub fn shop(hosts: u16) -> Composition {
     let mut shop = changed_chain(0, hosts, 0);
@@ -341,7 +350,7 @@ pub fn shop(hosts: u16) -> Composition {
         agent
             .attributes
             .values_mut()
-            .for_each(|it| *it = "5".into());
+            .for_each(|value| *value = "5".into());
     }
     shop
 }

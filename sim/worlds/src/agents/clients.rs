@@ -7,7 +7,7 @@ use chatroom_sim::observer::Violation;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// Each request gets one reply, in order.
+/// Property: each request gets one reply, in order.
 pub(super) const ONE_REPLY: &str = "one-reply";
 
 /// A line that a client sent.
@@ -16,14 +16,15 @@ pub(super) struct Request {
     pub(super) server: u32,
     /// The name of the agent. Empty if the line is for the server itself.
     pub(super) agent: String,
-    /// The identity of that agent, if it has existed all the time since.
+    /// The id of the agent, unless it was missing or replaced at any time since the request was
+    /// sent.
     pub(super) agent_id: Option<u64>,
     pub(super) line: String,
     pub(super) step: u64,
     pub(super) sent: Instant,
-    /// Since when no earlier request of its connection has been waiting.
+    /// When the request became the oldest unanswered one on its connection.
     pub(super) first_in_line: Instant,
-    /// The groups that it needed when it was sent, and when it was last looked at.
+    /// The replica groups that the request depended on when it was sent or refreshed.
     pub(super) groups: Vec<Dependency>,
 }
 
@@ -49,7 +50,8 @@ impl Request {
         }
     }
 
-    /// Adds the groups that it needs now.
+    /// Adds the replica groups that the request depends on now, which a reconfiguration may have
+    /// changed.
     pub(super) fn refresh(&mut self, reference: &Reference) {
         let groups = reference.dependencies(self.server, &self.agent, self.line.as_bytes());
         if self.agent_id != groups.first().map(|group| group.agent) {
@@ -146,8 +148,8 @@ impl fmt::Display for Exchange<'_> {
     }
 }
 
-/// The lines of one connection that may still get a reply. Only for agents that reply to each request with
-/// one line.
+/// The lines of one connection that may still get a reply. Only for agents that reply to each
+/// request with one line.
 #[derive(Debug, Default)]
 pub(super) struct Pipeline {
     chosen: Option<String>,
@@ -156,7 +158,8 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Returns the name of the agent for which a line is, or an empty one if it is for the server.
+    /// Returns the name of the agent that `line` is addressed to, or "" if the server itself
+    /// handles it.
     pub(super) fn receiver<'a>(&'a self, line: &[u8], default: &'a str) -> &'a str {
         if line.starts_with(b"@grid ")
             || line.starts_with(b"agent ")
@@ -206,7 +209,7 @@ impl Pipeline {
     fn pop(&mut self, reply: &str) -> Option<Request> {
         loop {
             let mut request = self.waiting.pop_front()?;
-            // The choice of an agent has a reply only if it fails.
+            // `agent NAME`, which selects an agent, gets a reply only if it fails.
             let choice = request.line.strip_prefix("agent ");
             if choice.is_none_or(|name| reply.contains(&format!("there is no agent {name:?}"))) {
                 request.first_in_line = request.sent.max(self.last_reply.unwrap_or(request.sent));

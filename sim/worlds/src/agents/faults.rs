@@ -17,7 +17,8 @@ const NEVER: Instant = Instant::from_micros(2 * MAX_MOMENT);
 pub(super) struct Faults {
     /// When each server was down.
     outages: Vec<Vec<Range<Instant>>>,
-    /// All other faults, each with the two ends of its link, or its server twice.
+    /// All faults other than outages: the two servers of the faulty link (or the faulty server
+    /// twice), and the interval.
     others: Vec<([u32; 2], Range<Instant>)>,
     jumps: Vec<(Instant, Duration)>,
     /// The largest drift of any clock, in parts per million.
@@ -51,7 +52,7 @@ fn effect(change: &Change) -> Effect {
         Change::Stop(_) | Change::Jump(..) | Change::Reset(_) | Change::HalfOpen(_) => {
             return Effect::Momentary;
         }
-        // Whatever ends a server counts when the server ends.
+        // A change that terminates a server is recorded in `ended`, when the server exits.
         Change::Start(_)
         | Change::Kill(..)
         | Change::Resume(_)
@@ -145,8 +146,8 @@ impl Faults {
         self.outages[server as usize].iter().any(covers)
     }
 
-    /// Returns the exemption for groups, and the server of their client, that faults may have kept from
-    /// working during an interval. A minority that stays down is none.
+    /// Returns the kind of fault that may have made `groups`, or the client's `server`, unavailable
+    /// `during` an interval. A minority of replicas that stays down throughout is no excuse.
     pub(super) fn exemption(
         &self,
         groups: &[Dependency],

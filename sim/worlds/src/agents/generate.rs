@@ -1,4 +1,4 @@
-//! Generates the messages of clients for any agents, from their examples.
+//! Generates client requests for arbitrary agents from the example messages of their types.
 
 use crate::paxos::{LAST, add_damage, add_power_cuts, draw_durability};
 use crate::slow;
@@ -10,19 +10,20 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 
-/// The time from the heal to the last messages of each host's clients.
+/// The time from the end of all faults to the last messages of each host's clients, in
+/// microseconds.
 const LAST_MESSAGES: u64 = 2_000 * MS;
-/// To how many agents each of these clients sends its last messages.
+/// The number of agents to which each client sends a final message after the faults have ended.
 const LAST_AGENTS: u64 = 8;
 
-/// The client of a host that changes the table.
+/// The client number, on each host, of the operator who reconfigures the agents.
 const OPERATOR: u8 = 3;
 
-/// The composition with which the grid begins, and those that operators want later.
+/// The initial configuration of agents, and the configurations that operators request later.
 struct Clients(Composition, Vec<Composition>);
 
-/// Returns the plan of a seed, for compositions that depend on the number of hosts: the first one, then
-/// each to which it is changed.
+/// Generates the plan for `seed`. `compositions` is called once the number of hosts is known, and
+/// returns the initial configuration of agents followed by each later one.
 pub(super) fn generate(
     seed: u64,
     profile: Profile,
@@ -31,7 +32,7 @@ pub(super) fn generate(
 ) -> Plan {
     let setup = |plan: &mut Plan, _, choice| {
         slow::draw(plan, profile, choice);
-        plan.phases.end = plan.phases.end + super::availability::behind_an_error(plan);
+        plan.phases.end = plan.phases.end + super::availability::head_of_line_delay(plan);
         let profile = profile.to_string();
         plan.notes
             .insert("protocol".to_owned(), "agents".to_owned());
@@ -81,13 +82,14 @@ fn add_loss(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
 }
 
 impl Clients {
-    /// Returns a message to the agent with this index, after a line that chooses it.
+    /// Returns a line that selects the agent with index `agent`, followed by a random message for
+    /// it.
     fn message(&self, agent: u64, choice: Choice) -> String {
         let Some(agent) = self.0.agents.get(agent as usize) else {
             return String::new();
         };
-        let kind = self.0.types.iter().find(|it| *it.name == *agent.kind);
-        let messages = kind.map_or(&[][..], |it| it.messages);
+        let kind = self.0.types.iter().find(|kind| *kind.name == *agent.kind);
+        let messages = kind.map_or(&[][..], |kind| kind.messages);
         let mut draws = 0;
         let draw = |limit| {
             draws += 1;
@@ -96,12 +98,12 @@ impl Clients {
         let example = choice.on("example").below(messages.len().max(1) as u64);
         let reply = choice.on("reply").below(40).to_string();
         let message = messages.get(example as usize);
-        let message = message.map_or_else(String::new, |it| fill(it, draw, &reply));
+        let message = message.map_or_else(String::new, |template| fill(template, draw, &reply));
         format!("agent {}\n{message}\n", agent.name)
     }
 
-    /// Adds the changes that are asked of a host, a stream of messages while each is carried out, and power
-    /// cuts of the host during those of any host.
+    /// Adds the reconfigurations that operators request through `host`, with client traffic during
+    /// each. Also adds power cuts of `host` during reconfigurations requested through any host.
     fn add_changes(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         for (number, wanted) in (0..).zip(&self.1) {
             let choice = builder.choice.on("change").at(number);

@@ -4,8 +4,8 @@ use super::clients::Exchange;
 use chatroom_sim::observer::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The wallet and the bank list the same payments in the same order, each once: all that were acknowledged,
-/// and none that was refused.
+/// Property: the wallet and the bank list the same payments in the same order, each once: all that
+/// were acknowledged, and none that was refused.
 const HISTORY: &str = "history";
 
 #[derive(Debug, Default)]

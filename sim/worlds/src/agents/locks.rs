@@ -1,4 +1,5 @@
-//! Checks locks and leases by the simulator's clock, and that no token or lease id is given out twice.
+//! Checks locks and leases by the simulator's clock, and that no token or lease id is given out
+//! twice.
 
 use super::availability::{Availability, exempt_or_fail};
 use super::clients::{Exchange, Request};
@@ -7,15 +8,16 @@ use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
 
-/// From the holder's request to the next holder's reply, at least the lock's time passes, less what the
-/// plan's clocks gained.
+/// Property: a lock never expires early. At least its TTL passes between the holder's request and
+/// the grant to the next holder, less what fast or jumping clocks gained.
 const LOCK_LASTS: &str = "lock-lasts";
-/// A lock is free for good once its group has worked for the lock's time and [`GRACE`].
+/// Property: a lock has expired for good once its group has been available for the TTL plus
+/// [`GRACE`].
 const LOCK_ENDS: &str = "lock-ends";
 /// No lock has the same token twice, and no store the same lease id, whatever state was lost.
 const UNIQUE_IDS: &str = "unique-ids";
 
-/// How late a lock may end, with fast links and disks.
+/// How late a lock may expire, with fast links and disks.
 const GRACE: Duration = Duration::from_millis(1_200);
 
 #[derive(Debug, Default)]

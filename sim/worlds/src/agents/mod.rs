@@ -1,23 +1,24 @@
-//! Agents on the simulator: plans and a judge for any composition, and a chain of agents that depend on
-//! each other.
+//! Simulates agents (replicated actors): a plan generator and a checker for any configuration of
+//! agents, and a test application whose agents call each other.
 //!
-//! Two kinds of checkers run. The [`Reference`] runs the agents' own code on what servers report. The others
-//! take their facts from outside the servers: the simulator's clock, the plan's faults and the clients' bytes.
+//! Two kinds of checkers run. The [`Reference`] runs the agents' own code on what servers report.
+//! The others take their facts from outside the servers: the simulator's clock, the plan's faults
+//! and the clients' bytes.
 
 mod availability;
 mod chain;
+mod checker;
 mod clients;
 mod faults;
 mod generate;
 mod history;
-mod judge;
 mod locks;
 mod scenario;
 mod writes;
 
 pub use chain::{chain, changed_chain, shop};
 pub use chatroom_agents::flaws::Flaw;
-pub use judge::{Judge, PROGRESS};
+pub use checker::{Judge, PROGRESS};
 
 use crate::advice::refused;
 use crate::slow;
@@ -32,21 +33,23 @@ use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
 use scenario::Scenario;
 
-/// The note with the number of the [`chain`]'s composition.
+/// The key of the plan note that holds the `variant` argument of [`chain()`].
 const VARIANT: &str = "composition";
-/// That note, with its value for the [`shop`].
+/// The key and value of the plan note that selects the [`shop`] configuration.
 pub const SHOP: (&str, &str) = (VARIANT, "shop");
-/// The note of plans whose grid has a table, with how often operators change it.
+/// The key of the plan note that holds how often operators reconfigure the agents at runtime.
 const CHANGES: &str = "changes";
 
-/// The note of plans in which some agents are replicated by chains, with a bit for each that may be.
+/// The key of the plan note that holds a bit mask of the agents that use chain replication if they
+/// are durable.
 const CHAINS: &str = "chains";
-/// The note of plans in which agents have local reads.
+/// The key of the plan note that enables local reads.
 const READS: &str = "reads";
 
-/// Lets some agents of a plan be replicated by chains, and read locally.
+/// Enables chain replication and local reads for the agents of `composition`, as the plan's notes
+/// say.
 fn with_notes(mut composition: Composition, plan: &Plan) -> Composition {
-    let bits = plan.notes.get(CHAINS).and_then(|it| it.parse().ok());
+    let bits = plan.notes.get(CHAINS).and_then(|note| note.parse().ok());
     for (bit, agent) in composition.agents.iter_mut().enumerate() {
         agent.by_chain = agent.durable && bits.is_some_and(|bits: u64| bits >> bit & 1 == 1);
         agent.local_reads = plan.notes.contains_key(READS) && agent.name != "locks";
@@ -59,23 +62,25 @@ fn replace_type(composition: &mut Composition, new: AgentType) {
     composition.types.push(new);
 }
 
-/// Servers with agents.
+/// The system under test for agents: generates plans, and creates the servers and the checker for
+/// each.
 #[derive(Clone, Debug)]
 pub struct AgentServers<P: Protocol = Agents> {
-    /// The composition, how many servers it is for, and the options that select it. By default those of
-    /// the [`chain`].
+    /// The composition, how many servers it is for, and the options that select it. By default
+    /// those of the [`chain()`].
     given: Option<(Composition, u16, String)>,
     flaw: Option<Flaw>,
-    /// Replaces the type with the same name.
+    /// An agent type with an injected bug, which replaces the type of the same name.
     buggy_type: Option<AgentType>,
     options: fn(Composition, Option<Flaw>) -> P::Options,
 }
 
-/// The servers of one plan.
+/// Creates the agent servers for the run of one plan.
 #[derive(Clone, Debug)]
 pub struct AgentWorld<P: Protocol> {
     options: P::Options,
-    /// The options of servers that run another handler, and a bit for each incarnation that does.
+    /// The options of servers that run the changed wallet handler. `deploys` is the bit mask of the
+    /// incarnations that do.
     deployed: P::Options,
     deploys: u64,
     limits: Limits,
@@ -95,8 +100,8 @@ impl Default for AgentServers {
 }
 
 impl AgentServers {
-    /// Creates the default servers with an injected bug: `buggy_type` replaces the type of its name, in the
-    /// [`Reference`] too, so only an independent checker can notice.
+    /// Creates the default servers with an injected bug: `buggy_type` replaces the type of its
+    /// name, in the [`Reference`] too, so only an independent checker can notice.
     #[doc(hidden)]
     #[must_use]
     pub fn with_injected_bug(buggy_type: AgentType) -> Self {
@@ -106,8 +111,8 @@ impl AgentServers {
         }
     }
 
-    /// Creates servers with this composition, in grids of this size. On a command line these options
-    /// select them.
+    /// Creates a system of `servers` servers that run the agents of `composition`. `options` are
+    /// the command-line options that select this system, for the replay commands in reports.
     #[must_use]
     pub fn new(composition: Composition, servers: u16, options: String) -> Self {
         Self {
@@ -117,7 +122,7 @@ impl AgentServers {
     }
 }
 
-/// Returns servers of the [`chain`] with a flaw.
+/// Returns servers that run the test application of [`chain()`] with the injected bug `flaw`.
 #[must_use]
 pub fn broken_servers(flaw: Flaw) -> AgentServers<Flawed> {
     AgentServers {
@@ -180,7 +185,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
                     let bits = choice.on("chains").between(1, 15);
                     plan.notes.insert(CHAINS.into(), bits.to_string());
                 }
-                // Some changes take the ones before them back.
+                // Some reconfigurations revert to the initial configuration.
                 let number = |at| at * u64::from(!choice.on("back").at(at).chance(200));
                 let changed = |at| with_notes(changed_chain(variant, plan.hosts, number(at)), plan);
                 (0..=changes).map(changed).collect()
@@ -193,14 +198,15 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
         let mut composition = match (&self.given, scenario) {
             (Some((composition, ..)), _) => composition.clone(),
             (None, Some(scenario)) => scenario.composition(plan),
-            (None, None) if plan.notes.get(SHOP.0).is_some_and(|it| it == SHOP.1) => {
+            (None, None) if plan.notes.get(SHOP.0).is_some_and(|note| note == SHOP.1) => {
                 shop(plan.hosts)
             }
             (None, None) => {
-                let variant = plan.notes.get(VARIANT).and_then(|it| it.parse().ok());
-                let first = match plan.notes.contains_key(CHANGES) {
-                    true => changed_chain(variant.unwrap_or_default(), plan.hosts, 0),
-                    false => chain(variant.unwrap_or_default(), plan.hosts),
+                let variant = plan.notes.get(VARIANT).and_then(|note| note.parse().ok());
+                let first = if plan.notes.contains_key(CHANGES) {
+                    changed_chain(variant.unwrap_or_default(), plan.hosts, 0)
+                } else {
+                    chain(variant.unwrap_or_default(), plan.hosts)
                 };
                 with_notes(first, plan)
             }
@@ -216,14 +222,14 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
         let is_ephemeral = plan
             .notes
             .get("durability")
-            .is_some_and(|it| it == "memory");
+            .is_some_and(|note| note == "memory");
         let reference = Reference::new(&composition, plan.hosts.into(), is_ephemeral);
         let reference = match reference {
             Ok(reference) => reference,
             Err(mistake) => return fault(0, mistake.to_string()),
         };
         let known_agents = self.given.is_none().then_some(&composition);
-        let judge = Judge::new(plan, reference, known_agents, deploys);
+        let checker = Judge::new(plan, reference, known_agents, deploys);
         let grid = AgentWorld {
             options: (self.options)(composition, self.flaw),
             deployed: (self.options)(deployed, self.flaw),
@@ -232,7 +238,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             is_ephemeral,
             times: slow::times(plan),
         };
-        Ok((grid, ByLine::new(judge)))
+        Ok((grid, ByLine::new(checker)))
     }
 
     fn options(&self) -> String {
@@ -247,7 +253,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
         refused::<Agents>(plan).into_iter().collect()
     }
 
-    fn sometimes(mut judge: Self::Judge) -> Sometimes {
-        judge.observer().sometimes()
+    fn sometimes(mut checker: Self::Judge) -> Sometimes {
+        checker.observer().sometimes()
     }
 }

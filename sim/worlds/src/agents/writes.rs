@@ -1,5 +1,5 @@
-//! Checks that a store loses no acknowledged write. Clients create keys by `cas KEY - VALUE`, in any of their
-//! spellings, and never change them, so each key has one value for ever.
+//! Checks that a store loses no acknowledged write. Clients create keys by `cas KEY - VALUE`, in
+//! any of their spellings, and never change them, so each key has one value for ever.
 
 use super::availability::exempt_or_fail;
 use super::clients::Exchange;
@@ -7,7 +7,7 @@ use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
 
-/// A value that a client has written or read stays.
+/// Property: a value that a client has written or read is never lost.
 const NO_LOSS: &str = "no-loss";
 
 /// The value of each key of each agent, with the event that first showed it to a client.

@@ -1,5 +1,6 @@
-//! Generates the commands of a chain's clients. A plan can't know the head or the tail, so the clients
-//! of all servers speak at nearly the same moments, and most are referred to another server.
+//! Generates the commands of a chain's clients. A plan can't know the head or the tail, so the
+//! clients of all servers send requests at nearly the same moments, and most are redirected to
+//! another server.
 
 use chatroom_core::MASTERS;
 use chatroom_machine::ListenerId;
@@ -54,9 +55,10 @@ impl Commands for Clients {
             let count = choice.on("count").between(1, 4);
             builder.say(host, 0, at, self.burst(0, choice.on("requests"), count));
             if builder.families.crash && choice.on("arms").chance(40) {
-                let point = match choice.on("point").chance(500) {
-                    true => "crashAfterReceiving\n",
-                    false => "crashAfterSending\n",
+                let point = if choice.on("point").chance(500) {
+                    "crashAfterReceiving\n"
+                } else {
+                    "crashAfterSending\n"
                 };
                 builder.say(host, 0, begin - MS, point.into());
                 let back = (begin + choice.on("back").between(30 * MS, 600 * MS)).min(builder.heal);

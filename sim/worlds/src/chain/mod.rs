@@ -1,10 +1,10 @@
-//! Chain replication of a playlist on the simulator: its plans and its judge.
+//! Chain replication of a playlist on the simulator: its plans and its checker.
 
+mod checker;
 mod generate;
-mod judge;
 
 pub use chatroom_chain::Defect;
-pub use judge::{ACKNOWLEDGED, Judge, LINEARIZABLE, ONE_CHAIN, PROGRESS, PROPAGATION};
+pub use checker::{ACKNOWLEDGED, Judge, LINEARIZABLE, ONE_CHAIN, PROGRESS, PROPAGATION};
 
 use crate::advice::refused;
 use chatroom_chain::{Broken, Chain, Options};
@@ -17,7 +17,7 @@ use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
 use chatroom_sim::trace::Record;
 
-/// The servers of a chain, all with the same defect or with none.
+/// The servers of a chain, all with the same injected bug or with none.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ChainServers(pub Option<Defect>);
 
@@ -53,8 +53,8 @@ impl Subject for ChainServers {
         refused::<Chain>(plan).into_iter().collect()
     }
 
-    fn sometimes(mut judge: Self::Judge) -> Sometimes {
-        judge.observer().sometimes()
+    fn sometimes(mut checker: Self::Judge) -> Sometimes {
+        checker.observer().sometimes()
     }
 
     fn log(record: &Record) -> Option<String> {

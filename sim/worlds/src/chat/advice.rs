@@ -5,8 +5,8 @@ use chatroom_sim::names::Client;
 use chatroom_sim::plan::{Change, Plan, ScheduledChange, excerpt};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns a warning for each line of a master that never gets its newline: the server waits for the
-/// rest of the line, and does nothing until then.
+/// Returns a warning for each line of a client that never gets its newline: the server waits for
+/// the rest of the line, and does nothing until then.
 #[must_use]
 pub fn unfinished_lines(plan: &Plan) -> Vec<String> {
     let mut events: Vec<&ScheduledChange> = plan.events.iter().collect();

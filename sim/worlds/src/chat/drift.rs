@@ -1,5 +1,5 @@
-//! The clock drift up to which a grid can keep its promises. Beyond it a correct server would be
-//! late, and the judge would blame it.
+//! The clock drift up to which failure detection can meet its deadlines. Beyond it a correct server
+//! would be late, and the checker would blame it.
 
 use super::judge::DETECTION_LIMIT;
 use chatroom_chat::{HEARTBEAT, SUSPICION};

@@ -1,4 +1,4 @@
-//! The chat as a model for the explorer: masters broadcast, and after every input each server is
+//! The chat as a model for the explorer: clients broadcast, and after every input each server is
 //! asked for its log and for the servers that are alive.
 
 use super::judge::{
@@ -6,7 +6,7 @@ use super::judge::{
     PREFIX, REPLIES, VALIDITY,
 };
 use super::{Chat, delivery};
-use crate::explored::{broken, timeless};
+use crate::explored::{violated, without_timeouts};
 use chatroom_chat::{Config, LINKS, MASTERS, NodeEvent};
 use chatroom_machine::{Instant, ListenerId};
 use chatroom_sim::explore::{Cause, Model, State, Wire};
@@ -27,7 +27,7 @@ struct Id {
     number: u8,
 }
 
-/// The state kept for one server.
+/// What the explorer's checks remember about one server.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Memory {
     /// The connection of each session, by peer.
@@ -37,7 +37,7 @@ pub struct Memory {
     log: Vec<Id>,
 }
 
-/// The state kept for one side of a connection.
+/// What the explorer's checks remember about one side of a connection.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub struct End {
     /// The number of broadcasts that this side's incarnation had made when the session began here.
@@ -46,7 +46,7 @@ pub struct End {
     got: u8,
 }
 
-/// Returns the text of a broadcast. No text is a prefix of another.
+/// Returns the payload of a broadcast. No message is a prefix of another.
 fn text_of(id: Id) -> String {
     format!("s{}l{}n{}.", id.host, id.incarnation, id.number)
 }
@@ -82,7 +82,7 @@ where
     fn spawn(&self, host: u8, _incarnation: u8, servers: u8) -> S {
         let mut config = Config::new(host.into(), servers.into());
         config.observe = true;
-        config.times = timeless();
+        config.times = without_timeouts();
         (self.0)(config)
     }
 
@@ -117,14 +117,14 @@ where
             .strip_prefix(b"messages ")
             .and_then(|rest| rest.strip_suffix(b"\n"));
         let Some(body) = body else {
-            return broken(REPLIES, format!("server {host} does not reply to get"));
+            return violated(REPLIES, format!("server {host} does not reply to get"));
         };
         let memory = state.memory_mut(host);
         let Some(new) = body.strip_prefix(&*memory.reply) else {
             let text = format!(
                 "server {host} replied to get with a log that does not extend the previous one"
             );
-            return broken(REPLIES, text);
+            return violated(REPLIES, text);
         };
         let mut log = memory.log.clone();
         let known = log.len();
@@ -134,7 +134,7 @@ where
         }
         if cause == Cause::Command && log.len() == known {
             let own = text_of(last_of(state, host));
-            return broken(
+            return violated(
                 OWN,
                 format!("server {host} broadcast {own}, which is missing from its log"),
             );
@@ -157,15 +157,14 @@ where
                 if other == host || up == session {
                     continue;
                 }
-                let text = match up {
-                    true => format!(
+                let text = if up {
+                    format!(
                         "when quiescent, server {host} has no session with running server {other}"
-                    ),
-                    false => format!(
-                        "when quiescent, server {host} has a session with dead server {other}"
-                    ),
+                    )
+                } else {
+                    format!("when quiescent, server {host} has a session with dead server {other}")
                 };
-                return broken(if up { ACCURACY } else { COMPLETENESS }, text);
+                return violated(if up { ACCURACY } else { COMPLETENESS }, text);
             }
         }
         for (wire, ends) in state.links() {
@@ -183,7 +182,7 @@ where
                     let text = format!(
                         "when quiescent, server {host} has not received all broadcasts of server {peer} on {wire}"
                     );
-                    return broken(VALIDITY, text);
+                    return violated(VALIDITY, text);
                 }
             }
         }
@@ -222,10 +221,10 @@ fn check_entry<M: Model<Memory = Memory, End = End>>(
     let known = id_of(entry).filter(|id| id.number < state.commands_sent(id.host, id.incarnation));
     let Some(id) = known else {
         let text = format!("server {host} has {shown} in its log, which was never broadcast");
-        return broken(NO_CREATION, text);
+        return violated(NO_CREATION, text);
     };
     if log.contains(&id) {
-        return broken(
+        return violated(
             NO_DUPLICATION,
             format!("server {host} has {shown} in its log twice"),
         );
@@ -237,10 +236,10 @@ fn check_entry<M: Model<Memory = Memory, End = End>>(
             text_of(*last)
         );
         if last.incarnation > id.incarnation {
-            return broken(INCARNATION_ORDER, text);
+            return violated(INCARNATION_ORDER, text);
         }
         if last.incarnation == id.incarnation && last.number > id.number {
-            return broken(FIFO, text);
+            return violated(FIFO, text);
         }
     }
     log.push(id);
@@ -249,7 +248,7 @@ fn check_entry<M: Model<Memory = Memory, End = End>>(
     }
     let Cause::Line(wire, side) = cause else {
         let text = format!("server {host} delivered {shown}, which it had not received");
-        return broken(NO_CREATION, text);
+        return violated(NO_CREATION, text);
     };
     let ends = state.ends_mut(wire);
     let first = ends[1 - side].memory.first;
@@ -258,16 +257,16 @@ fn check_entry<M: Model<Memory = Memory, End = End>>(
     ends[side].memory.got += 1;
     if (id.host, id.incarnation) != peer {
         let text = format!("server {host} delivered {shown} from a link of another incarnation");
-        return broken(NO_CREATION, text);
+        return violated(NO_CREATION, text);
     }
     let Some(due) = due.filter(|due| id.number >= *due) else {
         let text = format!("server {host} delivered {shown} from before the session {wire}");
-        return broken(EMPTY_START, text);
+        return violated(EMPTY_START, text);
     };
     if id.number > due {
         let dead = state.server(peer.0).is_none() || state.incarnation(peer.0) != peer.1;
         let text = format!("server {host} delivered {shown} on {wire}, expected number {due}");
-        return broken(if dead { PREFIX } else { FIFO }, text);
+        return violated(if dead { PREFIX } else { FIFO }, text);
     }
     Ok(())
 }
@@ -275,7 +274,7 @@ fn check_entry<M: Model<Memory = Memory, End = End>>(
 /// Checks that `alive` lists the server itself and the peers that it has a session with.
 fn check_alive<M: Model<Memory = Memory>>(state: &State<M>, host: u8) -> Result<(), Violation> {
     let sessions = state.memory(host).map(|memory| &memory.sessions);
-    let up = |other: &u8| *other == host || sessions.is_some_and(|it| it.contains_key(other));
+    let up = |other: &u8| *other == host || sessions.is_some_and(|peers| peers.contains_key(other));
     let all: Vec<String> = (0..state.servers())
         .filter(up)
         .map(|id| id.to_string())
@@ -290,7 +289,7 @@ fn check_alive<M: Model<Memory = Memory>>(state: &State<M>, host: u8) -> Result<
         "server {host} replied {:?}, expected {expected:?}",
         reply.trim_end()
     );
-    broken(REPLIES, text)
+    violated(REPLIES, text)
 }
 
 #[cfg(test)]

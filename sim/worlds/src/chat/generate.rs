@@ -1,7 +1,7 @@
-//! Generates the commands of masters and the limits of servers.
+//! Generates the commands of clients and the limits of servers.
 
 use super::Setup;
-use super::text::{garbage, text};
+use super::payload::{garbage, text};
 use chatroom_chat::{LINKS, MASTERS};
 use chatroom_machine::ListenerId;
 use chatroom_sim::generate::{Commands, END, Families, MS, PlanBuilder, Profile};
@@ -9,18 +9,19 @@ use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::random::Choice;
 
-/// The time from the heal until the last masters connect.
-const LAST_MASTERS: u64 = 1_500 * MS;
-/// The client of each host that connects after the heal; those with lower numbers come and go.
+/// The time from the end of all faults until the last clients connect, in microseconds.
+const LAST_CLIENTS: u64 = 1_500 * MS;
+/// The client of each host that connects after the end of all faults; those with lower numbers come
+/// and go.
 const LAST: u8 = 3;
 /// The client of each host that watches.
 const WATCHER: u8 = 2;
 
-/// An upper bound for the bytes around a text in any line.
-const AROUND: usize = 24;
-/// The number of the first client in a crowd.
+/// An upper bound for the framing around a message in any line, in bytes.
+const FRAMING: usize = 24;
+/// The first client number used for a crowd: many clients that connect at once.
 const CROWD: u8 = 10;
-/// The number of the first stranger.
+/// The first client number used for strangers: clients that connect to the port meant for peers.
 const STRANGERS: u8 = 100;
 
 /// The request that a browser sends for a web page that tries to command a server.
@@ -37,8 +38,8 @@ const STRANGE: [&[u8]; 7] = [
     POST,
 ];
 
-struct Masters {
-    text_limit: usize,
+struct Clients {
+    max_message: usize,
 }
 
 /// Returns the plan of a seed.
@@ -51,8 +52,8 @@ pub fn generate(seed: u64, profile: Profile) -> Plan {
         };
         limits(&mut setup, families, choice.on("limits"));
         setup.write(plan);
-        Masters {
-            text_limit: setup.limits.text,
+        Clients {
+            max_message: setup.limits.text,
         }
     })
 }
@@ -66,9 +67,9 @@ fn limits(setup: &mut Setup, families: Families, choice: Choice) {
         limits.text = draw("text", 64, 1_500);
         limits.high_water = draw("high-water", 100, 4_000);
         let lag = limits.high_water + draw("lag", 0, 8_000);
-        limits.lag = lag.max(limits.text + AROUND);
+        limits.lag = lag.max(limits.text + FRAMING);
         limits.replies = draw("replies", 200, 4_000);
-        limits.watch = draw("watch", 300, 6_000).max(limits.text + AROUND);
+        limits.watch = draw("watch", 300, 6_000).max(limits.text + FRAMING);
         limits.masters = draw("masters", 4, 6);
     }
     if families.crowd {
@@ -87,7 +88,7 @@ fn limits(setup: &mut Setup, families: Families, choice: Choice) {
 }
 
 /// Connects many strangers to a server's port for other servers. Some stay and say nothing valid.
-fn add_strangers(builder: &mut PlanBuilder<'_, Masters>, host: Host, at: u64, choice: Choice) {
+fn add_strangers(builder: &mut PlanBuilder<'_, Clients>, host: Host, at: u64, choice: Choice) {
     let apart = choice.on("apart").below(10 * MS);
     for i in 0..choice.on("many").below(80) {
         let choice = choice.on("one").at(i);
@@ -105,11 +106,11 @@ fn add_strangers(builder: &mut PlanBuilder<'_, Masters>, host: Host, at: u64, ch
     }
 }
 
-impl Masters {
-    /// Appends a broadcast of one text. A text of any master but the first ends with its number, so
-    /// that a judge can tell whose it is.
+impl Clients {
+    /// Appends a broadcast of one message. A message of any client but the first ends with its
+    /// number, so that a checker can tell whose it is.
     fn broadcast(&self, number: u8, choice: Choice, into: &mut Vec<u8>) {
-        let limit = self.text_limit.saturating_sub(3).max(1);
+        let limit = self.max_message.saturating_sub(3).max(1);
         into.extend_from_slice(b"broadcast ");
         into.extend_from_slice(text(choice, limit).as_bytes());
         if number > 0 {
@@ -119,14 +120,14 @@ impl Masters {
     }
 }
 
-impl Commands for Masters {
+impl Commands for Clients {
     const NAME: &'static str = "chat";
     const LISTENER: ListenerId = MASTERS;
 
     fn burst(&self, number: u8, choice: Choice, count: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         for i in 0..count {
-            // Repeats some texts on purpose.
+            // Repeats some messages on purpose.
             let again = choice.on("again").at(i).chance(150) && i > 0;
             self.broadcast(number, choice.at(if again { i - 1 } else { i }), &mut bytes);
         }
@@ -193,7 +194,7 @@ impl Commands for Masters {
                         builder.open(host, number, at + 100 * MS);
                         continue;
                     }
-                    let mut bytes = garbage(choice.on("garbage"), self.text_limit);
+                    let mut bytes = garbage(choice.on("garbage"), self.max_message);
                     bytes.push(b'\n');
                     builder.say(host, number, at, bytes);
                 }
@@ -237,7 +238,7 @@ impl Commands for Masters {
 
     fn add_final_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
         let choice = builder.choice.on("end").at(host.0.into());
-        let at = builder.heal + LAST_MASTERS + choice.on("open").below(20 * MS);
+        let at = builder.heal + LAST_CLIENTS + choice.on("open").below(20 * MS);
         builder.open(host, LAST, at);
         let mut bytes = Vec::new();
         self.broadcast(LAST, choice.on("text"), &mut bytes);
@@ -247,7 +248,7 @@ impl Commands for Masters {
         builder.say(host, LAST, at, b"get\nalive\n".to_vec());
     }
 
-    /// Connects many masters almost at once, often while the server is paused. Most send one line
+    /// Connects many clients almost at once, often while the server is paused. Most send one line
     /// and leave; some stay and send nothing.
     fn add_crowd(&self, builder: &mut PlanBuilder<'_, Self>, host: Host, at: u64, choice: Choice) {
         let count = choice.on("many").between(5, 60);

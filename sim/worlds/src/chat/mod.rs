@@ -1,4 +1,4 @@
-//! The chat on the simulator: its plans, its judge, and the lab's scripts.
+//! The chat on the simulator: its plans, its checker, and the lab's scripts.
 
 mod advice;
 pub mod broken;
@@ -7,9 +7,9 @@ mod drift;
 mod explored;
 mod generate;
 pub mod judge;
+mod payload;
 pub mod script;
 mod setup;
-mod text;
 
 pub use advice::unfinished_lines;
 pub use explored::Explored;
@@ -29,7 +29,7 @@ use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{self, Judged, Subject};
 use chatroom_sim::trace::Record;
 
-/// A server that [`Judge`] can check: the chat itself or a broken variant.
+/// A server that [`Judge`] can check: the chat itself or a variant with an injected bug.
 pub trait Chat: Machine<Event = NodeEvent> + 'static {
     /// The current gauges.
     fn gauges(&self) -> Gauges;
@@ -89,7 +89,7 @@ impl<M: Chat, F: Fn(Config) -> M> World for Grid<F> {
     }
 }
 
-/// Creates the chat server that ships, as opposed to a broken variant.
+/// Creates the production chat server, without an injected bug.
 ///
 /// # Panics
 /// If the configuration is out of bounds, which [`Setup`] prevents.
@@ -101,8 +101,8 @@ pub fn server(config: Config) -> ChatServer {
     }
 }
 
-/// Returns the entry that a record adds to its server's log, as sender and text, for the log beside
-/// a diagram.
+/// Returns the entry that a record adds to its server's log, as sender and message, for the log
+/// beside a diagram.
 #[must_use]
 pub fn delivery(record: &Record) -> Option<String> {
     if record.kind != "event" {
@@ -113,12 +113,12 @@ pub fn delivery(record: &Record) -> Option<String> {
     Some(format!("{sender}: {text}"))
 }
 
-/// The subject of a simulation: servers created by a function from their configuration.
+/// The system under test for the chat: servers that a function creates from their configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct ChatServers<F> {
     /// Creates a server.
     pub make: F,
-    /// The defect of the servers, if they are broken on purpose.
+    /// The bug injected into the servers, if any.
     defect: Option<Defect>,
 }
 
@@ -129,7 +129,7 @@ impl<F> ChatServers<F> {
     }
 }
 
-/// Returns servers with a defect, which their options name.
+/// Returns chat servers with the injected bug `defect`.
 #[must_use]
 pub fn broken_servers(defect: Defect) -> ChatServers<impl Fn(Config) -> Broken + Copy + Sync> {
     ChatServers {
@@ -171,7 +171,7 @@ impl<M: Chat, F: Fn(Config) -> M + Clone> Subject for ChatServers<F> {
     }
 }
 
-/// Runs a plan on servers created by `make` and judges the run.
+/// Runs a plan on servers created by `make` and checks the run.
 ///
 /// # Errors
 /// If the plan is out of bounds or its notes are not a valid [`Setup`].

@@ -151,7 +151,8 @@ struct Master<'a> {
     error_lines: Vec<usize>,
     /// The number of the current line of the script.
     line: usize,
-    /// The line of the last broadcast to each server, which has not been asked anything since.
+    /// For each server, the script line of its last broadcast, unless a query has followed. An
+    /// error reply is attributed to that line.
     unanswered: BTreeMap<u16, usize>,
     /// The changes made so far.
     done: Vec<ScheduledChange>,
@@ -164,8 +165,8 @@ pub fn run(script: &[u8], seed: u64) -> Printed {
     check(script, seed).0
 }
 
-/// Runs a script as [`run()`] does, and also returns the line of the script that caused each line of
-/// the errors, from 1.
+/// Runs a script as [`run()`] does, and also returns the line of the script that caused each line
+/// of the errors, from 1.
 #[must_use]
 pub fn check(script: &[u8], seed: u64) -> (Printed, Vec<usize>) {
     let (run, error_lines) = execute(script, seed, None);

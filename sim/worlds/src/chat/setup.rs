@@ -1,5 +1,5 @@
 //! The setup of a run's servers, which is stored in the notes of the plan, and the bounds within
-//! which the judge can judge a plan.
+//! which the checker's time limits are valid.
 
 use super::drift;
 use chatroom_chat::{ChatServer, Config, LINKS, Limits, MASTERS, Options};
@@ -50,7 +50,7 @@ pub(super) fn drifts() -> RangeInclusive<i64> {
 
 /// Checks that the network is fast when it has no faults, as in generated plans: the time limits
 /// that a grid must keep, such as a second to detect a death, depend on it. Also checks that every
-/// client connects to its server's listener for masters.
+/// client connects to its server's listener for clients.
 fn check_bounds(plan: &Plan) -> Result<(), PlanError> {
     let net = &plan.net;
     for (name, span, most) in [
@@ -133,10 +133,9 @@ fn read_note<T: FromStr>(plan: &Plan, key: &str, into: &mut T) -> Result<(), Pla
 impl Setup {
     /// Reads the setup from a plan's notes; missing notes mean the defaults.
     ///
-    /// # Errors
-    /// If a note is invalid, a limit is out of bounds, or the plan cannot be judged: its network is
-    /// too slow even without faults such as [`Lag`](Change::Lag), or a client connects to a
-    /// listener that servers do not have.
+    /// # Errors If a note is invalid, a limit is out of bounds, or the plan cannot be checked: its
+    /// network is too slow even without faults such as [`Lag`](Change::Lag), or a client connects
+    /// to a listener that servers do not have.
     pub fn of(plan: &Plan) -> Result<Self, PlanError> {
         check_bounds(plan)?;
         let mut setup = Self::default();

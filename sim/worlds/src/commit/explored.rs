@@ -1,8 +1,8 @@
 //! Three-phase commit as a model for the explorer: clients add songs, and servers do no more than
 //! crash, the only fault that the protocol is designed for.
 
-use super::judge::{AGREEMENT, DURABILITY, Replica, TERMINATION, VALIDITY};
-use crate::explored::{broken, server};
+use super::checker::{AGREEMENT, DURABILITY, Replica, TERMINATION, VALIDITY};
+use crate::explored::{server, violated};
 use chatroom_commit::{Broken, Commit, CommitEvent, Config, Decision, Defect, Op, Options, Txn};
 use chatroom_core::{LINKS, MASTERS, Node, NodeEvent};
 use chatroom_machine::{Instant, ListenerId};
@@ -17,7 +17,7 @@ pub struct Explored {
 }
 
 impl Explored {
-    /// Creates a model of servers, with or without a defect.
+    /// Creates a model of servers, with or without an injected bug.
     #[must_use]
     pub const fn new(defect: Option<Defect>) -> Self {
         Self {
@@ -26,26 +26,26 @@ impl Explored {
     }
 }
 
-/// What servers have recorded and decided, in all incarnations.
+/// The votes and decisions of all servers, including those from before restarts.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct History {
     /// The participants of each undecided transaction, and those that voted YES.
     votes: BTreeMap<Txn, (BTreeSet<u32>, BTreeSet<u32>)>,
     decisions: BTreeMap<Txn, Decision>,
-    broken: Option<(&'static str, String)>,
+    violation: Option<(&'static str, String)>,
 }
 
 impl History {
     fn decide(&mut self, host: u8, decision: &Decision) {
         let (txn, commit) = (decision.txn, decision.commit);
         let other = |other: &&Decision| {
-            let same_place = other.txn.seq == txn.seq && other.commit && commit;
-            (other.txn == txn || same_place) && *other != decision
+            let same_slot = other.txn.seq == txn.seq && other.commit && commit;
+            (other.txn == txn || same_slot) && *other != decision
         };
         if let Some(other) = self.decisions.values().find(other) {
             let text =
                 format!("server {host} decided {decision}, but another server decided {other}");
-            self.broken = Some((AGREEMENT, text));
+            self.violation = Some((AGREEMENT, text));
         } else if let Some((all, voted)) = self.votes.remove(&txn)
             && commit
             && !all.is_subset(&voted)
@@ -53,7 +53,7 @@ impl History {
             let text = format!(
                 "server {host} decided {decision}, but of {all:?} only {voted:?} voted YES"
             );
-            self.broken = Some((VALIDITY, text));
+            self.violation = Some((VALIDITY, text));
         }
         self.decisions.insert(txn, decision.clone());
     }
@@ -113,8 +113,8 @@ impl Model for Explored {
     }
 
     fn check(&self, state: &mut State<Self>, _: u8, _: Cause) -> Result<(), Violation> {
-        match state.history_mut().broken.take() {
-            Some((property, text)) => broken(property, text),
+        match state.history_mut().violation.take() {
+            Some((property, text)) => violated(property, text),
             None => Ok(()),
         }
     }
@@ -132,18 +132,18 @@ impl Model for Explored {
                 if all_are_back {
                     let text =
                         format!("all servers are back, but server {host} does not participate");
-                    return broken(TERMINATION, text);
+                    return violated(TERMINATION, text);
                 }
                 continue;
             }
             if let Some(txn) = Replica::undecided(server) {
-                return broken(TERMINATION, format!("server {host} has not decided {txn}"));
+                return violated(TERMINATION, format!("server {host} has not decided {txn}"));
             }
             let playlist = server.playlist();
             if playlist != expected {
                 let text =
                     format!("server {host} has {playlist:?}, but {expected:?} was committed");
-                return broken(DURABILITY, text);
+                return violated(DURABILITY, text);
             }
         }
         Ok(())

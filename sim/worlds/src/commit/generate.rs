@@ -8,10 +8,10 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::random::Choice;
 
-/// The client of each host that connects after the heal.
+/// The number of the client, on each host, that connects after all faults have ended.
 pub(super) const LAST: u8 = 2;
-/// The time from the heal to the request of that client. By then all servers that are back take
-/// part.
+/// The time from the end of all faults to the request of client [`LAST`], in microseconds. By then
+/// all restarted servers have rejoined.
 pub(super) const LAST_REQUEST: u64 = 2_500 * MS;
 
 /// The note with the number of concurrent transactions.
@@ -40,9 +40,10 @@ pub(super) fn generate(seed: u64, profile: Profile) -> Plan {
             .insert("protocol".to_owned(), "commit".to_owned());
         plan.notes.insert("profile".to_owned(), profile);
         let choice = choice.on(PIPELINE);
-        let pipeline = match choice.on("many").chance(500) {
-            true => choice.on("most").between(2, 8),
-            false => 1,
+        let pipeline = if choice.on("many").chance(500) {
+            choice.on("most").between(2, 8)
+        } else {
+            1
         };
         if pipeline > 1 {
             plan.notes.insert(PIPELINE.to_owned(), pipeline.to_string());

@@ -1,20 +1,20 @@
-//! Atomic commit of a playlist on the simulator: its plans and its judge.
+//! Atomic commit of a playlist on the simulator: its plans and its checker.
 //!
-//! The judge checks AC1 to AC5 of Bernstein, Hadzilacos and Goodman (section 7.3), durability, that
-//! no two concurrent transactions change the same song, and that after a total failure nothing is
-//! decided without the server that failed last.
+//! The checker checks AC1 to AC5 of Bernstein, Hadzilacos and Goodman (section 7.3), durability,
+//! that no two concurrent transactions change the same song, and that after a total failure nothing
+//! is decided without the server that failed last.
 
+mod checker;
 mod explored;
 mod generate;
-mod judge;
 mod taint;
 
 pub use chatroom_commit::Defect;
-pub use explored::Explored;
-pub use judge::{
+pub use checker::{
     ACKNOWLEDGED, AGREEMENT, ANSWERED, DURABILITY, ISOLATION, Judge, LAST_TO_FAIL, NON_TRIVIALITY,
     REVERSAL, Replica, SPLIT, TERMINATION, VALIDITY,
 };
+pub use explored::Explored;
 
 use crate::advice::refused;
 use crate::slow;
@@ -44,7 +44,7 @@ pub fn servers() -> Playlists<Commit<Broken>> {
     playlists(None, None)
 }
 
-/// Returns servers with three-phase commit and a defect, which their options name.
+/// Returns servers that run three-phase commit with the injected bug `defect`.
 #[must_use]
 pub fn broken_servers(defect: Defect) -> Playlists<Commit<Broken>> {
     playlists(None, Some(defect))
@@ -57,7 +57,7 @@ pub fn paxos_servers(faults: Option<u32>) -> Playlists<PaxosCommit<Broken>> {
     playlists(faults, None)
 }
 
-/// Returns servers with Paxos Commit and a defect, which their options name.
+/// Returns servers that run Paxos Commit with the injected bug `defect`.
 #[must_use]
 pub fn broken_paxos_servers(defect: Defect) -> Playlists<PaxosCommit<Broken>> {
     playlists(None, Some(defect))
@@ -124,13 +124,13 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
                 return fault(0, format!("the note {PIPELINE} {pipeline}: {error}"));
             }
         }
-        let judge = Judge::new(plan, P::BY_MAJORITY.then_some(faults), options.pipeline > 1);
+        let checker = Judge::new(plan, P::BY_MAJORITY.then_some(faults), options.pipeline > 1);
         let world = Self {
             options,
             times: slow::times(plan),
             ..*self
         };
-        Ok((world, ByLine::new(judge)))
+        Ok((world, ByLine::new(checker)))
     }
 
     fn options(&self) -> String {
@@ -145,8 +145,8 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
         refused::<P>(plan).into_iter().collect()
     }
 
-    fn sometimes(mut judge: ByLine<Judge>) -> Sometimes {
-        judge.observer().sometimes()
+    fn sometimes(mut checker: ByLine<Judge>) -> Sometimes {
+        checker.observer().sometimes()
     }
 
     fn log(record: &Record) -> Option<String> {

@@ -1,9 +1,9 @@
-//! Which servers act on information that the protocols have no defence against: a damaged byte, or files
-//! that lack records which were durable.
+//! Which servers act on information that the protocols have no defence against: a damaged byte, or
+//! files that lack records which were durable.
 //!
-//! A server is *tainted* from the moment at which it reads such information, or a message of a tainted server.
-//! Only what it does from then on is exempt from the checks. A fault that changes nothing, or that the storage
-//! or the rollback detection stops, taints no other server.
+//! A server is *tainted* from the moment at which it reads such information, or a message of a
+//! tainted server. Only what it does from then on is exempt from the checks. A fault that changes
+//! nothing, or that the storage or the rollback detection stops, taints no other server.
 
 use chatroom_machine::VolumeId;
 use chatroom_sim::names::Host;
@@ -28,11 +28,11 @@ struct Stream {
 
 #[derive(Debug, Default)]
 pub(super) struct Taint {
-    /// Whether the plan has any of these faults. Otherwise nothing is tracked.
+    /// Whether the plan corrupts bytes or rolls files back. Otherwise nothing is tracked.
     is_possible: bool,
     /// The tainted servers, each with the name of its exemption.
     reasons: BTreeMap<Host, &'static str>,
-    /// By link and sender.
+    /// The bytes sent so far, by link and sender.
     streams: BTreeMap<(u64, Host), Stream>,
     /// The servers whose files were replaced or shortened.
     tampered: BTreeSet<Host>,

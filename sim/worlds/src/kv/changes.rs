@@ -1,11 +1,12 @@
-//! What clients of the store must see of its changes.
+//! Checks the changes that the key-value store returns for `watch`.
 
-use super::judge::{Exchange, Finding};
+use super::checker::{Exchange, Finding};
 use super::leases::Leases;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
 
-/// `watch` returns every revision of its range, and each has the same changes at all servers, at all times.
+/// Property: `watch` returns every revision of its range, and each has the same changes at all
+/// servers, at all times.
 pub const WATCH: &str = "watch";
 
 #[derive(Clone, Debug, Default)]
@@ -15,7 +16,8 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Checks the reply to a `watch` of all keys. The deletion of the key `hN` shows the end of lease N.
+    /// Checks the reply to a `watch` of all keys. The deletion of the key `hN` shows the expiry of
+    /// lease N.
     pub(super) fn check(
         &mut self,
         exchange: &Exchange<'_>,

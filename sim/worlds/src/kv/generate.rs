@@ -9,15 +9,17 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 
-/// The time from the heal to the last write and reads on each server.
+/// The time from the end of all faults to the last write and reads on each server, in microseconds.
 pub(super) const LAST_COMMANDS: u64 = 2_000 * MS;
 const KEYS: u64 = 6;
-/// How long a client takes to number its next command in a session.
+/// A session's sequence number advances once in this many microseconds.
 const NUMBERED: u64 = 50 * MS;
-/// The client that begins a restoration, and the one that sends its steps, again in case they were lost.
+/// The number of the client that begins to restore a backup. `UPLOADER` sends the backup's
+/// contents, repeatedly in case they were lost.
 const RESTORER: u8 = 4;
 const UPLOADER: u8 = 6;
-/// The client of each host that gets its ids after a total loss. Client 0 keeps those from before.
+/// The number of the client, on each host, that gets new session and lease ids after all servers
+/// lost their state. Client 0 keeps using the old ids.
 const NEWCOMER: u8 = 5;
 
 struct Clients {
@@ -97,7 +99,7 @@ fn add_changes(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     }
 }
 
-/// Takes a lease amid the faults, and probes it at all servers around the time of its end.
+/// Takes a lease amid the faults, and probes it at all servers around its expiry.
 fn add_lease(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     let choice = builder.choice.on("lease").at(host.0.into());
     let (asked, millis) = (
@@ -125,8 +127,9 @@ fn probe(host: Host, client: u8) -> Vec<u8> {
     format!("hold {lease} h{lease} held\n").into_bytes()
 }
 
-/// Makes all servers lose their state at once, up to twice. In half of these plans an operator restores
-/// the same backup each time. Clients go on with the ids that they have, beside others that get new ones.
+/// Makes all servers lose their state at once, up to twice. In half of these plans an operator
+/// restores the same backup each time. Clients go on with the ids that they have, beside others
+/// that get new ones.
 fn add_total_losses(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     let choice = builder.choice.on("total losses");
     let restores = choice.on("restores").chance(500);

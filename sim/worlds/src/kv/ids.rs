@@ -1,11 +1,12 @@
-//! Checks that an id means one thing, also to a client that outlives the group's history.
+//! Checks that session, lease, restore and revision ids are never reused, even after all servers
+//! have lost their state and begun a new history.
 
-use super::judge::{Exchange, Finding};
+use super::checker::{Exchange, Finding};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
 
-/// No session, lease or restoration gets the id of another, no revision is in two histories, and an
-/// id of an earlier history is refused.
+/// Property: session, lease and restore ids are unique. After all servers have lost their state, no
+/// revision is reused, and ids from before the loss are refused.
 pub const UNIQUE: &str = "unique";
 
 /// The history that issued each id, by kind and number.

@@ -1,21 +1,22 @@
 //! Checks how long leases last, by the simulator's true time.
 
+use super::checker::{Exchange, Finding};
 use super::ids::used;
-use super::judge::{Exchange, Finding};
 use crate::slow;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
 
-/// A lease lasts its time, from when its request or last renewal was sent until a reply shows its end,
-/// less the drift of the plan's fastest clock. It never comes back.
+/// Property: a lease never expires early, and never comes back. At least its TTL passes from when
+/// its request or last renewal was sent until a reply shows its expiry, less the drift of the
+/// plan's fastest clock.
 pub const LEASE: &str = "lease";
-/// While a majority is up after the faults, a lease ends within half a second after its time, or later
-/// by a time that follows from the latency and the slowest disk.
+/// Property: once the faults are over and a majority is up, a lease expires within half a second
+/// after its TTL. Plans with permanently slow links or disks get more time.
 pub const EXPIRY: &str = "expiry";
 
-/// Two ticks of the leader, and the way of the expiry through the log.
+/// How late a lease may expire: two ticks of the leader, plus the time to commit the expiry.
 const GRACE: Duration = Duration::from_millis(500);
 const MILLION: u64 = 1_000_000;
 
@@ -33,13 +34,13 @@ pub(super) struct Leases {
 #[derive(Clone, Debug)]
 struct Lease {
     lifetime: Duration,
-    /// When its id was received.
+    /// When the client received the lease's id.
     granted: Instant,
-    /// When the last acknowledged request was sent that began or renewed it.
+    /// When the last acknowledged request to grant or renew the lease was sent.
     earliest_start: Instant,
-    /// When any such request was last sent or answered.
+    /// When a request to grant or renew the lease was last sent or answered.
     latest_start: Instant,
-    /// When the first reply was received that showed its end.
+    /// When a client first received a reply that showed the lease to be gone.
     ended: Option<Instant>,
     is_revoked: bool,
 }
@@ -135,13 +136,13 @@ impl Leases {
         if request.starts_with("renew") {
             lease.earliest_start = lease.earliest_start.max(sent);
         }
-        // The news of its end may have overtaken this reply.
+        // A reply that showed the expiry may have overtaken this one.
         lease
             .ended
             .map_or(Ok(()), |ended| self.check_end(id, ended, sometimes))
     }
 
-    /// Checks that a lease may have ended by `now`.
+    /// Records that lease `id` is gone at `now`, and checks that it did not expire early.
     pub(super) fn check_end(
         &mut self,
         id: u64,

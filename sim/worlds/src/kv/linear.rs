@@ -135,7 +135,8 @@ pub fn check_linearizable(ops: &[Call]) -> Verdict {
         .filter(|i| returned(*i).is_some())
         .map(|i| 1 << i)
         .sum();
-    // A value that an answer shows must not be replaced before that operation, unless another can set it again.
+    // A value that an answer shows must not be replaced before that operation, unless another can
+    // set it again.
     let those = |are: &dyn Fn(&Call) -> bool| -> u128 {
         (0..ops.len())
             .filter(|i| are(&ops[*i]))
@@ -145,8 +146,8 @@ pub fn check_linearizable(ops: &[Call]) -> Verdict {
     let mut needed = HashMap::new();
     for value in ops.iter().filter_map(Call::needs) {
         needed.entry(value).or_insert_with(|| {
-            let needs = those(&|it| it.needs() == Some(value));
-            (needs, those(&|it| it.may_set() == Some(value)))
+            let needs = those(&|call| call.needs() == Some(value));
+            (needs, those(&|call| call.may_set() == Some(value)))
         });
     }
     let mut seen = HashSet::new();

@@ -1,4 +1,5 @@
-//! Tells from the plan's faults when a group's history starts anew, and when it is in doubt.
+//! Tracks losses of state: when all servers have lost theirs, so that a new history begins, and
+//! when a fault exceeds what the store promises to survive.
 
 use crate::paxos::Availability;
 use chatroom_paxos::NodeEvent;
@@ -7,8 +8,8 @@ use chatroom_sim::observer::Event;
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use std::collections::BTreeSet;
 
-/// A fault beyond what the store promises to survive. Each excuses more than the one before it, and
-/// only replies that follow it.
+/// A fault beyond what the store promises to survive. Each variant waives more checks than the
+/// previous one, and only for replies after the fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Doubt {
     /// All voters lost their state while other servers ran on, so a reply may be of the old history
@@ -56,8 +57,8 @@ impl Losses {
         }
     }
 
-    /// Handles an event that `availability` has seen. Returns whether it ended the history: no server
-    /// has anything left of it.
+    /// Handles an event that `availability` has seen. Returns whether it ended the history: no
+    /// server has anything left of it.
     pub(super) fn observe(
         &mut self,
         event: &Event<'_, NodeEvent>,
@@ -92,7 +93,8 @@ impl Losses {
         had_state && self.with_state.is_empty()
     }
 
-    /// Begins a new history. Returns the doubt about the previous one, whose replies may still arrive.
+    /// Begins a new history. Returns the doubt about the previous one, whose replies may still
+    /// arrive.
     pub(super) fn start_anew(&mut self) -> Option<Doubt> {
         self.lost_disks.clear();
         self.doubt.take_if(|doubt| *doubt != Doubt::Damaged)

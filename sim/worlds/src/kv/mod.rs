@@ -1,23 +1,23 @@
-//! The replicated key-value store on the simulator: its plans and its judge.
+//! The replicated key-value store on the simulator: its plans and its checker.
 //!
 //! The history must be linearizable, with commands that a session repeats counted once. All
-//! watchers must see the same revisions without a gap, and a lease must last its time and end soon after.
-//! Each request gets one reply. When all servers lose their state, a new history begins, which is
-//! checked in the same way and must refuse the ids of earlier ones.
+//! watchers must see the same revisions without a gap, and a lease must last its time and end soon
+//! after. Each request gets one reply. When all servers lose their state, a new history begins,
+//! which is checked in the same way and must refuse the ids of earlier ones.
 
 mod changes;
+mod checker;
 mod generate;
 mod ids;
-mod judge;
 mod leases;
 mod linear;
 mod losses;
 mod replies;
 
 pub use changes::WATCH;
+pub use checker::{Judge, LINEARIZABLE, ONCE};
 pub use generate::generate;
 pub use ids::UNIQUE;
-pub use judge::{Judge, LINEARIZABLE, ONCE};
 pub use leases::{EXPIRY, LEASE};
 pub use linear::{Call, Operation, Verdict, check_linearizable, parse_operation};
 pub use replies::REPLY;

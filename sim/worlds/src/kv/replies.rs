@@ -1,13 +1,13 @@
 //! Pairs the requests that clients sent with the replies that they read.
 
-use super::judge::{Finding, split_session};
+use super::checker::{Finding, split_session};
 use chatroom_machine::Instant;
 use chatroom_paxos::NodeEvent;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::Event;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Each request gets one reply, in order: an error, or a reply of its kind.
+/// Property: each request gets one reply, in order: an error, or a reply of its kind.
 pub const REPLY: &str = "reply";
 
 /// An unanswered request.
@@ -15,7 +15,8 @@ pub const REPLY: &str = "reply";
 pub(super) struct Pending {
     pub(super) line: String,
     pub(super) sent: Instant,
-    /// The history to which it was sent. No connection outlives one.
+    /// The index of the history in which the request was sent. No connection outlives a history,
+    /// which ends when all servers lose their state.
     pub(super) history: usize,
     /// The key of its operation, and the index among that key's calls.
     pub(super) operation: Option<(String, usize)>,

@@ -8,14 +8,15 @@ use chatroom_sim::observer::{Context, Ending, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The time after the heal by which a server must be back to count as up.
+/// The time after the end of all faults by which a server must be back to count as up.
 const BACK: Duration = Duration::from_millis(400);
 
-/// A server without files ends by itself only if its group lost its log and began a new one.
+/// Property: a memory-only server exits on its own only if its group lost its log and began a new
+/// one.
 const REFUSED: &str = "refused";
 
-/// Returns whether nothing can be checked except that servers keep running: bytes are damaged, or every
-/// disk is lost, after which there is a new group.
+/// Returns whether nothing can be checked except that servers keep running: bytes are damaged, or
+/// every disk is lost, after which there is a new group.
 pub(crate) fn is_uncheckable(plan: &Plan) -> bool {
     let mut lost = BTreeSet::new();
     let damaged = plan.events.iter().any(|event| {
@@ -27,8 +28,8 @@ pub(crate) fn is_uncheckable(plan: &Plan) -> bool {
     damaged || lost.len() == usize::from(plan.hosts)
 }
 
-/// Returns whether links or disks fail in other ways than that an old copy of a disk is brought back.
-/// Only peers that stored the news of a later state notice such a copy.
+/// Returns whether the plan has link or disk faults besides restoring an old disk image. They can
+/// defeat rollback detection, which needs a peer to have stored that the server had a later state.
 fn has_other_faults(plan: &Plan) -> bool {
     plan.events.iter().any(|event| {
         matches!(event.change, Change::Disk(_, fault) if !matches!(fault, DiskFault::Copy | DiskFault::Restore))
@@ -58,22 +59,22 @@ pub(crate) struct Availability {
     members: Option<(u64, Members)>,
     /// Whether any member was ever removed.
     members_removed: bool,
-    /// The last disk of each host that was lost. The number of the first incarnation that uses a disk,
-    /// counted from 1, is that of the disk.
+    /// The id of each host's most recently lost disk. A disk's id is the number, counted from 1, of
+    /// the first incarnation that used it.
     lost: BTreeMap<Host, u64>,
     /// The last incarnation of each host.
     started: BTreeMap<Host, u32>,
     losses: usize,
     /// The host whose stored data was damaged.
     damaged: Option<Host>,
-    forgets: bool,
+    is_ephemeral: bool,
     /// Whether any server has learned a decision.
     decided: bool,
     /// Whether an old copy of a disk may go unnoticed.
     hides_old_disks: bool,
-    /// Whether servers may decide differently than before: an old copy of a disk went unnoticed, or at
-    /// some moment after a decision no server was left that had a vote, so that later decisions form
-    /// a new log. A server without a vote may know parts of the old one.
+    /// Whether servers may decide differently than before: an old copy of a disk went unnoticed, or
+    /// at some moment after a decision no server was left that had a vote, so that later decisions
+    /// form a new log. A server without a vote may know parts of the old one.
     new_log: bool,
 }
 
@@ -90,7 +91,7 @@ impl Availability {
             started: BTreeMap::new(),
             losses: 0,
             damaged: None,
-            forgets: Group::of(plan).forgets,
+            is_ephemeral: Group::of(plan).is_ephemeral,
             decided: false,
             hides_old_disks: has_other_faults(plan),
             new_log: false,
@@ -107,7 +108,7 @@ impl Availability {
 
     /// Returns whether servers lose their state when they exit.
     pub(crate) const fn is_ephemeral(&self) -> bool {
-        self.forgets
+        self.is_ephemeral
     }
 
     fn lose(&mut self, host: Host) {
@@ -125,7 +126,7 @@ impl Availability {
         } else if let Event::Ended { who, .. } = event {
             self.late |= late;
             self.up.remove(&who.host);
-            if self.forgets {
+            if self.is_ephemeral {
                 self.losses += 1;
                 self.new_log |= self.decided && self.voters() == 0;
             }
@@ -133,14 +134,14 @@ impl Availability {
             change: Change::Disk(host, DiskFault::Lose),
         } = event
         {
-            if !self.forgets {
+            if !self.is_ephemeral {
                 self.lose(*host);
             }
         } else if let Event::Change {
             change: Change::Disk(_, DiskFault::Restore),
         } = event
         {
-            self.new_log |= self.hides_old_disks && !self.forgets;
+            self.new_log |= self.hides_old_disks && !self.is_ephemeral;
         } else if let Event::Change {
             change:
                 Change::Disk(host, DiskFault::Flip(_) | DiskFault::CutFile(_) | DiskFault::LoseFile(_)),
@@ -151,7 +152,9 @@ impl Availability {
             event: NodeEvent::Protocol(PaxosEvent::VotesLost { servers, .. }),
             ..
         } = event
-            && let Some(host) = self.damaged.take_if(|it| servers.contains(&it.0.into()))
+            && let Some(host) = self
+                .damaged
+                .take_if(|host| servers.contains(&host.0.into()))
         {
             // The server started with the damage, and its peers noticed what it has forgotten.
             self.lose(host);
@@ -172,21 +175,21 @@ impl Availability {
         }
     }
 
-    /// Checks that a server that ended for what the others said about its state had a reason to.
+    /// Checks that a memory-only server exits with a failure only if its group has begun a new log.
     pub(crate) fn check_refusal<M: Machine>(
         &self,
         context: &Context<'_, M>,
         event: &Event<'_, NodeEvent>,
     ) -> Result<(), Violation> {
         let ended = matches!(event, Event::Ended { how, .. } if *how == Ending::Failed);
-        let excused = !ended || !self.forgets || self.new_log;
+        let excused = !ended || !self.is_ephemeral || self.new_log;
         Violation::unless(excused, REFUSED, [context.step], || {
             "a server ended because its state differs, but the group still has its log".to_owned()
         })
     }
 
-    /// Returns whether the same majority has been up since the heal, and has everything that was
-    /// decided.
+    /// Returns whether the same majority has been up since the end of all faults, and has
+    /// everything that was decided.
     pub(crate) fn has_majority(&self) -> bool {
         let count = match &self.members {
             None => self.hosts,
@@ -208,15 +211,17 @@ impl Availability {
             .count()
     }
 
-    /// Returns whether a server still has the promises of the member that it is.
+    /// Returns whether a server may vote: it still has the disk (or memory) with which it became a
+    /// member, and so remembers its Paxos promises.
     fn has_vote(&self, host: Host, incarnation: u32) -> bool {
         let Some((_, members)) = &self.members else {
             return true;
         };
         let disk = members.disk(host.0.into());
-        match self.forgets {
-            true => disk == Some(u64::from(incarnation) + 1),
-            false => disk > self.lost.get(&host).copied(),
+        if self.is_ephemeral {
+            disk == Some(u64::from(incarnation) + 1)
+        } else {
+            disk > self.lost.get(&host).copied()
         }
     }
 
@@ -227,7 +232,7 @@ impl Availability {
 
     /// Returns a member that forgot everything and has not regained its vote.
     pub(crate) fn without_vote(&self) -> Option<Host> {
-        let (_, members) = self.members.as_ref().filter(|_| self.forgets)?;
+        let (_, members) = self.members.as_ref().filter(|_| self.is_ephemeral)?;
         let is_member = |host: Host| members.disk(host.0.into()).is_some();
         let mut up = self
             .up

@@ -1,7 +1,7 @@
-//! The two chats on the replicated log: what their clients and servers write.
+//! The request and reply formats of the two chats that run on the replicated log.
 
+use super::checker::Judge;
 use super::generate::generate;
-use super::judge::Judge;
 use super::servers::Service;
 use chatroom_paxos::{ChatRoom, OrderedChat};
 use chatroom_sim::generate::Profile;
@@ -14,7 +14,8 @@ pub enum Chat {
     /// The lab's chat room. A message has an identity: it is acknowledged, and a repeated one is
     /// shown once.
     Room,
-    /// The chat in total order. A text is shown as often as it was sent, and is not acknowledged.
+    /// The chat in total order. A message is shown as often as it was sent, and is not
+    /// acknowledged.
     Ordered,
 }
 
@@ -44,7 +45,7 @@ impl Chat {
         }
     }
 
-    /// Parses a client's line into the identity and the text of a message.
+    /// Parses a client's line into the identity and the payload of a message.
     pub(super) fn parse_sent(self, line: &str) -> Option<(&str, &str)> {
         self.parse_decided(line.strip_prefix(match self {
             Self::Room => "msg ",
@@ -52,7 +53,7 @@ impl Chat {
         })?)
     }
 
-    /// Parses a command in the log into the identity and the text of a message.
+    /// Parses a command in the log into the identity and the payload of a message.
     pub(super) fn parse_decided(self, command: &str) -> Option<(&str, &str)> {
         match self {
             Self::Room => command.split_once(' '),

@@ -1,8 +1,8 @@
 //! The replicated chat room as a model for the explorer: clients send messages, and all servers
 //! learn one log of them.
 
-use super::judge::{AGREEMENT, ALIKE, PROGRESS, VALIDITY};
-use crate::explored::{broken, server};
+use super::checker::{AGREEMENT, ALIKE, PROGRESS, VALIDITY};
+use crate::explored::{server, violated};
 use chatroom_core::{LINKS, MASTERS, Node, NodeEvent};
 use chatroom_machine::{Instant, ListenerId};
 use chatroom_paxos::{Broken, ChatRoom, Defect, Options, Paxos, PaxosEvent, Value};
@@ -17,7 +17,7 @@ pub struct Explored {
 }
 
 impl Explored {
-    /// Creates a model of servers, with or without a defect.
+    /// Creates a model of servers, with or without an injected bug.
     #[must_use]
     pub const fn new(defect: Option<Defect>) -> Self {
         Self {
@@ -26,11 +26,11 @@ impl Explored {
     }
 }
 
-/// What servers have learned, in all incarnations.
+/// The values that servers have learned for each log slot, including before restarts.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct History {
     decided: BTreeMap<u64, Value>,
-    broken: Option<(&'static str, String)>,
+    violation: Option<(&'static str, String)>,
 }
 
 impl History {
@@ -49,9 +49,9 @@ fn message(host: u8, incarnation: u8, number: u8) -> String {
 /// Returns whether a client sent this command.
 fn was_sent(state: &State<Explored>, command: &str) -> bool {
     let hosts = 0..state.servers();
-    let incarnations =
+    let mut incarnations =
         hosts.flat_map(|host| (0..=state.incarnation(host)).map(move |number| (host, number)));
-    { incarnations }.any(|(host, incarnation)| {
+    incarnations.any(|(host, incarnation)| {
         (0..state.commands_sent(host, incarnation))
             .any(|number| message(host, incarnation, number) == command)
     })
@@ -85,7 +85,7 @@ impl Model for Explored {
         let NodeEvent::Protocol(PaxosEvent::Decided { slot, value }) = event else {
             return;
         };
-        let broken = match state.history().decided.get(slot) {
+        let violation = match state.history().decided.get(slot) {
             Some(first) if first != value => Some((
                 AGREEMENT,
                 format!(
@@ -96,12 +96,13 @@ impl Model for Explored {
             None => {
                 let mut commands = value.entries().map(|entry| entry.command);
                 let invented = commands.find(|command| !was_sent(state, command));
-                let text = |it| format!("server {host} learned {it:?}, which no client sent");
+                let text =
+                    |command| format!("server {host} learned {command:?}, which no client sent");
                 invented.map(|command| (VALIDITY, text(command)))
             }
         };
         let history = state.history_mut();
-        history.broken = history.broken.take().or(broken);
+        history.violation = history.violation.take().or(violation);
         history
             .decided
             .entry(*slot)
@@ -109,8 +110,8 @@ impl Model for Explored {
     }
 
     fn check(&self, state: &mut State<Self>, _: u8, _: Cause) -> Result<(), Violation> {
-        match state.history_mut().broken.take() {
-            Some((property, text)) => broken(property, text),
+        match state.history_mut().violation.take() {
+            Some((property, text)) => violated(property, text),
             None => Ok(()),
         }
     }
@@ -125,7 +126,7 @@ impl Model for Explored {
             return Ok(());
         }
         if !live.iter().any(|(_, server)| server.leads().is_some()) {
-            return broken(
+            return violated(
                 PROGRESS,
                 format!("{} servers are up, but none leads", live.len()),
             );
@@ -136,14 +137,14 @@ impl Model for Explored {
             let frontier = server.frontier();
             if frontier != next {
                 let text = format!("server {host} knows {frontier} slots, but {next} are decided");
-                return broken(ALIKE, text);
+                return violated(ALIKE, text);
             }
             let incarnation = state.incarnation(host);
             let mut sent = (0..state.commands_sent(host, incarnation))
                 .map(|number| message(host, incarnation, number));
             if let Some(command) = sent.find(|command| !history.has(command)) {
                 let text = format!("{command:?}, sent to server {host}, is not decided");
-                return broken(PROGRESS, text);
+                return violated(PROGRESS, text);
             }
         }
         Ok(())

@@ -12,14 +12,14 @@ use chatroom_sim::random::Choice;
 /// The note in plans whose servers keep what they store in memory only.
 pub(super) const MEMORY: (&str, &str) = ("durability", "memory");
 
-/// The client of each host that connects after the heal.
+/// The number of the client, on each host, that connects after all faults have ended.
 pub(crate) const LAST: u8 = 2;
 /// The client of each host through which an operator changes the members.
 const OPERATOR: u8 = 3;
-/// The time from the heal to the message of client `LAST`. By then sessions are up again and a
-/// leader is elected.
+/// The time from the end of all faults to the message of client `LAST`, in microseconds. By then
+/// sessions are up again and a leader is elected.
 pub(super) const LAST_MESSAGE: u64 = 2_000 * MS;
-/// The time from the heal to that client's request for the log.
+/// The time from the end of all faults until client `LAST` requests the log, in microseconds.
 pub(super) const LAST_GET: u64 = 4_200 * MS;
 
 /// Random identities of messages are below this number, sequential ones start at it.
@@ -92,8 +92,8 @@ pub(crate) fn add_damage<C: Commands>(builder: &mut PlanBuilder<'_, C>, host: Ho
     }
     let victim = Host(u16::try_from(choice.on("host").below(hosts)).unwrap_or(0));
     let at = builder.moment(choice.on("at"));
-    // A running process does not read its files again. Between the damage and the starts around it, a
-    // power failure could hide that a file is incomplete.
+    // A running process does not read its files again. Between the damage and the starts around it,
+    // a power failure could hide that a file is incomplete.
     builder.push(at, Change::Start(victim));
     builder.push(at, Change::Kill(victim, CrashMode::Fin));
     builder.push(at, Change::Disk(victim, DiskFault::damage(choice)));

@@ -1,4 +1,4 @@
-//! Services on the replicated log, on the simulator. Here are the plans and the judge of its two
+//! Services on the replicated log, on the simulator. Here are the plans and the checker of its two
 //! chats: the lab's chat room, and the chat in total order.
 //!
 //! Plans have power cuts, slow and lost disks, flipped bits, failing links and changes of the
@@ -8,17 +8,17 @@
 
 mod availability;
 mod chat;
+mod checker;
 mod explored;
 mod generate;
-mod judge;
 mod readers;
 mod servers;
 
 pub use chat::Chat;
-pub use explored::Explored;
-pub use judge::{
+pub use checker::{
     ACKNOWLEDGED, AGREEMENT, ALIKE, DURABILITY, Judge, ORDER, PROGRESS, PROGRESS_BOUND, VALIDITY,
 };
+pub use explored::Explored;
 pub use readers::OWN;
 pub use servers::{Servers, Service};
 

@@ -1,27 +1,28 @@
-//! Checks what clients of the chat in total order are shown: their own texts, and what they watch.
+//! Checks that clients of the totally ordered chat read their own writes, and that watchers receive
+//! messages in log order.
 
-use super::judge::{ORDER, pieces};
+use super::checker::{ORDER, pieces};
 use chatroom_sim::names::Client;
 use chatroom_sim::observer::Violation;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A client that requests the log sees all texts that it sent before, except for those that were
-/// given up with an error.
+/// Property: a client that requests the log sees all messages that it sent before, except those
+/// that failed with an error.
 pub const OWN: &str = "own";
 
 /// One connection of a client.
 #[derive(Clone, Debug, Default)]
 struct Reader {
-    /// The texts that it sent.
+    /// The messages that the client has sent.
     sent: Vec<String>,
-    /// For each unanswered request for the log: the number of texts sent before it.
+    /// For each unanswered request for the log: the number of messages sent before it.
     requests: VecDeque<usize>,
-    /// The number of texts that were given up.
+    /// The number of messages that failed with an error.
     errors: usize,
-    /// The positions in the log that the last text it was told of may have. Equal texts of one
-    /// server can't be told apart.
+    /// The possible log positions of the last message delivered to this watcher. There can be
+    /// several, since equal messages of one server can't be told apart.
     told: Option<Vec<usize>>,
-    /// By server: how many texts it was told that it missed since then.
+    /// For each sender, the number of messages reported as missed since the last delivery.
     missed: BTreeMap<u32, usize>,
 }
 
@@ -34,7 +35,7 @@ impl Readers {
         self.0.insert(client, Reader::default());
     }
 
-    /// Handles the announcement of texts that a client missed, because its server installed a
+    /// Handles the announcement of messages that a client missed, because its server installed a
     /// snapshot.
     pub(super) fn missed(&mut self, client: Client, sender: u32, count: usize) {
         let reader = self.0.entry(client).or_default();
@@ -68,7 +69,7 @@ impl Readers {
         }
     }
 
-    /// Handles a reply that shows the log, and returns the client's texts in it.
+    /// Handles a reply that shows the log, and returns the client's messages in it.
     pub(super) fn shown(
         &mut self,
         step: u64,
@@ -90,13 +91,14 @@ impl Readers {
         Ok(shown)
     }
 
-    /// Handles a text of which a client that watches is told. `log` has all texts in order, each
-    /// with its sender.
+    /// Checks that a message delivered to a watching client is the next one due. `log` has all
+    /// messages in order, each with its sender.
     pub(super) fn told(
         &mut self,
         step: u64,
         client: Client,
-        (sender, text): (u32, &str),
+        sender: u32,
+        text: &str,
         log: &[(u32, String)],
     ) -> Result<(), Violation> {
         let reader = self.0.entry(client).or_default();

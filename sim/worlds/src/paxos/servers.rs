@@ -1,4 +1,4 @@
-//! The subject of a simulation: servers of any service on the replicated log.
+//! The system under test for any service on the replicated log.
 
 use super::generate::MEMORY;
 use crate::advice::refused;
@@ -29,25 +29,26 @@ pub trait Service: StateMachine + 'static {
     /// Returns the plan of a seed.
     fn plan(seed: u64, profile: Profile) -> Plan;
 
-    /// Creates a judge for a run of this plan.
+    /// Creates a checker for a run of this plan.
     fn judge(plan: &Plan) -> Self::Judge;
 
-    /// Returns the interesting cases of the run.
+    /// Takes the checker's coverage counters, which say how often each interesting case occurred.
     fn sometimes(judge: &mut Self::Judge) -> Sometimes;
 }
 
-/// Servers of a replicated service, all under the same rules.
+/// The system under test for the replicated service `S`. All servers have the same injected bug, or
+/// none.
 #[derive(Clone, Copy, Debug)]
 pub struct Servers<S> {
     rules: Broken,
     group: Group,
-    /// Whether the servers have the times for distant networks.
+    /// Whether the servers use the timeouts for wide-area networks.
     is_wan: bool,
     service: PhantomData<fn() -> S>,
 }
 
 impl<S> Servers<S> {
-    /// Creates the subject, with or without a defect in its servers.
+    /// Creates the system under test, with the injected bug `defect` if one is given.
     #[must_use]
     pub fn new(defect: Option<Defect>) -> Self {
         Self {
@@ -63,23 +64,27 @@ impl<S> Servers<S> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Group {
     initial_quorum: InitialQuorum,
-    /// Whether a server forgets everything when it ends.
-    pub(super) forgets: bool,
+    /// Whether servers keep their state only in memory, and so lose it when they exit.
+    pub(super) is_ephemeral: bool,
 }
 
 impl Group {
     /// Returns the group of a plan. It begins with a majority, unless the plan loses disks: a lost
     /// disk is certain to be noticed only in a group that began with all members.
     pub(super) fn of(plan: &Plan) -> Self {
-        let forgets = plan.notes.get(MEMORY.0).is_some_and(|it| it == MEMORY.1);
+        let is_ephemeral = plan
+            .notes
+            .get(MEMORY.0)
+            .is_some_and(|note| note == MEMORY.1);
         let loses = |change: &Change| matches!(change, Change::Disk(_, DiskFault::Lose));
-        let initial_quorum = match plan.events.iter().any(|event| loses(&event.change)) {
-            true => InitialQuorum::All,
-            false => InitialQuorum::Majority,
+        let initial_quorum = if plan.events.iter().any(|event| loses(&event.change)) {
+            InitialQuorum::All
+        } else {
+            InitialQuorum::Majority
         };
         Self {
             initial_quorum,
-            forgets,
+            is_ephemeral,
         }
     }
 }
@@ -94,13 +99,14 @@ impl<S: Service> World for Servers<S> {
         // Small, so that there are many snapshots, and servers that were away need them.
         (config.protocol.snapshot, config.protocol.rules) = (SNAPSHOT, self.rules);
         config.protocol.initial_quorum = self.group.initial_quorum;
-        config.ephemeral = self.group.forgets;
+        config.ephemeral = self.group.is_ephemeral;
         config.observe = true;
         if self.is_wan {
             config.times = Times::wan();
         }
         match Node::new(config) {
-            // Otherwise servers would notice that their states differ, and end, before the checkers do.
+            // Rollback detection is off, or servers would exit before the checker sees the injected
+            // bug.
             Ok(server) if self.rules.0.is_some() => server.without_witness(),
             Ok(server) => server,
             Err(error) => panic!("the defaults are out of their bounds: {error}"),
@@ -139,8 +145,8 @@ impl<S: Service> Subject for Servers<S> {
     }
 
     fn log(record: &Record) -> Option<String> {
-        // The log that clients see has neither no-ops nor changes of the members, nor the ids of the
-        // lab's messages.
+        // The log that clients see has neither no-ops nor changes of the members, nor the ids of
+        // the lab's messages.
         let (_, value) = record.text.strip_prefix("decided ")?.split_once(' ')?;
         let value = Value::parse(value)?;
         let texts = value

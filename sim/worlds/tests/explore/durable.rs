@@ -1,4 +1,4 @@
-//! A chat server with a volume, in which it stores its master's broadcasts. No promise depends on
+//! A chat server with a volume, in which it stores its client's broadcasts. No promise depends on
 //! these records: they let the explorer show when a record is durable.
 
 use chatroom_chat::{ChatServer, Config, Counters, Gauges, NodeEvent};

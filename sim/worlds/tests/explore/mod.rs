@@ -1,5 +1,5 @@
 //! The explorer: the reduced search covers the same states as the full one, the chat is correct in
-//! every state of a small grid, and broken servers are caught with a short path.
+//! every state of a small grid, and injected bugs are caught with a short path.
 
 mod durable;
 
@@ -107,7 +107,7 @@ fn reduction_covers_all_states() {
     compare(COUNTS, &counts);
 }
 
-/// The reduction depends on this.
+/// The sleep-set reduction is sound only if independent steps commute.
 #[test]
 fn independent_steps_commute_in_every_state() {
     let down = Bounds {
@@ -196,7 +196,10 @@ fn caught(fault: Fault, bounds: &Bounds, property: &str, text: &str) -> Found {
         "1-no-creation" | "2-no-duplication" | "3-fifo" => delivered,
         _ => None,
     };
-    let found = walked.violation.as_ref().map_or(&[][..], |it| &it.events);
+    let found = walked
+        .violation
+        .as_ref()
+        .map_or(&[][..], |violation| &violation.events);
     let events = match marked {
         Some(record) => vec![record.step],
         None => found.to_vec(),

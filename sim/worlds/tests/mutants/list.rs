@@ -1,4 +1,4 @@
-//! The mutants: the defect of each, the profile on which it runs, and the checker that must catch
+//! Mutation tests: each injected bug, the profile on which it runs, and the checker that must catch
 //! it.
 
 use super::broken::Fault;
@@ -14,13 +14,13 @@ use chatroom_worlds::chat::judge::{
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ServerKind {
-    /// The server that ships, with a wrong configuration.
+    /// The production server, with a wrong configuration.
     Config(fn(&mut Config)),
-    /// The server that ships, with an alteration between it and its driver.
+    /// The production server, with an alteration between it and its driver.
     Altered(Alteration),
-    /// The same, with one of the defects that the binary has for teaching.
+    /// The production server with one of the bugs that `--broken` injects.
     Teaching(Defect),
-    /// The separate server of the tests.
+    /// The tests' independent implementation of the server, with an injected bug.
     Broken(Fault),
 }
 

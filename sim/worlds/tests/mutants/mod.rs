@@ -1,5 +1,5 @@
-//! Servers broken on purpose, on the simulator: each is caught by its checker, and correct servers
-//! pass on the same seeds.
+//! Mutants (servers with an injected bug) on the simulator: each is caught by its checker, and
+//! correct servers pass on the same seeds.
 //!
 //! The results are in `table.md`, and the reported violations in `violations.txt`. With
 //! `CHATROOM_GOLDEN=write` in the environment both are written; otherwise they must match.
@@ -150,9 +150,10 @@ fn table(kills: &[(Mutant, Kill)]) -> String {
             text,
             "| {} | {server} | {} | {} | {} | {} |",
             mutant.description,
-            match mutant.only_pauses {
-                true => format!("{}, only pauses", mutant.profile),
-                false => mutant.profile.to_string(),
+            if mutant.only_pauses {
+                format!("{}, only pauses", mutant.profile)
+            } else {
+                mutant.profile.to_string()
             },
             mutant.checker,
             kill.seeds,

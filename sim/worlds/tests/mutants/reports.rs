@@ -1,4 +1,4 @@
-//! Reports of failures, tested with servers broken on purpose.
+//! Reports of failures, tested with injected bugs.
 
 use super::broken::{Broken, Fault};
 use chatroom_sim::failure::Failure;

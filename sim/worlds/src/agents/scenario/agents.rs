@@ -3,7 +3,8 @@
 use chatroom_agents::{Address, Agent, Turn};
 use std::collections::VecDeque;
 
-/// Makes payments of up to `LIMIT`, and tells the [`Bank`]. Another limit is another release of its handler.
+/// Makes payments of up to `LIMIT`, and tells the [`Bank`]. Two values of `LIMIT` stand for two
+/// releases of the handler that behave differently.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Wallet<const LIMIT: u64>(Bank);
 
@@ -11,8 +12,8 @@ pub(super) struct Wallet<const LIMIT: u64>(Bank);
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Bank(Vec<u8>);
 
-/// Makes locks from the leases of a store. A plan's clients can't: what they send is fixed before the store
-/// has chosen the id of a lease.
+/// Makes locks from the leases of a store. A plan's clients can't: what they send is fixed before
+/// the store has chosen the id of a lease.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Broker {
     /// For each reply that the store owes: the client, and the name of its lock or else its lease.

@@ -1,7 +1,7 @@
-//! Generates the plans of scenarios. Most have a few faults that are seconds apart: between the dense faults
-//! of other plans no lock runs out undisturbed, and little has to be available.
+//! Generates the plans of scenarios. Most have a few faults that are seconds apart: between the
+//! dense faults of other plans no lock runs out undisturbed, and little has to be available.
 
-use super::{DEPLOYS, LAG, SCENARIO, SHORT_TEXT, Scenario, VARIANT};
+use super::{DEPLOYS, LAG, MAX_MESSAGE, SCENARIO, Scenario, VARIANT};
 use crate::agents::generate::with_error_codes;
 use chatroom_core::MASTERS;
 use chatroom_machine::{Instant, ListenerId};
@@ -13,7 +13,7 @@ use chatroom_sim::plan::{Change, CrashMode, Direction, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 use std::collections::BTreeMap;
 
-/// Leaves the clients to the scenario.
+/// A workload without requests, used to generate only faults. The scenario adds its own clients.
 struct OnlyFaults;
 
 impl Commands for OnlyFaults {
@@ -111,7 +111,8 @@ impl Script {
         );
     }
 
-    /// Sorts the plan, and connects each client before its first request to an incarnation of its server.
+    /// Sorts the plan, and connects each client before its first request to an incarnation of its
+    /// server.
     fn connect_clients(mut self) -> Plan {
         let mut events = std::mem::take(&mut self.plan.events);
         events.sort_by_key(|event| event.at);
@@ -159,7 +160,7 @@ impl Script {
         [phases.trouble, phases.heal, phases.end] = [at, at, at + END].map(Instant::from_micros);
     }
 
-    /// Returns changes that happen together, each with its repair.
+    /// Draws faults that begin together, each paired with the change that repairs it.
     fn draw_fault(&self, families: Families, choice: Choice) -> Vec<(Change, Change)> {
         let (host, all) = (self.host(choice), (0..self.plan.hosts).map(Host));
         let kill = |host| (Change::Kill(host, CrashMode::Fin), Change::Start(host));
@@ -252,7 +253,7 @@ impl Script {
         self.note(LAG, lag);
         // Tiny reads would make the run slow, and tiny buffers the replies.
         (self.plan.net.read, self.plan.net.buffer) = (16 << 10, 64 << 10);
-        let value = "x".repeat(SHORT_TEXT - 100);
+        let value = "x".repeat(MAX_MESSAGE - 100);
         let count = 2 * lag as usize / value.len();
         self.say(WARM_UP / 2, choice, "store", &format!("cas big - {value}"));
         for number in 0..30 {
@@ -274,7 +275,7 @@ impl Script {
     }
 
     fn add_payments(&mut self, choice: Choice) {
-        // Either every restart has the new handler, or some take it back.
+        // Either every restart has the new handler, or some roll back to the old one.
         let restarts = if choice.on("back").chance(300) {
             choice.on("which").below(1 << 15)
         } else {

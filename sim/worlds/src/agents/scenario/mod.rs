@@ -1,4 +1,5 @@
-//! Small grids that each put one promise under stress, and the notes that describe them in a plan.
+//! Scenarios: small clusters and workloads that each stress one guarantee of agents. A plan selects
+//! and configures its scenario through notes.
 
 mod agents;
 mod generate;
@@ -18,10 +19,11 @@ const SCENARIO: &str = "scenario";
 const DEPLOYS: &str = "deploys";
 /// The note with the number of bytes that a peer may lag before its link is closed.
 const LAG: &str = "peer-lag";
-/// The longest request in plans with that note, in bytes.
-const SHORT_TEXT: usize = 2_000;
+/// The maximum request size in bytes, in plans that have the note [`LAG`].
+const MAX_MESSAGE: usize = 2_000;
 
-/// The next release of the wallet, under the same name: it makes payments that the first one refuses.
+/// The next release of the wallet, under the same name: it makes payments that the first one
+/// refuses.
 pub(super) const CHANGED_WALLET: AgentType = AgentType::of::<Wallet<500>>("wallet");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +34,7 @@ pub(super) enum Scenario {
     Keys,
     /// Clients send and read more than the servers' limits, also for an agent that is down.
     Flood,
-    /// Servers restart with another handler.
+    /// Servers restart with a new release of an agent's handler, which behaves differently.
     Deploy,
 }
 
@@ -72,7 +74,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the agents. Without a variant, replicated ones have three voters that decide by majority.
+    /// Returns the agents. Without a variant, replicated ones have three voters that decide by
+    /// majority.
     pub(super) fn composition(self, plan: &Plan) -> Composition {
         let variant = plan
             .notes
@@ -170,15 +173,15 @@ pub(super) fn is_deployed(deploys: u64, incarnation: u32) -> bool {
 
 /// Returns the limits of a plan's servers.
 pub(super) fn limits(plan: &Plan) -> Result<Limits, PlanError> {
-    // Small, so that records are often written again, and servers that were away need snapshots.
+    // Small, so that logs are compacted often, and servers that were down need snapshots.
     let mut limits = Limits {
         high_water: 1_000,
         ..Limits::default()
     };
     if let Some(lag) = number(plan, LAG, 16 << 10..=1 << 30)? {
-        (limits.lag, limits.text) = (lag as usize, SHORT_TEXT);
+        (limits.lag, limits.text) = (lag as usize, MAX_MESSAGE);
         limits.replies = limits.lag / 8;
-        // These plans have large states, and each piece of a snapshot takes a sync.
+        // These plans have large states, and each chunk of a snapshot takes a sync.
         limits.high_water = limits.lag / 32;
     }
     Ok(limits)

@@ -1,4 +1,4 @@
-//! Alters the bytes that a broken server reads from its peers.
+//! Injects bugs into a chat server by altering the bytes that it reads from its peers.
 
 use super::Defect;
 use chatroom_machine::Conn;

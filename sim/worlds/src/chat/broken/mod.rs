@@ -1,5 +1,6 @@
-//! Servers broken on purpose, to show a judge at work: the server that ships, with one [`Defect`]
-//! between it and its driver. Each breaks another property, in a way that real servers did.
+//! Chat servers with an injected bug, to demonstrate the checker. Each is the production server
+//! with one [`Defect`] inserted between it and its driver. Each bug violates a different property,
+//! in a way that real servers did.
 
 mod links;
 
@@ -15,7 +16,7 @@ use links::Links;
 use std::fmt;
 use std::str::FromStr;
 
-/// A defect of a server.
+/// A bug that can be injected into a chat server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Defect {
     /// The end of each read from a peer is taken for the end of a line.
@@ -30,11 +31,11 @@ pub enum Defect {
     NeverSuspects,
 }
 
-/// Longer than any run.
+/// A suspicion timeout that is longer than any run.
 const NEVER: Duration = Duration::from_millis(3_600_000);
 
 impl Defect {
-    /// All defects, in the order of the properties that they break.
+    /// All injected bugs, in the order of the properties that they break.
     pub const ALL: [Self; 5] = [
         Self::CutShort,
         Self::Twice,
@@ -43,7 +44,7 @@ impl Defect {
         Self::NeverSuspects,
     ];
 
-    /// The defect's name on a command line.
+    /// The injected bug's name on a command line.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -67,7 +68,7 @@ impl Defect {
         }
     }
 
-    /// The property that the defect breaks; some plans break another one first.
+    /// The property that this bug violates; some plans violate another one first.
     #[must_use]
     pub const fn property(self) -> &'static str {
         match self {
@@ -79,7 +80,7 @@ impl Defect {
         }
     }
 
-    /// A profile whose seeds soon reveal the defect.
+    /// A profile whose seeds soon expose this bug.
     #[must_use]
     pub const fn profile(self) -> Profile {
         match self {
@@ -95,7 +96,7 @@ impl fmt::Display for Defect {
     }
 }
 
-/// Parses a defect from its [name](Defect::name).
+/// Parses an injected bug from its [name](Defect::name).
 impl FromStr for Defect {
     type Err = String;
 
@@ -108,7 +109,7 @@ impl FromStr for Defect {
     }
 }
 
-/// A broken server.
+/// A chat server with an injected bug.
 #[derive(Clone, Debug, Hash)]
 pub struct Broken {
     server: ChatServer,
@@ -118,7 +119,7 @@ pub struct Broken {
 }
 
 impl Broken {
-    /// Creates a server with this configuration and defect.
+    /// Creates a server with this configuration and injected bug.
     ///
     /// # Panics
     /// If the configuration is out of bounds.

@@ -1,5 +1,5 @@
-//! The faults that a plan causes in hosts and between them. They decide which losses of a peer are
-//! not the server's fault.
+//! Tracks the plan's faults per host and per link, to tell when a server was justified in declaring
+//! a peer down.
 
 use crate::chat::setup::drifts;
 use chatroom_chat::{HEARTBEAT, WAKEUP_SLACK};
@@ -45,7 +45,8 @@ struct HostFaults {
 pub(super) struct Faults {
     hosts: Vec<HostFaults>,
     directions: Vec<DirectionFaults>,
-    /// By pair, the smaller id first: when a server was last right to give up the other.
+    /// For each pair of servers, the smaller id first: when one last had good reason to disconnect
+    /// the other.
     losses: Vec<Instant>,
 }
 
@@ -211,8 +212,8 @@ impl Faults {
         }
     }
 
-    /// If the last fault of both hosts is that they were paused from the same moment to the same
-    /// moment, returns until when there were other faults between them, and when the pause began.
+    /// Detects that the latest fault of both hosts was a pause over exactly the same interval. If
+    /// so, returns when their other faults ended and when the pause began.
     pub(super) fn paused_together(
         &self,
         one: Host,
@@ -242,7 +243,7 @@ impl Faults {
         })
     }
 
-    /// Records that a server was right to give up another.
+    /// Records that one of two servers had good reason to disconnect the other.
     pub(super) fn record_loss(&mut self, one: Host, other: Host, now: Instant) {
         let index = self.pair(one, other);
         self.losses[index] = now;

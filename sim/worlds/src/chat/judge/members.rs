@@ -1,6 +1,6 @@
 //! Membership of the grid as each server knows it; servers learn of a change one after another.
 
-use super::{ACCURACY, AFTERMATH, DETECTION_LIMIT, Judge, Judgement, broken, cases, past};
+use super::{ACCURACY, AFTERMATH, CheckResult, DETECTION_LIMIT, Judge, cases, past, violated};
 use chatroom_machine::Instant;
 use chatroom_sim::names::{Host, Incarnation};
 
@@ -8,11 +8,12 @@ use chatroom_sim::names::{Host, Incarnation};
 #[derive(Clone, Debug)]
 pub(super) struct Members {
     hosts: usize,
-    /// By host: the size that it was given, and when.
+    /// For each host: the cluster size that the plan last gave it, and when.
     target: Vec<(usize, Instant)>,
-    /// By host: the size it reports, and since when.
+    /// For each host: the cluster size that it reports, and since when.
     reported: Vec<(usize, Instant)>,
-    /// By ordered pair: until when the two disagreed, and whether one has ever removed the other.
+    /// For each ordered pair of servers: until when they disagreed on the cluster size.
+    /// `ever_removed` says whether one has ever removed the other.
     disagreed_until: Vec<Option<Instant>>,
     ever_removed: Vec<bool>,
 }
@@ -71,13 +72,13 @@ impl Judge {
         step: u64,
         who: Incarnation,
         servers: u32,
-    ) -> Judgement {
+    ) -> CheckResult {
         let servers = servers as usize;
         let (target, _) = self.members.target[who.host.index()];
         if servers != target {
             let text =
                 format!("server {who} reported a grid of {servers} servers instead of {target}");
-            return broken(ACCURACY, text, &[step]);
+            return violated(ACCURACY, text, &[step]);
         }
         self.members.set_reported(now, who.host.index(), servers);
         // The server forgets its positions in the broadcasts of removed peers.
@@ -89,7 +90,7 @@ impl Judge {
 
     /// Checks that a server has adopted the size that it was given, and has no session with a
     /// server that is no longer in the grid.
-    pub(super) fn check_membership(&mut self, now: Instant, step: u64, host: usize) -> Judgement {
+    pub(super) fn check_membership(&mut self, now: Instant, step: u64, host: usize) -> CheckResult {
         let Some(state) = self.running(host).filter(|state| !state.shutting_down) else {
             return Ok(());
         };
@@ -108,7 +109,7 @@ impl Judge {
         } else {
             return Ok(());
         };
-        broken(ACCURACY, text, &[step])
+        violated(ACCURACY, text, &[step])
     }
 
     /// Returns whether a server was right to end its session with a peer as removed.

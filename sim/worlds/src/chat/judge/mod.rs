@@ -1,20 +1,22 @@
-//! The judge: an observer with a checker for each property of the contract. It identifies a
-//! broadcast by server, incarnation and number, never by its text.
+//! The chat's checker: an observer that verifies the twelve properties of the protocol. It
+//! identifies a broadcast by server, incarnation (one process, from start to exit) and sequence
+//! number, never by its payload.
 //!
 //! An incarnation numbers the broadcasts that it accepts. When it comes up on a link, the session's
 //! first number is the count so far. A link delivers bytes in order, so the r-th message that the
-//! other side takes from it must be number first + r. This tells equal texts apart, and detects
-//! each gap, repetition, reordering, late copy and truncated text at the message where it happens.
+//! other side takes from it must be number first + r. This tells equal messages apart, and detects
+//! each gap, repetition, reordering, late copy and truncated payload at the message where it
+//! happens.
 //!
 //! If both sides send `hello`, the broadcasts must continue right after the last one received,
 //! unless the sender has broadcast more than the lag limit since the last acknowledgement. With
 //! servers that send none, gaps between sessions are allowed if anything besides crashes happens.
 //!
-//! Damaged bytes may change identities and texts, so with the profile `bytes`, properties 1 to 4
-//! and 6 to 8, and the reasons for lost links, are not judged.
+//! Damaged bytes may change identities and payloads, so with the profile `bytes`, the delivery
+//! properties (1 to 4 and 6 to 8) and the reasons for lost links are not checked.
 
+mod client;
 mod faults;
-mod master;
 mod members;
 mod property;
 mod reach;
@@ -31,21 +33,21 @@ use chatroom_sim::names::{Client, Host, Incarnation};
 use chatroom_sim::observer::{Context, Ending, Event, Observer, Violation};
 use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::sometimes::Sometimes;
+use client::Request;
 use faults::Faults;
-use master::Request;
 use members::Members;
 use state::{Handles, IncarnationState, Link, host_of};
 use std::collections::BTreeMap;
 
 /// How long a dead or silent peer may be considered alive after its last byte.
 pub const DETECTION_LIMIT: Duration = Duration::from_millis(1000);
-/// How long two servers that can reach each other may take to be up for each other.
+/// How long two servers that can reach each other may take to report each other as up.
 pub const RECONNECT_LIMIT: Duration = Duration::from_millis(1000);
 /// How long after a fault a link may still be lost because of it: by a silence that began with the
 /// fault, or by a failed greeting.
 pub const AFTERMATH: Duration = Duration::from_millis(2000);
-/// The age at which, without faults, a broadcast must have arrived and a question must have been
-/// answered at the end of a run.
+/// How long a delivery or a reply may take without faults. One that has been pending for longer at
+/// the end of a run is a violation.
 pub const SETTLED: Duration = Duration::from_millis(1000);
 /// How long a session on which messages are due may receive nothing, if there is no fault between
 /// its two servers.
@@ -53,7 +55,8 @@ pub const STALL: Duration = Duration::from_millis(300);
 /// The interval at which timing properties are checked, besides at every event that concerns them.
 const SCAN: Duration = Duration::from_millis(20);
 
-/// Checks the twelve properties during a run, and counts the interesting cases.
+/// The chat's checker: verifies the protocol's twelve properties during a run, and counts the
+/// interesting cases that the run covers.
 #[derive(Clone, Debug)]
 pub struct Judge {
     limits: Limits,
@@ -66,17 +69,17 @@ pub struct Judge {
     no_hello: u64,
     /// Whether the plan damages bytes: messages may arrive altered, and identities may be wrong.
     damaged: bool,
-    /// By host, then by incarnation.
+    /// The state of every server process so far, indexed by host and then by incarnation.
     incarnations: Vec<Vec<IncarnationState>>,
     links: Vec<Link>,
-    /// By host.
+    /// The connection handles of each host's current process.
     handles: Vec<Handles>,
-    masters: BTreeMap<Client, usize>,
+    clients: BTreeMap<Client, usize>,
     faults: Faults,
     members: Members,
-    /// Links with replies that are judged once all events of the same moment have been seen.
-    unjudged: Vec<usize>,
-    unjudged_at: Instant,
+    /// Links with replies that are checked once all events of the same moment have been seen.
+    unchecked: Vec<usize>,
+    unchecked_at: Instant,
     next_scan: Instant,
     sometimes: Sometimes,
 }
@@ -86,7 +89,7 @@ fn past(since: Instant, span: Duration, now: Instant) -> bool {
 }
 
 /// Returns a violation with its steps in order.
-fn broken<T>(
+fn violated<T>(
     property: &'static str,
     text: impl Into<String>,
     events: &[u64],
@@ -101,10 +104,10 @@ fn broken<T>(
     })
 }
 
-type Judgement = Result<(), Violation>;
+type CheckResult = Result<(), Violation>;
 
 impl Judge {
-    /// Creates a judge for a run of `plan` with servers set up by `setup`.
+    /// Creates a checker for a run of `plan` with servers set up by `setup`.
     #[must_use]
     pub fn new(plan: &Plan, setup: Setup) -> Self {
         let hosts = usize::from(plan.hosts);
@@ -130,17 +133,18 @@ impl Judge {
             incarnations: vec![Vec::new(); hosts],
             links: Vec::new(),
             handles: vec![Handles::default(); hosts],
-            masters: BTreeMap::new(),
+            clients: BTreeMap::new(),
             faults: Faults::new(hosts),
             members: Members::new(hosts),
-            unjudged: Vec::new(),
-            unjudged_at: Instant::ZERO,
+            unchecked: Vec::new(),
+            unchecked_at: Instant::ZERO,
             next_scan: Instant::ZERO,
             sometimes,
         }
     }
 
-    /// Returns the interesting cases that occurred.
+    /// Returns the coverage counters, which say how often each interesting case occurred in the
+    /// run.
     #[must_use]
     pub fn into_sometimes(self) -> Sometimes {
         self.sometimes
@@ -178,7 +182,7 @@ impl Judge {
     ) -> Result<(usize, usize), Violation> {
         match self.handles[who.host.index()].get(conn) {
             Some(found) => Ok(found),
-            None => broken(
+            None => violated(
                 BOUNDS,
                 format!("server {who} emitted an event for {conn}, a connection that it never had"),
                 &[step],
@@ -199,7 +203,7 @@ impl Judge {
         self.incarnations[host].push(IncarnationState::new(who, now, self.hosts));
     }
 
-    fn handle_ended(&mut self, step: u64, who: Incarnation, how: Ending) -> Judgement {
+    fn handle_ended(&mut self, step: u64, who: Incarnation, how: Ending) -> CheckResult {
         self.faults.reset_host(who.host);
         let state = &mut self.incarnations[who.host.index()][who.number as usize];
         state.ended = Some(how);
@@ -207,18 +211,18 @@ impl Judge {
             self.sometimes.hit(cases::ENDED);
         }
         let sessions: Vec<usize> = state.up.iter().copied().flatten().collect();
-        let masters = std::mem::take(&mut state.masters);
+        let clients = std::mem::take(&mut state.clients);
         let requested_crash = |link: &usize| {
-            let master = self.links[*link].master.as_ref();
-            master.is_some_and(|master| {
-                master
+            let client = self.links[*link].client.as_ref();
+            client.is_some_and(|client| {
+                client
                     .executable()
                     .any(|pending| pending.request == Request::Crash)
             })
         };
-        if how == Ending::Crashed && !masters.iter().any(requested_crash) {
+        if how == Ending::Crashed && !clients.iter().any(requested_crash) {
             let text = format!("server {who} crashed, but no master had sent `crash`");
-            return broken(REPLIES, text, &[step]);
+            return violated(REPLIES, text, &[step]);
         }
         for link in sessions {
             for side in &mut self.links[link].sides {
@@ -234,11 +238,11 @@ impl Judge {
         self.faults.handle_change(now, change);
         match change {
             Change::StopReading(client, stopped) => {
-                if let Some(link) = self.masters.get(client)
-                    && let Some(master) = &mut self.links[*link].master
+                if let Some(link) = self.clients.get(client)
+                    && let Some(client) = &mut self.links[*link].client
                 {
-                    master.not_reading = *stopped;
-                    master.not_reading_until = now;
+                    client.not_reading = *stopped;
+                    client.not_reading_until = now;
                 }
             }
             // To the server, a jump of its clock is a pause.
@@ -280,7 +284,7 @@ impl Judge {
         context: &Context<'_, M>,
         who: Incarnation,
         event: &NodeEvent,
-    ) -> Judgement {
+    ) -> CheckResult {
         let (now, step) = (context.now, context.step);
         match event {
             NodeEvent::Protocol(ChatEvent::Delivered {
@@ -314,7 +318,7 @@ impl Judge {
                 let known = self.no_hello >> (who.host.0 % 64) & 1 == 0;
                 if known && !self.damaged {
                     let text = format!("server {who} skipped a line of server {peer}");
-                    return broken(NO_CREATION, text, &[step]);
+                    return violated(NO_CREATION, text, &[step]);
                 }
             }
             NodeEvent::Resized { before: _, servers } => {
@@ -327,7 +331,7 @@ impl Judge {
                         .recently_disagreed(who.host, Host(*peer as u16), now) =>
             {
                 let text = format!("server {who} reported server {peer} as incompatible");
-                return broken(ACCURACY, text, &[step]);
+                return violated(ACCURACY, text, &[step]);
             }
             NodeEvent::StreamStarted {
                 peer: _,
@@ -335,21 +339,21 @@ impl Judge {
                 count,
                 resumed: _,
                 lost,
-            } => self.handle_stream_started(now, step, (who, *conn), *count, *lost)?,
+            } => self.handle_stream_started(now, step, who, *conn, *count, *lost)?,
             NodeEvent::Incompatible { .. } | NodeEvent::AcceptFailed { listener: _ } => {}
         }
         self.check_gauges(context, who.host)
     }
 
     /// Checks everything that must hold by now.
-    fn scan<M: Chat>(&mut self, context: &Context<'_, M>) -> Judgement {
+    fn scan<M: Chat>(&mut self, context: &Context<'_, M>) -> CheckResult {
         self.next_scan = context.now + SCAN;
         for host in 0..self.hosts {
             self.check_silences(context.now, context.step, host)?;
             self.check_stalls(context.now, context.step, host)?;
             self.check_membership(context.now, context.step, host)?;
             for other in 0..host {
-                self.check_reunion(context.now, context.step, host, other)?;
+                self.check_reconnection(context.now, context.step, host, other)?;
             }
             if let Ok(host) = u16::try_from(host) {
                 self.check_gauges(context, Host(host))?;
@@ -358,7 +362,7 @@ impl Judge {
         Ok(())
     }
 
-    fn check_end<M: Chat>(&mut self, context: &Context<'_, M>) -> Judgement {
+    fn check_end<M: Chat>(&mut self, context: &Context<'_, M>) -> CheckResult {
         self.check_validity(context.now, context.step)?;
         self.check_pending(context.now, context.step)?;
         self.check_watch_events(context.step)?;
@@ -369,10 +373,10 @@ impl Judge {
 }
 
 impl<M: Chat> Observer<M> for Judge {
-    fn observe(&mut self, context: &Context<'_, M>, event: &Event<'_, NodeEvent>) -> Judgement {
+    fn observe(&mut self, context: &Context<'_, M>, event: &Event<'_, NodeEvent>) -> CheckResult {
         let (now, step) = (context.now, context.step);
-        if !self.unjudged.is_empty()
-            && (now != self.unjudged_at
+        if !self.unchecked.is_empty()
+            && (now != self.unchecked_at
                 || matches!(
                     event,
                     Event::Received { .. }
@@ -381,7 +385,7 @@ impl<M: Chat> Observer<M> for Judge {
                         | Event::Over
                 ))
         {
-            self.judge_replies()?;
+            self.check_replies()?;
         }
         if now >= self.next_scan {
             self.scan(context)?;
@@ -446,7 +450,7 @@ impl<M: Chat> Observer<M> for Judge {
                 self.link(*link).sides[1].who = Some(*who);
                 self.handles[who.host.index()].set(*conn, *link as usize, 1);
                 if host_of(*peer).is_none() && *listener == MASTERS {
-                    self.handle_master_opened(now, *who, *link, *peer);
+                    self.handle_client_opened(now, *who, *link, *peer);
                 }
             }
             Event::ClientSent {
@@ -460,8 +464,8 @@ impl<M: Chat> Observer<M> for Judge {
                 held.client_sent_at = now;
             }
             Event::Lost { link, .. } => {
-                if let Some(master) = &mut self.link(*link).master {
-                    master.disconnected = true;
+                if let Some(client) = &mut self.link(*link).client {
+                    client.disconnected = true;
                 }
             }
             Event::Refused {

@@ -1,30 +1,31 @@
 //! The names of the properties, as violations carry them, numbered as in PROTOCOL.md.
 
-/// Every entry of a log is an earlier broadcast, byte for byte.
+/// Property: every entry of a log is an earlier broadcast, byte for byte.
 pub const NO_CREATION: &str = "1-no-creation";
-/// A broadcast is at most once in a log.
+/// Property: a broadcast is at most once in a log.
 pub const NO_DUPLICATION: &str = "2-no-duplication";
-/// Entries of one incarnation are in the order of their broadcasts, with gaps only where a session
-/// broke.
+/// Property: entries of one incarnation are in the order of their broadcasts, with gaps only where
+/// a session broke.
 pub const FIFO: &str = "3-fifo";
-/// All entries of an incarnation precede those of the next.
+/// Property: all entries of an incarnation precede those of the next.
 pub const INCARNATION_ORDER: &str = "4-incarnation-order";
-/// A master's own message is in the log before the master's next command is answered.
+/// Property: a client's own message is in the log before the client's next command is answered.
 pub const OWN: &str = "5-own-messages";
-/// Every broadcast made on a session that does not break arrives.
+/// Property: every broadcast made on a session that does not break arrives.
 pub const VALIDITY: &str = "6-validity";
-/// The messages that arrive from a dead sender are a prefix of its broadcasts.
+/// Property: the messages that arrive from a dead sender are a prefix of its broadcasts.
 pub const PREFIX: &str = "7-prefix";
-/// An incarnation starts with an empty log, and receives nothing from before its sessions.
+/// Property: an incarnation starts with an empty log, and receives nothing from before its
+/// sessions.
 pub const EMPTY_START: &str = "8-empty-start";
-/// A reply to `get` is exactly the log, and everything else that masters are told agrees with what
-/// happened.
+/// Property: a reply to `get` is exactly the log, and everything else that clients are told agrees
+/// with what happened.
 pub const REPLIES: &str = "9-replies";
-/// A server that died or fell silent is down for the others within
+/// Property: a server that died or fell silent is down for the others within
 /// [`DETECTION_LIMIT`](super::DETECTION_LIMIT).
 pub const COMPLETENESS: &str = "10-completeness";
-/// A server that is up and reachable stays up, and one that returns is up within
+/// Property: a server that is up and reachable stays up, and one that returns is up within
 /// [`RECONNECT_LIMIT`](super::RECONNECT_LIMIT).
 pub const ACCURACY: &str = "11-accuracy";
-/// Nothing grows past its limit, and no client is left without service.
+/// Property: nothing grows past its limit, and no client is left without service.
 pub const BOUNDS: &str = "12-bounds";

@@ -1,9 +1,10 @@
-//! Which servers are up for which, and when: properties 10 and 11, and the limits of property 12.
+//! Checks failure detection, for completeness and accuracy (properties 10 and 11), and resource
+//! limits (property 12).
 
-use super::master::WatchEvent;
+use super::client::WatchEvent;
 use super::{
-    ACCURACY, AFTERMATH, BOUNDS, COMPLETENESS, Chat, Context, DETECTION_LIMIT, Judge, Judgement,
-    RECONNECT_LIMIT, broken, cases, past,
+    ACCURACY, AFTERMATH, BOUNDS, COMPLETENESS, Chat, CheckResult, Context, DETECTION_LIMIT, Judge,
+    RECONNECT_LIMIT, cases, past, violated,
 };
 use chatroom_chat::{CloseReason, Gauges, Limits};
 use chatroom_machine::{Conn, Instant};
@@ -11,7 +12,7 @@ use chatroom_sim::names::{Host, Incarnation};
 
 /// The size allowed for one reply, not counting the log, in bytes.
 const REPLY: u64 = 1024;
-/// Runs can reach a lag limit below this.
+/// A lag limit below this many bytes is small enough for a simulated run to reach.
 const SMALL_LAG: usize = 1 << 20;
 
 impl Judge {
@@ -38,7 +39,7 @@ impl Judge {
         who: Incarnation,
         peer: u32,
         conn: Conn,
-    ) -> Judgement {
+    ) -> CheckResult {
         let (link, side) = self.find_link(who, conn, step)?;
         let other = self.links[link].sides[1 - side].who;
         let index = peer as usize;
@@ -48,7 +49,7 @@ impl Judge {
                 "server {who} reported server {peer} as up on a link to {}",
                 other.map_or_else(|| "a client".to_owned(), |other| other.to_string())
             );
-            return broken(ACCURACY, text, &[step]);
+            return violated(ACCURACY, text, &[step]);
         }
         if let Some(other) = other
             && self.members.recently_disagreed(who.host, other.host, now)
@@ -59,7 +60,7 @@ impl Judge {
         let state = self.state(who);
         if state.up[index].is_some() {
             let text = format!("server {who} reported server {peer} as up twice");
-            return broken(ACCURACY, text, &[step]);
+            return violated(ACCURACY, text, &[step]);
         }
         if let Some(before) = state.latest_link[index]
             && self.links[before]
@@ -126,13 +127,13 @@ impl Judge {
         peer: u32,
         conn: Conn,
         reason: CloseReason,
-    ) -> Judgement {
+    ) -> CheckResult {
         let (link, side) = self.find_link(who, conn, step)?;
         let index = peer as usize;
         if index >= self.hosts || self.state(who).up[index] != Some(link) {
             let text =
                 format!("server {who} reported server {peer} as down, which was not up on {conn}");
-            return broken(ACCURACY, text, &[step]);
+            return violated(ACCURACY, text, &[step]);
         }
         let began = self.links[link].sides[side]
             .first
@@ -210,10 +211,10 @@ impl Judge {
         let text = format!(
             "server {who} closed its session with {other}, which is up and reachable: {reason}"
         );
-        broken(ACCURACY, text, &[began, step])
+        violated(ACCURACY, text, &[began, step])
     }
 
-    /// Handles the end of a link without a session, or of a master's connection.
+    /// Handles the end of a link without a session, or of a client's connection.
     pub(super) fn handle_closed(
         &mut self,
         now: Instant,
@@ -221,10 +222,10 @@ impl Judge {
         who: Incarnation,
         conn: Conn,
         reason: CloseReason,
-    ) -> Judgement {
+    ) -> CheckResult {
         let (link, side) = self.find_link(who, conn, step)?;
-        if self.links[link].master.is_some() {
-            return self.handle_master_closed(now, step, who, link, reason);
+        if self.links[link].client.is_some() {
+            return self.handle_client_closed(now, step, who, link, reason);
         }
         let held = &self.links[link];
         if side == 1 && held.sides[0].who.is_none() {
@@ -263,10 +264,11 @@ impl Judge {
         }
         let text =
             format!("server {who} closed a link to {other}, which is up and reachable: {reason}");
-        broken(ACCURACY, text, &[step])
+        violated(ACCURACY, text, &[step])
     }
 
-    /// Checks that a silence was detected in time, or still can be.
+    /// Checks that `who` has not reported the peer on `link` as up for longer than
+    /// [`DETECTION_LIMIT`] after the peer's last byte.
     fn check_silence(
         &self,
         now: Instant,
@@ -274,7 +276,7 @@ impl Judge {
         who: Incarnation,
         link: usize,
         side: usize,
-    ) -> Judgement {
+    ) -> CheckResult {
         let ours = &self.links[link].sides[side];
         let since = ours.last_received.max(self.state(who).resumed_at);
         if past(since, DETECTION_LIMIT, now) {
@@ -285,7 +287,7 @@ impl Judge {
                     .map_or_else(|| "nobody".to_owned(), |other| other.to_string()),
                 ours.last_received
             );
-            return broken(
+            return violated(
                 COMPLETENESS,
                 text,
                 &[ours.first.map_or(step, |first| first.1), step],
@@ -295,7 +297,7 @@ impl Judge {
     }
 
     /// Checks that no peer that is up for a host has been silent for too long.
-    pub(super) fn check_silences(&mut self, now: Instant, step: u64, host: usize) -> Judgement {
+    pub(super) fn check_silences(&mut self, now: Instant, step: u64, host: usize) -> CheckResult {
         let Some(state) = self.running(host) else {
             return Ok(());
         };
@@ -311,14 +313,15 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks that two servers that can reach each other are up for each other.
-    pub(super) fn check_reunion(
+    /// Checks that two servers that can reach each other report each other as up within
+    /// [`RECONNECT_LIMIT`].
+    pub(super) fn check_reconnection(
         &mut self,
         now: Instant,
         step: u64,
         one: usize,
         other: usize,
-    ) -> Judgement {
+    ) -> CheckResult {
         let (Some(one), Some(other)) = (self.running(one), self.running(other)) else {
             return Ok(());
         };
@@ -350,7 +353,7 @@ impl Judge {
             shown(seen),
             shown(back)
         );
-        broken(ACCURACY, text, &[step])
+        violated(ACCURACY, text, &[step])
     }
 
     /// Checks that the bytes queued for a peer are within the lag limit.
@@ -361,7 +364,7 @@ impl Judge {
         link: usize,
         written: u64,
         last: usize,
-    ) -> Judgement {
+    ) -> CheckResult {
         let side = usize::from(self.links[link].sides[1].who == Some(who));
         let ours = &self.links[link].sides[side];
         // A lower bound: `sent` also counts heartbeats and the greeting.
@@ -370,12 +373,12 @@ impl Judge {
         if queued > limit {
             let text =
                 format!("server {who} has {queued} bytes queued for a peer, more than {limit}");
-            return broken(BOUNDS, text, &[step]);
+            return violated(BOUNDS, text, &[step]);
         }
         Ok(())
     }
 
-    pub(super) fn handle_log_full(&mut self, step: u64, who: Incarnation) -> Judgement {
+    pub(super) fn handle_log_full(&mut self, step: u64, who: Incarnation) -> CheckResult {
         let limit = self.log_limit;
         let longest = self.limits.text as u64 + 1;
         let state = self.state_mut(who);
@@ -383,7 +386,7 @@ impl Judge {
         let bytes = state.log.len() as u64;
         if bytes + longest <= limit {
             let text = format!("server {who} reported its log of {bytes} bytes as full");
-            return broken(BOUNDS, text, &[step]);
+            return violated(BOUNDS, text, &[step]);
         }
         self.sometimes.hit(cases::LOG_FULL);
         Ok(())
@@ -396,14 +399,14 @@ impl Judge {
         who: Incarnation,
         peer: u32,
         count: u64,
-    ) -> Judgement {
+    ) -> CheckResult {
         let index = peer as usize;
         let state = self.state_mut(who);
         if !state.log_was_full || count == 0 || index >= state.missed.len() {
             let text = format!(
                 "server {who} reported {count} dropped messages of server {peer}, but its log is not full"
             );
-            return broken(BOUNDS, text, &[step]);
+            return violated(BOUNDS, text, &[step]);
         }
         state.missed[index] += count;
         self.sometimes.hit(cases::MISSED);
@@ -416,14 +419,14 @@ impl Judge {
         &mut self,
         context: &Context<'_, M>,
         host: Host,
-    ) -> Judgement {
+    ) -> CheckResult {
         let Some(machine) = context.machine(host) else {
             return Ok(());
         };
         let (gauges, log) = (machine.gauges(), (machine.log_bytes(), self.log_limit));
         if let Some((name, value, most)) = excess(&gauges, log, &self.limits, self.hosts) {
             let text = format!("server {host} has {value} {name}, more than {most}");
-            return broken(BOUNDS, text, &[context.step]);
+            return violated(BOUNDS, text, &[context.step]);
         }
         for case in full(&gauges, &self.limits) {
             self.sometimes.hit(case);
@@ -440,7 +443,7 @@ fn excess(
     limits: &Limits,
     hosts: usize,
 ) -> Option<(&'static str, u64, u64)> {
-    let masters = gauges.masters as u64;
+    let clients = gauges.masters as u64;
     let reply = log.0 + REPLY;
     let things = [
         (
@@ -450,7 +453,7 @@ fn excess(
         ),
         (
             "masters",
-            masters,
+            clients,
             (limits.masters + limits.unidentified) as u64,
         ),
         ("bytes of log", log.0, log.1),
@@ -462,7 +465,7 @@ fn excess(
         (
             "bytes queued for masters",
             gauges.queued_bytes,
-            masters * (limits.replies as u64 + limits.watch as u64 + reply),
+            clients * (limits.replies as u64 + limits.watch as u64 + reply),
         ),
         ("peers", gauges.peers as u64, hosts as u64 - 1),
     ];

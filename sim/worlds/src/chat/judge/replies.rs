@@ -1,18 +1,20 @@
-//! Requests of masters and the replies to them: properties 5 and 9, and the service promised by
-//! property 12.
+//! Checks the replies to clients: each client reads its own writes (property 5), replies match what
+//! happened (property 9), and no client starves (property 12).
 
-use super::master::{Master, PendingRequest, Request, WatchEvent, is_refusal};
+use super::client::{ClientState, PendingRequest, Request, WatchEvent, is_refusal};
 use super::sessions::shown;
-use super::{BOUNDS, EMPTY_START, Judge, Judgement, OWN, REPLIES, SETTLED, broken, cases, past};
+use super::{
+    BOUNDS, CheckResult, EMPTY_START, Judge, OWN, REPLIES, SETTLED, cases, past, violated,
+};
 use chatroom_chat::{CloseReason, HISTORY, MASTERS};
 use chatroom_machine::{Duration, Instant, ListenerId};
 use chatroom_sim::names::{Incarnation, Peer};
 
-/// How long a master's bytes may take to reach its server.
+/// How long a client's bytes may take to reach its server.
 const IN_FLIGHT: Duration = Duration::from_millis(1);
 
 impl Judge {
-    pub(super) fn handle_master_opened(
+    pub(super) fn handle_client_opened(
         &mut self,
         now: Instant,
         who: Incarnation,
@@ -20,49 +22,50 @@ impl Judge {
         peer: Peer,
     ) {
         let index = link as usize;
-        self.link(link).master = Some(Box::new(Master::accepted(now)));
-        self.state_mut(who).masters.push(index);
+        self.link(link).client = Some(Box::new(ClientState::accepted(now)));
+        self.state_mut(who).clients.push(index);
         if let Peer::Client(client) = peer {
-            self.masters.insert(client, index);
+            self.clients.insert(client, index);
         }
     }
 
-    /// Handles a server's report that a master's connection ended.
-    pub(super) fn handle_master_closed(
+    /// Handles a server's report that a client's connection ended.
+    pub(super) fn handle_client_closed(
         &mut self,
         now: Instant,
         step: u64,
         who: Incarnation,
         link: usize,
         reason: CloseReason,
-    ) -> Judgement {
-        let count = self.state(who).masters.len();
+    ) -> CheckResult {
+        let count = self.state(who).clients.len();
         let state = &mut self.incarnations[who.host.index()][who.number as usize];
-        state.masters.retain(|held| *held != link);
-        let master = self.links[link].master.as_ref();
-        if let Some(master) = master.filter(|master| master.ambiguous) {
-            // Its open broadcasts may have been attributed to another master.
-            state.misattributed.extend(master.pending_broadcasts());
+        state.clients.retain(|held| *held != link);
+        let client = self.links[link].client.as_ref();
+        if let Some(client) = client.filter(|client| client.ambiguous) {
+            // Its open broadcasts may have been attributed to another client.
+            state.misattributed.extend(client.pending_broadcasts());
         }
         let right = match reason {
             CloseReason::Finished | CloseReason::Broken => {
-                master.is_some_and(|master| master.disconnected)
+                client.is_some_and(|client| client.disconnected)
             }
             CloseReason::Ending => self.state(who).shutting_down,
             CloseReason::Crowded => {
                 self.sometimes.hit(cases::CROWDED);
-                // A server without room closes half of the newcomers at once. A master that has
-                // finished sending needs no place, and may lose replies that it does not take.
+                // A server without room closes half of the new connections at once. A client that
+                // has finished sending needs no connection slot, and may lose replies that it does
+                // not read.
                 count >= self.limits.unidentified / 2
-                    && master.is_some_and(|m| m.commands == 0 || m.was_refused() || m.disconnected)
+                    && client.is_some_and(|m| m.commands == 0 || m.was_refused() || m.disconnected)
             }
             CloseReason::Full | CloseReason::Idle => {
                 self.sometimes.hit(cases::MASTERS_FULL);
-                master.is_some_and(|m| m.not_reading || m.was_refused())
+                client.is_some_and(|m| m.not_reading || m.was_refused())
             }
             CloseReason::Http => {
                 self.sometimes.hit(cases::HTTP);
-                master.is_some_and(|m| {
+                client.is_some_and(|m| {
                     m.requests
                         .iter()
                         .any(|pending| pending.request == Request::Http)
@@ -70,8 +73,8 @@ impl Judge {
             }
             CloseReason::FellBehind => {
                 self.sometimes.hit(cases::WATCHER_DROPPED);
-                master.is_some_and(|master| {
-                    master.expected_events.is_some() || master.watch_ambiguous
+                client.is_some_and(|client| {
+                    client.expected_events.is_some() || client.watch_ambiguous
                 })
             }
             CloseReason::Silent
@@ -96,20 +99,20 @@ impl Judge {
         };
         let held = &self.links[link];
         let unread = held.client_sent - held.server_received.min(held.client_sent);
-        // A refused master was told so; it reads that reply or is closed.
-        let refused = held.master.as_ref().is_some_and(|m| m.was_refused());
+        // A refused client was told so; it reads that reply or is closed.
+        let refused = held.client.as_ref().is_some_and(|m| m.was_refused());
         let voluntary = matches!(reason, CloseReason::Crowded | CloseReason::Idle) && !refused;
         if right && voluntary && unread > 0 && past(held.client_sent_at, IN_FLIGHT, now) {
             let text = format!(
                 "server {who} closed a master's connection ({reason}) without reading {unread} bytes that had been sent by {}",
                 held.client_sent_at
             );
-            return broken(BOUNDS, text, &[step]);
+            return violated(BOUNDS, text, &[step]);
         }
         if right {
             return Ok(());
         }
-        broken(
+        violated(
             BOUNDS,
             format!("server {who} closed a master's connection: {reason}"),
             &[step],
@@ -122,12 +125,12 @@ impl Judge {
         step: u64,
         who: Incarnation,
         listener: ListenerId,
-    ) -> Judgement {
+    ) -> CheckResult {
         if listener != MASTERS || self.state(who).shutting_down {
             return Ok(());
         }
         let text = format!("server {who} refused a master without reading from it");
-        broken(BOUNDS, text, &[step])
+        violated(BOUNDS, text, &[step])
     }
 
     pub(super) fn handle_received(
@@ -156,11 +159,11 @@ impl Judge {
         link.sides[side].received += bytes.len() as u64;
         link.sides[side].within_line = !bytes.ends_with(b"\n");
         link.server_received += bytes.len() as u64;
-        let Some(master) = &mut link.master else {
+        let Some(client) = &mut link.client else {
             return;
         };
         let state = &self.incarnations[who.host.index()][who.number as usize];
-        let requests = master.handle_input(bytes, limit);
+        let requests = client.handle_input(bytes, limit);
         let has_broadcast = requests
             .iter()
             .any(|request| matches!(request, Request::Broadcast(_)));
@@ -168,23 +171,23 @@ impl Judge {
             self.sometimes.hit(cases::PIPELINED);
         }
         for request in requests {
-            master.lines += 1;
-            master.commands += u64::from(!matches!(request, Request::Invalid | Request::Http));
+            client.lines += 1;
+            client.commands += u64::from(!matches!(request, Request::Invalid | Request::Http));
             if let Request::Watch(count) = request
-                && master.expected_events.is_none()
+                && client.expected_events.is_none()
             {
-                // Only then is the `watch` certain to take effect at once, and the master to have a
-                // place.
-                if master.lines == 1 && state.masters.len() <= self.limits.masters {
+                // Only then is the `watch` certain to take effect at once, and the client to have a
+                // connection slot.
+                if client.lines == 1 && state.clients.len() <= self.limits.masters {
                     let count = count.min(HISTORY);
                     let past = WatchEvent::last(&state.watch_events, count, self.limits.watch / 2);
                     let past = past.iter().map(|event| (now, event.clone()));
-                    master.expected_events = Some(past.collect());
+                    client.expected_events = Some(past.collect());
                 } else {
-                    master.watch_ambiguous = true;
+                    client.watch_ambiguous = true;
                 }
             }
-            master.requests.push_back(PendingRequest {
+            client.requests.push_back(PendingRequest {
                 request,
                 at: now,
                 step,
@@ -207,24 +210,24 @@ impl Judge {
         let side = usize::from(self.links[index].sides[1].who == Some(who));
         let held = &mut self.links[index];
         held.sides[side].sent += bytes.len() as u64;
-        if let Some(master) = &mut held.master {
-            master.last_output = now;
-            if !master.handle_output(step, bytes) {
+        if let Some(client) = &mut held.client {
+            client.last_output = now;
+            if !client.handle_output(step, bytes) {
                 self.sometimes.hit(cases::LONG_REPLY);
             }
-            self.unjudged.push(index);
-            self.unjudged_at = now;
+            self.unchecked.push(index);
+            self.unchecked_at = now;
         }
     }
 
-    /// Finds the master whose broadcast an incarnation reports as accepted.
-    pub(super) fn attribute(&mut self, step: u64, who: Incarnation, text: &str) -> Judgement {
+    /// Finds the client whose broadcast an incarnation reports as accepted.
+    pub(super) fn attribute(&mut self, step: u64, who: Incarnation, text: &str) -> CheckResult {
         let state = &self.incarnations[who.host.index()][who.number as usize];
         let position = state.ends.len() + 1;
         let mut found: Vec<(usize, usize)> = Vec::new();
-        for link in &state.masters {
-            if let Some(master) = &self.links[*link].master
-                && let Some(index) = master.executable().position(|pending| {
+        for link in &state.clients {
+            if let Some(client) = &self.links[*link].client
+                && let Some(index) = client.executable().position(|pending| {
                     pending.done.is_none()
                         && matches!(&pending.request, Request::Broadcast(other) if **other == *text)
                 })
@@ -242,20 +245,20 @@ impl Judge {
                 "server {who} reported a broadcast of {}, which no master had requested",
                 shown(text)
             );
-            return broken(OWN, text, &[step]);
+            return violated(OWN, text, &[step]);
         };
         if found.len() > 1 {
             for (link, _) in &found {
-                if let Some(master) = &mut self.links[*link].master {
-                    master.ambiguous = true;
+                if let Some(client) = &mut self.links[*link].client {
+                    client.ambiguous = true;
                 }
             }
         }
-        if let Some(master) = &mut self.links[link].master {
-            master.requests[index].done = Some(position);
-            // Otherwise each broadcast of a master that only broadcasts would take longer than the
+        if let Some(client) = &mut self.links[link].client {
+            client.requests[index].done = Some(position);
+            // Otherwise each broadcast of a client that only broadcasts would take longer than the
             // last.
-            master.remove_completed();
+            client.remove_completed();
         }
         Ok(())
     }
@@ -263,9 +266,9 @@ impl Judge {
     /// Records a line that a server must send to all its watchers.
     pub(super) fn queue_watch_event(&mut self, now: Instant, who: Incarnation, event: WatchEvent) {
         let state = &mut self.incarnations[who.host.index()][who.number as usize];
-        for link in &state.masters {
-            if let Some(master) = &mut self.links[*link].master
-                && let Some(expected) = &mut master.expected_events
+        for link in &state.clients {
+            if let Some(client) = &mut self.links[*link].client
+                && let Some(expected) = &mut client.expected_events
             {
                 expected.push_back((now, event.clone()));
             }
@@ -273,67 +276,67 @@ impl Judge {
         state.watch_events.push(event);
     }
 
-    /// Judges the replies of a moment, once all events of that moment are known.
-    pub(super) fn judge_replies(&mut self) -> Judgement {
-        let mut links = std::mem::take(&mut self.unjudged);
+    /// Checks the replies of a moment, once all events of that moment are known.
+    pub(super) fn check_replies(&mut self) -> CheckResult {
+        let mut links = std::mem::take(&mut self.unchecked);
         for link in links.drain(..) {
-            let Some(mut master) = self.links[link].master.take() else {
+            let Some(mut client) = self.links[link].client.take() else {
                 continue;
             };
             let who = self.links[link].sides[1].who;
             let result = match who {
-                Some(who) => self.judge_master(who, &mut master),
+                Some(who) => self.check_client(who, &mut client),
                 None => Ok(()),
             };
-            self.links[link].master = Some(master);
+            self.links[link].client = Some(client);
             result?;
         }
-        self.unjudged = links;
+        self.unchecked = links;
         Ok(())
     }
 
-    fn judge_master(&mut self, who: Incarnation, master: &mut Master) -> Judgement {
-        while let Some((step, line)) = master.replies.pop_front() {
+    fn check_client(&mut self, who: Incarnation, client: &mut ClientState) -> CheckResult {
+        while let Some((step, line)) = client.replies.pop_front() {
             let Ok(line) = std::str::from_utf8(&line) else {
-                return broken(
+                return violated(
                     REPLIES,
                     format!("server {who} sent a master bytes that are not UTF-8"),
                     &[step],
                 );
             };
             if let Some(event) = parse_watch_event(line) {
-                master.received_events.push_back((step, event));
+                client.received_events.push_back((step, event));
             } else if let Some(body) = line.strip_prefix("messages ") {
-                let pending = self.take_request(who, master, step, &Request::Get, line)?;
-                self.judge_get(who, master, step, &pending, body.as_bytes())?;
+                let pending = self.take_request(who, client, step, &Request::Get, line)?;
+                self.check_get(who, client, step, &pending, body.as_bytes())?;
             } else if let Some(ids) = line.strip_prefix("alive ") {
-                let pending = self.take_request(who, master, step, &Request::Alive, line)?;
-                self.judge_alive(who, step, &pending, ids)?;
+                let pending = self.take_request(who, client, step, &Request::Alive, line)?;
+                self.check_alive(who, step, &pending, ids)?;
             } else if line.starts_with("error ") {
-                self.judge_error(who, master, step, line)?;
+                self.check_error(who, client, step, line)?;
             } else {
                 let text = format!(
                     "server {who} sent a master the invalid line {}",
                     shown(line)
                 );
-                return broken(REPLIES, text, &[step]);
+                return violated(REPLIES, text, &[step]);
             }
         }
-        self.judge_watch(who, master)
+        self.check_watch(who, client)
     }
 
     /// Removes and returns the request that a reply belongs to: the first open one.
     fn take_request(
         &mut self,
         who: Incarnation,
-        master: &mut Master,
+        client: &mut ClientState,
         step: u64,
         request: &Request,
         line: &str,
     ) -> Result<PendingRequest, super::Violation> {
-        while let Some(pending) = master.next_unanswered() {
+        while let Some(pending) = client.next_unanswered() {
             match &pending.request {
-                Request::Broadcast(text) if master.ambiguous => {
+                Request::Broadcast(text) if client.ambiguous => {
                     self.state_mut(who).misattributed.push(text.clone());
                 }
                 Request::Broadcast(text) => {
@@ -342,7 +345,7 @@ impl Judge {
                         shown(line),
                         shown(text)
                     );
-                    return broken(OWN, text, &[pending.step, step]);
+                    return violated(OWN, text, &[pending.step, step]);
                 }
                 Request::Get
                 | Request::Alive
@@ -360,25 +363,25 @@ impl Judge {
                 | Request::Invalid
                 | Request::Http) => {
                     let text = format!("server {who} replied {} to {other:?}", shown(line));
-                    return broken(REPLIES, text, &[pending.step, step]);
+                    return violated(REPLIES, text, &[pending.step, step]);
                 }
             }
         }
-        broken(
+        violated(
             REPLIES,
             format!("server {who} sent {} without a request", shown(line)),
             &[step],
         )
     }
 
-    fn judge_get(
+    fn check_get(
         &self,
         who: Incarnation,
-        master: &mut Master,
+        client: &mut ClientState,
         step: u64,
         pending: &PendingRequest,
         body: &[u8],
-    ) -> Judgement {
+    ) -> CheckResult {
         let state = self.state(who);
         let events = [pending.step, step];
         if !state.log.starts_with(body) {
@@ -398,7 +401,7 @@ impl Judge {
                 body.len(),
                 state.log.len()
             );
-            return broken(property, text, &events);
+            return violated(property, text, &events);
         }
         let entries = match body.len() {
             0 => 0,
@@ -406,42 +409,42 @@ impl Judge {
                 Ok(index) => index + 1,
                 Err(_) => {
                     let text = format!("server {who} truncated a message in the reply to a get");
-                    return broken(REPLIES, text, &events);
+                    return violated(REPLIES, text, &events);
                 }
             },
         };
-        if entries < master.entries && !master.ambiguous {
+        if entries < client.entries && !client.ambiguous {
             let text = format!(
                 "server {who} replied to a get with {entries} messages, but the master had already broadcast or seen message {}",
-                master.entries
+                client.entries
             );
-            return broken(OWN, text, &events);
+            return violated(OWN, text, &events);
         }
-        let later = master.requests.iter().find_map(|pending| pending.done);
-        if let Some(position) = later.filter(|position| *position <= entries && !master.ambiguous) {
+        let later = client.requests.iter().find_map(|pending| pending.done);
+        if let Some(position) = later.filter(|position| *position <= entries && !client.ambiguous) {
             let text = format!(
                 "server {who} replied to a get with {entries} messages, but the master broadcast message {position} after the get"
             );
-            return broken(REPLIES, text, &events);
+            return violated(REPLIES, text, &events);
         }
         if entries < pending.entries {
             let text = format!(
                 "server {who} replied to a get with {entries} messages, but its log had {}",
                 pending.entries
             );
-            return broken(REPLIES, text, &events);
+            return violated(REPLIES, text, &events);
         }
-        master.entries = master.entries.max(entries);
+        client.entries = client.entries.max(entries);
         Ok(())
     }
 
-    fn judge_alive(
+    fn check_alive(
         &self,
         who: Incarnation,
         step: u64,
         pending: &PendingRequest,
         ids: &str,
-    ) -> Judgement {
+    ) -> CheckResult {
         let mut set = 0_u64;
         let mut last = None;
         for id in ids.split(',') {
@@ -454,7 +457,7 @@ impl Judge {
                         "server {who} replied alive {}, which is not an ascending list of ids",
                         shown(ids)
                     );
-                    return broken(REPLIES, text, &[pending.step, step]);
+                    return violated(REPLIES, text, &[pending.step, step]);
                 }
             }
             last = number;
@@ -466,24 +469,24 @@ impl Judge {
         let text = format!(
             "server {who} replied alive {ids}, which contradicts the peers that it reported as up"
         );
-        broken(REPLIES, text, &[pending.step, step])
+        violated(REPLIES, text, &[pending.step, step])
     }
 
-    fn judge_error(
+    fn check_error(
         &mut self,
         who: Incarnation,
-        master: &mut Master,
+        client: &mut ClientState,
         step: u64,
         line: &str,
-    ) -> Judgement {
+    ) -> CheckResult {
         if is_refusal(line.as_bytes()) {
-            // The server does nothing more for this master.
-            master.refused = true;
-            master.requests.clear();
-            master.watch_ambiguous |= master.expected_events.take().is_some();
+            // The server does nothing more for this client.
+            client.refused = true;
+            client.requests.clear();
+            client.watch_ambiguous |= client.expected_events.take().is_some();
             return Ok(());
         }
-        if let Some(pending) = master.next_unanswered() {
+        if let Some(pending) = client.next_unanswered() {
             match &pending.request {
                 Request::Invalid => {
                     self.sometimes.hit(cases::REFUSED);
@@ -492,11 +495,11 @@ impl Judge {
                 Request::Broadcast(text) => {
                     let state = self.state(who);
                     let needed = state.log.len() + text.len() + usize::from(!state.ends.is_empty());
-                    if needed as u64 > self.log_limit || master.ambiguous {
+                    if needed as u64 > self.log_limit || client.ambiguous {
                         return Ok(());
                     }
                     let text = format!("server {who} refused a broadcast: {}", shown(line));
-                    return broken(OWN, text, &[pending.step, step]);
+                    return violated(OWN, text, &[pending.step, step]);
                 }
                 // The error belongs to a broadcast that was wrongly marked as done.
                 Request::Get
@@ -504,9 +507,9 @@ impl Judge {
                 | Request::Watch(_)
                 | Request::Crash
                 | Request::Http
-                    if master.ambiguous && self.state(who).log_was_full =>
+                    if client.ambiguous && self.state(who).log_was_full =>
                 {
-                    master.requests.push_front(pending);
+                    client.requests.push_front(pending);
                     return Ok(());
                 }
                 Request::Get
@@ -519,43 +522,43 @@ impl Judge {
                         shown(line),
                         pending.request
                     );
-                    return broken(REPLIES, text, &[pending.step, step]);
+                    return violated(REPLIES, text, &[pending.step, step]);
                 }
             }
         }
         // The error belongs to a broadcast that was wrongly marked as done, with no request after
         // it.
-        if master.ambiguous && self.state(who).log_was_full {
+        if client.ambiguous && self.state(who).log_was_full {
             return Ok(());
         }
-        broken(
+        violated(
             REPLIES,
             format!("server {who} sent {} without a request", shown(line)),
             &[step],
         )
     }
 
-    fn judge_watch(&mut self, who: Incarnation, master: &mut Master) -> Judgement {
-        let Some(expected) = &mut master.expected_events else {
-            if !master.watch_ambiguous && !master.received_events.is_empty() {
-                let step = master.received_events[0].0;
-                return broken(
+    fn check_watch(&mut self, who: Incarnation, client: &mut ClientState) -> CheckResult {
+        let Some(expected) = &mut client.expected_events else {
+            if !client.watch_ambiguous && !client.received_events.is_empty() {
+                let step = client.received_events[0].0;
+                return violated(
                     REPLIES,
                     format!("server {who} sent a watch event to a master that does not watch"),
                     &[step],
                 );
             }
-            master.received_events.clear();
+            client.received_events.clear();
             return Ok(());
         };
         while !expected.is_empty() {
-            let Some((step, event)) = master.received_events.pop_front() else {
+            let Some((step, event)) = client.received_events.pop_front() else {
                 break;
             };
             let due = expected.pop_front().map(|(_, due)| due);
             if due.as_ref() != Some(&event) {
                 let text = format!("server {who} sent a watcher {event:?} instead of {due:?}");
-                return broken(REPLIES, text, &[step]);
+                return violated(REPLIES, text, &[step]);
             }
             if matches!(event, WatchEvent::Delivered(..)) {
                 self.sometimes.hit(cases::WATCHED);
@@ -564,45 +567,45 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks that nothing has been pending for too long at masters that read: no request, no
+    /// Checks that nothing has been pending for too long at clients that read: no request, no
     /// unread input, and no line due to a watcher.
-    pub(super) fn check_pending(&self, now: Instant, step: u64) -> Judgement {
+    pub(super) fn check_pending(&self, now: Instant, step: u64) -> CheckResult {
         for state in self.incarnations.iter().flatten() {
             if !past(state.resumed_at, SETTLED, now) {
                 continue;
             }
-            for link in &state.masters {
+            for link in &state.clients {
                 let held = &self.links[*link];
-                let Some(master) = &held.master else {
+                let Some(client) = &held.client else {
                     continue;
                 };
                 // While a server is still replying, later requests are not overdue.
-                let last = master.not_reading_until.max(master.last_output);
-                let settled = past(last, SETTLED, now) && !master.not_reading;
+                let last = client.not_reading_until.max(client.last_output);
+                let settled = past(last, SETTLED, now) && !client.not_reading;
                 let unread = held.client_sent - held.server_received.min(held.client_sent);
                 if unread > 0 && settled && past(held.client_sent_at, SETTLED, now) {
                     let text = format!(
                         "server {} has not read {unread} bytes that a master sent by {}",
                         state.who, held.client_sent_at
                     );
-                    return broken(BOUNDS, text, &[step]);
+                    return violated(BOUNDS, text, &[step]);
                 }
-                let open = master.requests.iter().find(|pending| {
+                let open = client.requests.iter().find(|pending| {
                     let quiet =
                         matches!(pending.request, Request::Watch(_)) || pending.done.is_some();
                     !quiet && past(pending.at, SETTLED, now)
                 });
                 if let Some(pending) = open
                     && settled
-                    && !master.ambiguous
+                    && !client.ambiguous
                 {
                     let text = format!(
                         "server {} received {:?} at {} and has not replied",
                         state.who, pending.request, pending.at
                     );
-                    return broken(BOUNDS, text, &[pending.step, step]);
+                    return violated(BOUNDS, text, &[pending.step, step]);
                 }
-                let due = master.expected_events.as_ref();
+                let due = client.expected_events.as_ref();
                 let due = due.and_then(|expected| expected.front());
                 if let Some((since, due)) = due
                     && settled
@@ -612,7 +615,7 @@ impl Judge {
                         "server {} has not sent a watcher {due:?}, which happened at {since}",
                         state.who
                     );
-                    return broken(REPLIES, text, &[step]);
+                    return violated(REPLIES, text, &[step]);
                 }
             }
         }
@@ -620,14 +623,14 @@ impl Judge {
     }
 
     /// Checks that no watcher received an event that did not happen.
-    pub(super) fn check_watch_events(&self, step: u64) -> Judgement {
+    pub(super) fn check_watch_events(&self, step: u64) -> CheckResult {
         for link in &self.links {
-            if let (Some(master), Some(who)) = (&link.master, link.sides[1].who)
-                && let Some((sent_at, event)) = master.received_events.front()
-                && master.expected_events.is_some()
+            if let (Some(client), Some(who)) = (&link.client, link.sides[1].who)
+                && let Some((sent_at, event)) = client.received_events.front()
+                && client.expected_events.is_some()
             {
                 let text = format!("server {who} sent a watcher {event:?}, which did not happen");
-                return broken(REPLIES, text, &[*sent_at, step]);
+                return violated(REPLIES, text, &[*sent_at, step]);
             }
         }
         Ok(())
@@ -654,7 +657,7 @@ fn parse_watch_event(line: &str) -> Option<WatchEvent> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::master::WatchEvent;
+    use super::super::client::WatchEvent;
     use super::super::{Judge, Setup};
     use crate::chat::{Grid, server};
     use chatroom_chat::MASTERS;
@@ -668,20 +671,20 @@ mod tests {
     fn completed_broadcasts_are_removed() {
         let second = |n| Instant::ZERO + Duration::from_millis(1000).times(n);
         let (host, number) = (Host(0), 0);
-        let master = Client { host, number };
+        let client = Client { host, number };
         let mut plan = Plan::new(1, 1, second(200));
         plan.push(Instant::ZERO, Change::Start(host));
-        plan.push(second(1), Change::Open(master, MASTERS));
+        plan.push(second(1), Change::Open(client, MASTERS));
         for n in 2..200 {
-            plan.push(second(n), Change::Say(master, b"broadcast hello\n".into()));
+            plan.push(second(n), Change::Say(client, b"broadcast hello\n".into()));
         }
-        let judge = Judge::new(&plan, Setup::default());
-        let outcome = run(&Grid::new(Setup::default(), server), &plan, judge);
+        let checker = Judge::new(&plan, Setup::default());
+        let outcome = run(&Grid::new(Setup::default(), server), &plan, checker);
         assert_eq!(outcome.violation, None);
-        let judge = outcome.observer;
-        assert_eq!(judge.incarnations[0][0].broadcasts.len(), 198);
-        let masters = judge.links.iter().filter_map(|link| link.master.as_ref());
-        let pending: Vec<_> = masters.map(|master| master.requests.len()).collect();
+        let checker = outcome.observer;
+        assert_eq!(checker.incarnations[0][0].broadcasts.len(), 198);
+        let clients = checker.links.iter().filter_map(|link| link.client.as_ref());
+        let pending: Vec<_> = clients.map(|client| client.requests.len()).collect();
         assert_eq!(pending, [0]);
     }
 
@@ -701,23 +704,23 @@ mod tests {
         plan.push(second(7), Change::Open(watcher, MASTERS));
         plan.push(second(8), Change::Say(watcher, b"watch 3\n".into()));
         plan.push(second(9), Change::Say(speaker, b"broadcast new\n".into()));
-        let judge = Judge::new(&plan, Setup::default());
-        let outcome = run(&Grid::new(Setup::default(), server), &plan, judge);
+        let checker = Judge::new(&plan, Setup::default());
+        let outcome = run(&Grid::new(Setup::default(), server), &plan, checker);
         assert_eq!(outcome.violation, None);
-        let masters = outcome
+        let clients = outcome
             .observer
             .links
             .iter()
-            .filter_map(|link| link.master.as_ref());
-        let watched = masters.filter(|master| {
-            master
+            .filter_map(|link| link.client.as_ref());
+        let watched = clients.filter(|client| {
+            client
                 .expected_events
                 .as_ref()
                 .is_some_and(VecDeque::is_empty)
         });
         assert_eq!(watched.count(), 1);
 
-        // The judge expects as many past lines as fit both limits.
+        // The checker expects as many past lines as fit both limits.
         let mut events = vec![
             WatchEvent::Up(1),
             WatchEvent::Delivered(0, "a,b".into()),

@@ -1,10 +1,11 @@
-//! Messages by their identity: properties 1 to 4 and 6 to 8.
+//! Checks message delivery: nothing is invented, duplicated, reordered or lost within a session
+//! (properties 1 to 4 and 6 to 8).
 
-use super::master::WatchEvent;
+use super::client::WatchEvent;
 use super::state::{Broadcast, Position, Side};
 use super::{
-    EMPTY_START, FIFO, INCARNATION_ORDER, Judge, Judgement, NO_CREATION, NO_DUPLICATION, PREFIX,
-    SETTLED, STALL, VALIDITY, broken, cases, past,
+    CheckResult, EMPTY_START, FIFO, INCARNATION_ORDER, Judge, NO_CREATION, NO_DUPLICATION, PREFIX,
+    SETTLED, STALL, VALIDITY, cases, past, violated,
 };
 use chatroom_chat::HEARTBEAT;
 use chatroom_machine::{Conn, Instant};
@@ -12,8 +13,9 @@ use chatroom_sim::names::Incarnation;
 use chatroom_sim::observer::{Ending, Violation};
 use core::fmt;
 
-/// The bytes around a text on a link: `msg`, an id of one or two digits, two blanks, a newline.
-const AROUND: u64 = 7;
+/// The framing of a message on a link, in bytes: `msg`, an id of one or two digits, two spaces and
+/// a newline.
+const FRAMING: u64 = 7;
 /// The longest heartbeat: `ping`, a blank, two digits and a newline, or `ack` with eight digits;
 /// plus the lines that begin a session, spread over the first two heartbeats.
 const MAX_HEARTBEAT: u64 = 64;
@@ -48,12 +50,12 @@ impl Judge {
         step: u64,
         who: Incarnation,
         text: &str,
-    ) -> Judgement {
+    ) -> CheckResult {
         self.attribute(step, who, text)?;
         let state = &mut self.incarnations[who.host.index()][who.number as usize];
         let sessions: Vec<usize> = state.up.iter().copied().flatten().collect();
         let number = state.broadcasts.len() as u64;
-        state.broadcast_bytes += text.len() as u64 + AROUND;
+        state.broadcast_bytes += text.len() as u64 + FRAMING;
         let written = state.broadcast_bytes;
         state.broadcasts.push(Broadcast {
             text: text.into(),
@@ -84,7 +86,7 @@ impl Judge {
         conn: Conn,
         sender: u32,
         text: &str,
-    ) -> Judgement {
+    ) -> CheckResult {
         let (link, side) = self.find_link(who, conn, step)?;
         let state = &mut self.incarnations[who.host.index()][who.number as usize];
         state.append(text);
@@ -104,18 +106,18 @@ impl Judge {
         let Some(from) = self.links[link].sides[theirs].who else {
             let text =
                 format!("server {who} delivered a message from a master's connection {conn}");
-            return broken(NO_CREATION, text, &[step]);
+            return violated(NO_CREATION, text, &[step]);
         };
         let delivery = Delivery { who, text, from };
         if from.host.0 != u16::try_from(sender).unwrap_or(u16::MAX) {
-            return broken(
+            return violated(
                 NO_CREATION,
                 format!("{delivery} as a broadcast of server {sender}"),
                 &[step],
             );
         }
         let Some((first, began)) = self.links[link].sides[theirs].first else {
-            return broken(
+            return violated(
                 EMPTY_START,
                 format!("{delivery} before their session began"),
                 &[step],
@@ -123,7 +125,7 @@ impl Judge {
         };
         if self.state(who).missed[from.host.index()] > 0 {
             let text = format!("{delivery} after dropping an earlier message from it");
-            return broken(FIFO, text, &[step, began]);
+            return violated(FIFO, text, &[step, began]);
         }
         let up = self.links[link].sides[ours].up;
         let number = self.next_number(link, ours, first);
@@ -138,10 +140,10 @@ impl Judge {
             let newer = last.is_some_and(|(incarnation, _)| incarnation > from.number);
             let property = if newer { INCARNATION_ORDER } else { FIFO };
             let text = format!("{delivery} on a link without a session");
-            return broken(property, text, &[step, began]);
+            return violated(property, text, &[step, began]);
         }
         if !same {
-            return self.explain(step, began, from, (first, number), &delivery, text);
+            return self.explain(step, began, first, number, &delivery);
         }
         self.check_order(step, who, from, number, &delivery)?;
         self.count_delivery(link, from, number, text);
@@ -167,22 +169,22 @@ impl Judge {
         &mut self,
         now: Instant,
         step: u64,
-        (who, conn): (Incarnation, Conn),
+        who: Incarnation,
+        conn: Conn,
         count: u64,
         lost: u64,
-    ) -> Judgement {
+    ) -> CheckResult {
         let (link, side) = self.find_link(who, conn, step)?;
         let theirs = 1 - side;
         let other = &self.links[link].sides[theirs];
         let (Some(from), Some((first, began))) = (other.who, other.first) else {
-            return match self.damaged {
-                true => Ok(()),
-                false => {
-                    let text = format!(
-                        "server {who} received a position in broadcasts before the session began"
-                    );
-                    broken(EMPTY_START, text, &[step])
-                }
+            return if self.damaged {
+                Ok(())
+            } else {
+                let text = format!(
+                    "server {who} received a position in broadcasts before the session began"
+                );
+                violated(EMPTY_START, text, &[step])
             };
         };
         let index = from.host.index();
@@ -218,7 +220,7 @@ impl Judge {
             let text = format!(
                 "server {who} continues after {count} broadcasts of {from}, {lost} of them lost: expected {expected}"
             );
-            return broken(FIFO, text, &[step, began]);
+            return violated(FIFO, text, &[step, began]);
         }
         if lost > 0 {
             self.sometimes.hit(cases::GAP);
@@ -233,7 +235,7 @@ impl Judge {
                 let text = format!(
                     "server {who} lost {lost} broadcasts that are within the last {kept} bytes of {from}"
                 );
-                return broken(FIFO, text, &[step, began]);
+                return violated(FIFO, text, &[step, began]);
             }
         } else if known.is_some() {
             self.sometimes.hit(cases::RESUMED);
@@ -251,11 +253,11 @@ impl Judge {
         &self,
         step: u64,
         began: u64,
-        from: Incarnation,
-        (first, number): (u64, u64),
+        first: u64,
+        number: u64,
         delivery: &Delivery<'_>,
-        text: &str,
-    ) -> Judgement {
+    ) -> CheckResult {
+        let Delivery { from, text, .. } = *delivery;
         let broadcasts = &self.state(from).broadcasts;
         let (first, number) = (first as usize, number as usize);
         let expected = broadcasts.get(number);
@@ -271,7 +273,7 @@ impl Judge {
             let property = if dead { PREFIX } else { NO_CREATION };
             let whole = shown(&expected.text);
             let text = format!("{delivery}, truncated from broadcast {number} ({whole})");
-            return broken(property, text, &events);
+            return violated(property, text, &events);
         }
         let found = |from: usize, to: usize| {
             let range = from.min(broadcasts.len())..to.min(broadcasts.len());
@@ -289,11 +291,11 @@ impl Judge {
             (EMPTY_START, "from before the session", index)
         } else {
             let text = format!("{delivery}, which never broadcast it{due}");
-            return broken(NO_CREATION, text, &events);
+            return violated(NO_CREATION, text, &events);
         };
         events.push(broadcasts[index].step);
         let text = format!("{} {what}{due}", delivery.numbered(index as u64));
-        broken(property, text, &events)
+        violated(property, text, &events)
     }
 
     /// Checks the order of a message and the earlier entries of the log.
@@ -304,7 +306,7 @@ impl Judge {
         from: Incarnation,
         number: u64,
         delivery: &Delivery<'_>,
-    ) -> Judgement {
+    ) -> CheckResult {
         let position = self.state(who).positions[from.host.index()].as_ref();
         let known = position.is_some_and(|position| position.incarnation == from.number);
         let strict = self.strict;
@@ -317,7 +319,7 @@ impl Judge {
             let host = from.host;
             let text =
                 format!("{delivery} after messages of the later incarnation {host}.{incarnation}");
-            return broken(INCARNATION_ORDER, text, &[step]);
+            return violated(INCARNATION_ORDER, text, &[step]);
         }
         if incarnation < from.number {
             self.sometimes.hit(cases::TWO_INCARNATIONS);
@@ -325,11 +327,11 @@ impl Judge {
         }
         if number == last {
             let text = format!("{} twice", delivery.numbered(number));
-            return broken(NO_DUPLICATION, text, &[step]);
+            return violated(NO_DUPLICATION, text, &[step]);
         }
         if number < last {
             let text = format!("{} after broadcast {last}", delivery.numbered(number));
-            return broken(FIFO, text, &[step]);
+            return violated(FIFO, text, &[step]);
         }
         if number > last + 1 {
             if strict && !known {
@@ -337,7 +339,7 @@ impl Judge {
                     "{} after broadcast {last}, although no link broke",
                     delivery.numbered(number)
                 );
-                return broken(FIFO, text, &[step]);
+                return violated(FIFO, text, &[step]);
             }
             self.sometimes.hit(cases::GAP);
         }
@@ -367,7 +369,7 @@ impl Judge {
     }
 
     /// Checks that everything broadcast on sessions that still stand has arrived.
-    pub(super) fn check_validity(&mut self, now: Instant, step: u64) -> Judgement {
+    pub(super) fn check_validity(&mut self, now: Instant, step: u64) -> CheckResult {
         if self.damaged {
             return Ok(());
         }
@@ -406,7 +408,7 @@ impl Judge {
                         shown(&broadcast.text),
                         broadcast.at
                     );
-                    return broken(VALIDITY, text, &[began, broadcast.step, step]);
+                    return violated(VALIDITY, text, &[began, broadcast.step, step]);
                 }
             }
         }
@@ -416,15 +418,16 @@ impl Judge {
 
     /// Checks that no session of a host is stalled while messages are due on it: bytes must keep
     /// arriving, whatever other peers do.
-    pub(super) fn check_stalls(&self, now: Instant, step: u64, host: usize) -> Judgement {
+    pub(super) fn check_stalls(&self, now: Instant, step: u64, host: usize) -> CheckResult {
         let Some(state) = self.running(host).filter(|state| !state.shutting_down) else {
             return Ok(());
         };
         for link in state.up.iter().copied().flatten() {
             let [one, other] = &self.links[link].sides;
-            let (to, from) = match one.who == Some(state.who) {
-                true => (one, other),
-                false => (other, one),
+            let (to, from) = if one.who == Some(state.who) {
+                (one, other)
+            } else {
+                (other, one)
             };
             let (Some(sender), Some((first, began))) = (from.who, from.first) else {
                 continue;
@@ -453,7 +456,7 @@ impl Judge {
                     state.who,
                     to.last_received
                 );
-                return broken(VALIDITY, text, &[began, due.step, step]);
+                return violated(VALIDITY, text, &[began, due.step, step]);
             }
         }
         Ok(())
@@ -511,7 +514,7 @@ impl Judge {
                     "server {} counted {counted:?} broadcasts, deliveries and dropped messages, but reported {reported:?}",
                     state.who
                 );
-                return broken(super::BOUNDS, text, &[context.step]);
+                return violated(super::BOUNDS, text, &[context.step]);
             }
         }
         Ok(())
@@ -526,7 +529,7 @@ fn in_flight(to: &Side, sent: u64, end: u64, now: Instant) -> bool {
     more && !past(to.last_received, STALL, now) && to.received < end + beats * MAX_HEARTBEAT
 }
 
-/// Returns a text in quotes, shortened if it is long.
+/// Returns a message in quotes, shortened if it is long.
 pub(super) fn shown(text: &str) -> String {
     const MAX: usize = 40;
     if text.chars().nth(MAX).is_none() {

@@ -1,7 +1,7 @@
-//! The state of the judge: incarnations with their broadcasts and logs, and links with their
+//! The state of the checker: incarnations with their broadcasts and logs, and links with their
 //! sessions.
 
-use super::master::{Master, WatchEvent};
+use super::client::{ClientState, WatchEvent};
 use chatroom_chat::{HEARTBEAT, SUSPICION};
 use chatroom_machine::{Conn, Duration, Instant};
 use chatroom_sim::names::{Host, Incarnation, Peer};
@@ -21,14 +21,15 @@ pub(super) struct Broadcast {
     pub(super) end: u64,
 }
 
-/// The position of an incarnation in the broadcasts of another.
+/// How far one server process has got in receiving the broadcasts of another.
 #[derive(Clone, Debug)]
 pub(super) struct Position {
-    /// The other incarnation.
+    /// The incarnation number of the sender.
     pub(super) incarnation: u32,
     /// The number of the next broadcast.
     pub(super) number: u64,
-    /// A lower bound for the position that the other incarnation knew when their last link broke.
+    /// A lower bound for the last position that the sender had seen acknowledged when the link
+    /// broke.
     pub(super) known: u64,
     /// Earlier positions and when each was reached: the latest one older than
     /// [`Position::UNACKNOWLEDGED`], and all after it.
@@ -109,14 +110,14 @@ pub(super) struct IncarnationState {
     pub(super) up: Vec<Option<usize>>,
     /// Every set of live servers so far, as bit masks, the latest last.
     pub(super) alive: Vec<u64>,
-    /// All events for watchers, whether or not there was one.
+    /// All events that a watching client would have received, even if none was connected.
     pub(super) watch_events: Vec<WatchEvent>,
-    /// The open links of its masters.
-    pub(super) masters: Vec<usize>,
-    /// Texts whose broadcast was attributed to the wrong one of several masters; one more broadcast
-    /// of each is expected, from another master.
+    /// The open links of its clients.
+    pub(super) clients: Vec<usize>,
+    /// Messages whose broadcast was attributed to the wrong one of several clients; one more
+    /// broadcast of each is expected, from another client.
     pub(super) misattributed: Vec<Box<str>>,
-    /// Whether it has begun to shut down.
+    /// Whether the server has begun to shut down.
     pub(super) shutting_down: bool,
     pub(super) log_was_full: bool,
     /// By server: the number of its messages that this one reported as not kept.
@@ -147,7 +148,7 @@ impl IncarnationState {
             up: vec![None; hosts],
             alive: vec![1 << who.host.index()],
             watch_events: Vec::new(),
-            masters: Vec::new(),
+            clients: Vec::new(),
             misattributed: Vec::new(),
             shutting_down: false,
             log_was_full: false,
@@ -185,11 +186,11 @@ pub(super) struct Side {
     /// The number of its first broadcast in the session, and the step in which the session began.
     pub(super) first: Option<(u64, u64)>,
     pub(super) up: bool,
-    /// The number of messages from the other side that it delivered.
+    /// The number of messages from the other side that this side delivered.
     pub(super) delivered: u64,
-    /// When it last received bytes or came up.
+    /// When this side last received bytes, or reported its peer as up.
     pub(super) last_received: Instant,
-    /// The bytes that it received, and those that its transport took, since the link was opened.
+    /// The number of bytes that this side has received and sent since the link was opened.
     pub(super) received: u64,
     pub(super) sent: u64,
     /// Whether the last bytes received ended within a line.
@@ -206,9 +207,9 @@ pub(super) struct Link {
     pub(super) target: Option<Host>,
     /// Whether its session began while its servers disagreed on who is in the grid, or soon after.
     pub(super) size_disputed: bool,
-    /// The master at side 0, if the link is a master's.
-    pub(super) master: Option<Box<Master>>,
-    /// The bytes that the master sent, when it last sent any, and how many the server was handed.
+    /// The client at side 0, if the link is a client's.
+    pub(super) client: Option<Box<ClientState>>,
+    /// The bytes that the client sent, when it last sent any, and how many the server was handed.
     pub(super) client_sent: u64,
     pub(super) client_sent_at: Instant,
     pub(super) server_received: u64,

@@ -1,4 +1,4 @@
-//! The log, masters, and broadcasts.
+//! The log, clients, and broadcasts.
 
 use super::{Broken, Fault, Role};
 use chatroom_chat::{ChatEvent, CloseReason, NodeEvent};
@@ -64,7 +64,7 @@ impl Broken {
             .is_some_and(|link| link.out.len() > self.config.limits.replies)
     }
 
-    /// Executes a master's lines until too many replies are unread.
+    /// Executes a client's lines until too many replies are unread.
     pub(super) fn serve(&mut self, conn: Conn) {
         let longest = b"broadcast ".len() + self.config.limits.text + 64;
         while !self.halted {

@@ -83,7 +83,7 @@ struct Link {
     /// The unfinished line.
     input: Vec<u8>,
     skipping: bool,
-    /// Input of a master that has to wait.
+    /// Input of a client that has to wait.
     unprocessed: Vec<u8>,
     out: Vec<u8>,
     messages: u64,
@@ -491,9 +491,10 @@ impl Broken {
             let accept_paused =
                 self.ending.is_some() || self.accept_paused_until[index].is_some() || full;
             if std::mem::replace(&mut self.accept_paused[index], accept_paused) != accept_paused {
-                self.actions.push_back(match accept_paused {
-                    true => Action::PauseAccept(listener),
-                    false => Action::ResumeAccept(listener),
+                self.actions.push_back(if accept_paused {
+                    Action::PauseAccept(listener)
+                } else {
+                    Action::ResumeAccept(listener)
                 });
             }
         }

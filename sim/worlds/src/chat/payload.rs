@@ -1,4 +1,4 @@
-//! Texts for masters to broadcast. Awkward ones are more frequent than in practice.
+//! Messages for clients to broadcast. Awkward ones are more frequent than in practice.
 
 use chatroom_sim::random::Choice;
 
@@ -24,10 +24,10 @@ const AWKWARD: [&str; 18] = [
 ];
 /// Characters of two to four bytes, so that chunks are likely to end inside one.
 const WIDE: [char; 4] = ['é', 'ß', '語', '🦀'];
-/// The maximum length of a usual text.
+/// The maximum length of a usual message.
 const USUAL: u64 = 24;
 
-/// Returns a text of at most `limit` bytes.
+/// Returns a message of at most `limit` bytes.
 pub(super) fn text(choice: Choice, limit: usize) -> String {
     let kind = choice.on("kind").below(100);
     let text = if kind < 35 {

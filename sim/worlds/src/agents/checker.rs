@@ -1,5 +1,5 @@
-//! Passes the events of a run to all checkers, and compares what clients read with what the agents' own code
-//! says.
+//! Passes the events of a run to all checkers, and compares what clients read with what the agents'
+//! own code says.
 
 use super::availability::{Availability, NOT_ANSWERED, TRUE_ERRORS};
 use super::clients::{Exchange, ONE_REPLY, Pipeline, Request};
@@ -17,12 +17,15 @@ use chatroom_sim::plan::{Change, DiskFault, Plan};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// While a group has no fault, whatever was sent to it arrives, its timers fire, and its clients are answered.
+/// Property: while a replica group has no fault, messages sent to it arrive, its timers fire, and
+/// its clients get replies.
 pub const PROGRESS: &str = "progress";
-/// No server queues more for a peer than its limit, which would close their link.
+/// Property: no server queues more for a peer than its limit, which would close their link.
 const BOUNDED: &str = "bounded";
 
-/// Checks a run by a [`Reference`], and by the true time, the plan's faults and the clients' bytes.
+/// The checker for agents. It compares a run with the [`Reference`] model, which executes the
+/// agents' own code, and independently checks what clients read against the simulator's clock and
+/// the plan's faults.
 #[derive(Debug)]
 pub struct Judge {
     reference: Reference,
@@ -30,14 +33,17 @@ pub struct Judge {
     locks: Locks,
     writes: Writes,
     history: History,
-    /// The agent of clients that choose none. `None` for a user's agents, whose replies have no known form.
+    /// The agent of clients that choose none. `None` for a user's agents, whose replies have no
+    /// known form.
     first_agent: Option<String>,
-    /// A bit for each incarnation that runs another handler.
+    /// A bit mask of the incarnations (successive processes of a server) that run the changed
+    /// wallet handler.
     deploys: u64,
-    /// Whether such a server has started. The reference can't know which handler decided a message, so
-    /// from then on the checkers of the clients' bytes stand in for it.
+    /// Whether a server with the changed handler has started. The reference model can't know which
+    /// handler processed a message, so from then on the checks of client replies replace it.
     has_two_handlers: bool,
-    /// Whether a link has begun to flip bits. Servers trust TCP's checksum, so they may then say anything.
+    /// Whether a link has begun to flip bits. Servers trust TCP's checksum, so they may then say
+    /// anything.
     is_damaged: bool,
     /// The link of each connection between a server and a client, by either end.
     accepted: BTreeMap<(Incarnation, Conn), u64>,
@@ -45,10 +51,11 @@ pub struct Judge {
     connections: BTreeMap<u64, Connection>,
     /// The requests that servers have passed on and not answered.
     asked: BTreeMap<Address, Request>,
-    /// The requests that took effect, and those whose clients were told that they never will, with the events.
+    /// The requests that took effect and, in `refused`, those whose clients were told that they
+    /// never will. Each has the step at which that happened.
     handled: BTreeMap<Address, u64>,
     refused: BTreeMap<Address, u64>,
-    /// The versions of the table with an unfinished change.
+    /// The versions of the placement table in which a reconfiguration was in progress.
     unsettled: BTreeSet<u64>,
     sometimes: Sometimes,
 }
@@ -56,7 +63,7 @@ pub struct Judge {
 #[derive(Debug, Default)]
 struct Connection {
     pipeline: Pipeline,
-    /// What the server has reported that the client is about to read.
+    /// Replies that the server has reported in events and the client has not read yet.
     announced: VecDeque<Announced>,
     /// Whether the client has asked for error codes, which the node confirms without an event.
     awaits_codes: bool,
@@ -70,7 +77,8 @@ struct Announced {
 }
 
 impl Connection {
-    /// Compares a line with what the agents' code says. Returns the answer that it completes, if any.
+    /// Compares a line with what the agents' code says. Returns the answer that it completes, if
+    /// any.
     fn compare(&mut self, line: &[u8]) -> Result<Option<Announced>, String> {
         if line == b"codes" && std::mem::take(&mut self.awaits_codes) {
             return Ok(None);
@@ -99,7 +107,8 @@ impl Connection {
 }
 
 impl Judge {
-    /// `known_agents` are this crate's own, which reply to each request with one line.
+    /// Creates a checker. `known_agents` is given only for this crate's own agents, which reply to
+    /// each request with one line and so allow more checks.
     pub(super) fn new(
         plan: &Plan,
         reference: Reference,
@@ -176,8 +185,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Exempts the wallet from progress once its replicas have different handlers: they must stop rather
-    /// than disagree.
+    /// Exempts the wallet from progress once its replicas have different handlers: they must stop
+    /// rather than disagree.
     fn unless_handlers_differ(
         &mut self,
         request: &Request,

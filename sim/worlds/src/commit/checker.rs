@@ -1,5 +1,5 @@
-//! The properties that every run of a playlist must have. AC1 to AC5 are the conditions of
-//! Bernstein, Hadzilacos and Goodman (1987), section 7.3.
+//! The checker for atomic commit, whose servers replicate a playlist (a map from songs to URLs).
+//! AC1 to AC5 are the conditions of Bernstein, Hadzilacos and Goodman (1987), section 7.3.
 
 use super::generate::{LAST, LAST_REQUEST};
 use super::taint::Taint;
@@ -26,32 +26,33 @@ pub const VALIDITY: &str = "ac3-validity";
 pub const NON_TRIVIALITY: &str = "ac4-non-triviality";
 /// AC5: once all faults are over, everything is decided and requests are answered.
 pub const TERMINATION: &str = "ac5-termination";
-/// What was committed stays, even if servers lose power.
+/// Property: a committed transaction is never lost, even if servers lose power.
 pub const DURABILITY: &str = "durability";
-/// After a total failure nothing is decided without the last server to fail. Otherwise two
-/// transactions could be committed in one slot.
+/// Property: after a total failure nothing is decided without the last server to fail. Otherwise
+/// two transactions could be committed in one slot.
 pub const LAST_TO_FAIL: &str = "last-to-fail";
-/// No two concurrent transactions touch the same song.
+/// Property: no two concurrent transactions touch the same song.
 pub const ISOLATION: &str = "isolation";
-/// Every server that takes part has what a client was told is committed.
+/// Property: once a client is told of a commit, every participating server has applied it.
 pub const ACKNOWLEDGED: &str = "acknowledged";
-/// Clients are told the outcomes of their own requests, in order.
+/// Property: clients are told the outcomes of their own requests, in order.
 pub const ANSWERED: &str = "answered";
 
-/// The case that servers that knew of no others decided something in a grid of their own.
+/// The name of the coverage counter for split brain: servers that knew of no others formed a second
+/// cluster, and both clusters decided transactions.
 pub const SPLIT: &str = "two grids decided";
 
-/// The time after the heal by which a server must be back to count as up.
+/// The time after the end of all faults by which a server must be back to count as up.
 const RESTART_LIMIT: Duration = Duration::from_millis(400);
 
-/// How long a server must be the only one that is up to know, after its death, that it failed last:
-/// the time in which it notices that others died, and stores it.
+/// How long a server must be the only one up in order to know, after a restart, that it was the
+/// last to fail. It needs this time to detect the others' deaths and persist that fact.
 const ALONE: Duration = Duration::from_millis(1500);
 
 /// If something was decided within this time before the end, requests may still be queued.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
-/// The state of a server that the judge inspects.
+/// The state of a server that the checker inspects.
 pub trait Replica: Protocol<Event = CommitEvent> + 'static {
     /// Whether the protocol decides by majority and keeps its promises whatever the network does.
     /// Otherwise it keeps them only if servers do no more than crash.
@@ -108,7 +109,7 @@ impl Replica for PaxosCommit<Broken> {
     }
 }
 
-/// A decision, with its place in the run.
+/// A decision, with the server that made it and the step at which it did.
 #[derive(Clone, Debug)]
 struct SeenDecision {
     decision: Decision,
@@ -118,7 +119,8 @@ struct SeenDecision {
     failures: u64,
 }
 
-/// Observes a run and checks the properties.
+/// The checker for atomic commit: observes a run, and checks agreement, validity, termination,
+/// durability and the replies to clients.
 #[derive(Debug)]
 pub struct Judge {
     hosts: u16,
@@ -126,14 +128,15 @@ pub struct Judge {
     /// How much longer everything may take than usual: see [`slow::allowance`].
     slow: Duration,
     taint: Taint,
-    /// Whether two grids have decided something. Then they must still end as one.
+    /// Whether two separate clusters have decided transactions (split brain). They must still merge
+    /// by the end of the run.
     split: bool,
     /// The grid of each server that has ever been a member, named after the step in which it began.
     /// A server that has never been a member and finds no others starts a new one, as the lab
     /// requires, which need not have what the others had.
     grids: BTreeMap<u32, u64>,
-    /// The grid in which each transaction began. It may be decided by a server that is no member again
-    /// yet.
+    /// The grid in which each transaction began. It may be decided by a server that is no member
+    /// again yet.
     began_in: BTreeMap<Txn, u64>,
     /// The first grid that decided something.
     deciding: Option<u64>,
@@ -168,7 +171,7 @@ pub struct Judge {
     current: BTreeSet<Host>,
     /// The last time that a server started or ended.
     last_change: Instant,
-    /// The member that knows that it failed last, until servers go on.
+    /// The member that knows that it was the last to fail, until the cluster resumes.
     last_to_fail: Option<Host>,
     failures: u64,
     /// Whether anything happened that may cause an abort.
@@ -182,7 +185,7 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// Creates a judge for a run of this plan. `faults` is the number of acceptors that may fail,
+    /// Creates a checker for a run of this plan. `faults` is the number of acceptors that may fail,
     /// or `None` if servers do not decide by majority; `pipelined` is whether transactions may run
     /// concurrently.
     #[must_use]
@@ -226,11 +229,13 @@ impl Judge {
                     | Change::Heal
             )
         });
-        // In three-phase commit a server has failed whose records are not stored within the suspicion time.
+        // Three-phase commit treats a server as failed if its disk takes longer than the suspicion
+        // timeout.
         let suspicion = slow::times(plan).suspicion;
         let mut changes = plan.events.iter().map(|event| &event.change);
-        let fails = changes
-            .any(|it| matches!(it, Change::Disk(_, DiskFault::Slow(by)) if *by >= suspicion));
+        let fails = changes.any(
+            |change| matches!(change, Change::Disk(_, DiskFault::Slow(by)) if *by >= suspicion),
+        );
         Self {
             hosts: plan.hosts,
             heal: plan.phases.heal,
@@ -265,7 +270,7 @@ impl Judge {
         }
     }
 
-    /// Returns the interesting cases of the run.
+    /// Takes the coverage counters, which say how often each interesting case occurred in the run.
     pub fn sometimes(&mut self) -> Sometimes {
         core::mem::take(&mut self.sometimes)
     }
@@ -278,11 +283,10 @@ impl Judge {
 
     /// Returns the note that ends a report of different decisions.
     const fn crash_only_note(&self) -> &'static str {
-        match self.crashes_only || self.faults.is_some() {
-            true => "",
-            false => {
-                " (three-phase commit guarantees agreement only if servers do no more than crash)"
-            }
+        if self.crashes_only || self.faults.is_some() {
+            ""
+        } else {
+            " (three-phase commit guarantees agreement only if servers do no more than crash)"
         }
     }
 
@@ -322,7 +326,10 @@ impl Judge {
 
     fn decided(&mut self, step: u64, host: Host, decision: &Decision) -> Result<(), Violation> {
         // Others catch up with a grid that they have not joined yet.
-        let own = { self.grids.get(&host.0.into()) }.filter(|_| self.current.contains(&host));
+        let own = self
+            .grids
+            .get(&host.0.into())
+            .filter(|_| self.current.contains(&host));
         // Its coordinator may have died between a record and its event.
         let coordinator = (decision.txn.term % u64::from(self.hosts)) as u32;
         let of_coordinator = self.grids.get(&coordinator);
@@ -382,9 +389,10 @@ impl Judge {
             first_commit.host,
             [first_commit.step, step],
         );
-        let property = match first_commit.failures < self.failures {
-            true => LAST_TO_FAIL,
-            false => AGREEMENT,
+        let property = if first_commit.failures < self.failures {
+            LAST_TO_FAIL
+        } else {
+            AGREEMENT
         };
         let same = other.txn == txn;
         let text = format!(
@@ -450,7 +458,9 @@ impl Judge {
             None => {
                 lists.len() == live.len()
                     || live.len() == usize::from(self.hosts)
-                    || self.last_to_fail.is_some_and(|it| self.up.contains(&it))
+                    || self
+                        .last_to_fail
+                        .is_some_and(|host| self.up.contains(&host))
             }
             Some(faults) => {
                 let acceptors = live
@@ -511,7 +521,7 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
         let unknown = line.starts_with(b"error the outcome is unknown");
         // The lead also changes when the leader's disk becomes slow.
         let may_change = context.now < self.heal || self.slow > Duration::ZERO;
-        // With three-phase commit, the next coordinator's masters are told its id instead.
+        // With three-phase commit, the next coordinator's clients are told its id instead.
         let announced = self.faults.is_none() && line.starts_with(b"coordinator ");
         let replaced = (unknown || announced) && may_change;
         if replaced || line.starts_with(b"error") && context.now < self.heal {
@@ -611,9 +621,11 @@ impl<P: Replica> LineObserver<Node<P>> for Judge {
                 CommitEvent::Member { members } => {
                     self.current.insert(who.host);
                     self.last_to_fail = None;
-                    let known = members.iter().filter_map(|it| self.grids.get(&it).copied());
+                    let known = members
+                        .iter()
+                        .filter_map(|member| self.grids.get(&member).copied());
                     let known: BTreeSet<u64> = known.collect();
-                    let deciding = self.deciding.filter(|it| known.contains(it));
+                    let deciding = self.deciding.filter(|grid| known.contains(grid));
                     let grid = deciding.or(known.first().copied()).unwrap_or(context.step);
                     self.grids.insert(who.host.0.into(), grid);
                 }

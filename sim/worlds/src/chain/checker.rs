@@ -1,5 +1,5 @@
-//! The properties of a chain. Only [`PROGRESS`] holds whatever the network does; the others are checked
-//! in plans whose servers do no more than crash, stop and restart.
+//! The checker for chain replication. Only [`PROGRESS`] must hold under network faults. The other
+//! properties are checked in plans whose servers only crash, stop and restart.
 
 use chatroom_chain::{Broken, Chain, ChainEvent, Update};
 use chatroom_core::{Node, NodeEvent};
@@ -11,21 +11,24 @@ use chatroom_sim::plan::{Change, Plan};
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// What is stable anywhere is in the history of every complete replica, at the same place.
+/// Property: an update that is stable (committed) at any server is at the same position in the
+/// history of every replica that has caught up.
 pub const PROPAGATION: &str = "update-propagation";
-/// A client is told `ack commit` only for an update that became stable after it was sent.
+/// Property: a client is told `ack commit` only for an update that became stable after it was sent.
 pub const ACKNOWLEDGED: &str = "acknowledged";
-/// A query is answered from a history that was the stable one between its request and its reply.
+/// Property: a query is answered from a history that was the stable one between its request and its
+/// reply.
 pub const LINEARIZABLE: &str = "linearizable";
-/// No chain is founded while a complete replica is alive.
+/// Property: no new, empty chain is started while a replica that has caught up is alive.
 pub const ONE_CHAIN: &str = "one-chain";
-/// Once faults are over, all servers form one chain with one stable history, and requests are answered.
+/// Property: once faults are over, all servers form one chain with one stable history, and requests
+/// are answered.
 pub const PROGRESS: &str = "progress";
 
-/// How long after the last fault the chain must be whole: the time to notice a silent death, to found a
-/// chain, and for all to join it.
+/// How long after the last fault the chain must be repaired: the time to notice a silent death, to
+/// start a new chain, and for all to join it.
 const REPAIR: Duration = Duration::from_millis(3_500);
-/// How long a whole chain may take to answer.
+/// How long a repaired chain may take to reply.
 const ANSWER: Duration = Duration::from_millis(800);
 
 const CASES: [&str; 7] = [
@@ -40,7 +43,7 @@ const CASES: [&str; 7] = [
 
 type Server = Node<Chain<Broken>>;
 
-/// What the events of a live server tell.
+/// The state of a live server, as reconstructed from its events.
 #[derive(Debug, Default)]
 struct Replica {
     members: Vec<u32>,
@@ -53,11 +56,12 @@ struct Replica {
 struct Request {
     line: String,
     step: u64,
-    /// How many updates were stable when it was sent.
+    /// The number of stable updates when the request was sent.
     stable: usize,
 }
 
-/// Returns whether a change is or ends a fault that a chain is not made for.
+/// Returns whether `change` begins or ends a fault outside the fail-stop model of chain
+/// replication.
 fn is_beyond_crashes(change: &Change) -> bool {
     let is_crash = matches!(
         change,
@@ -66,48 +70,51 @@ fn is_beyond_crashes(change: &Change) -> bool {
     !is_crash && change.client().is_none()
 }
 
-/// Observes a run and checks the properties.
+/// The checker for chain replication: observes a run, and checks its safety and progress.
 #[derive(Debug)]
 pub struct Judge {
     crashes_only: bool,
-    /// Whether bytes are damaged, or faults begin after the heal and so may never end.
+    /// Whether bytes are damaged, or faults begin after the plan's heal and so may never end.
     may_stay_broken: bool,
     replicas: BTreeMap<Host, Replica>,
-    /// The longest history that was stable since the chain was founded.
+    /// The longest history that was stable since the chain was started.
     stable: Vec<Update>,
     unanswered: BTreeMap<Client, VecDeque<Request>>,
-    /// Clients that asked for a snapshot, whose reply can't be told from snapshots that come unasked.
-    unjudged: BTreeSet<Client>,
+    /// Clients that asked for a snapshot, whose reply can't be told from snapshots that come
+    /// unasked.
+    unchecked: BTreeSet<Client>,
     last_fault: Instant,
     last_request: Instant,
     sometimes: Sometimes,
 }
 
 impl Judge {
-    /// Creates a judge for a run of this plan.
+    /// Creates a checker for a run of this plan.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         let changes = plan.events.iter().map(|event| &event.change);
         let crashes_only = !changes.clone().any(is_beyond_crashes);
         let mut sometimes = Sometimes::new();
-        let kills = changes.clone().any(|it| matches!(it, Change::Kill(..)));
+        let kills = changes
+            .clone()
+            .any(|change| matches!(change, Change::Kill(..)));
         if crashes_only && kills {
             CASES.into_iter().for_each(|case| sometimes.expect(case));
         }
         Self {
             crashes_only,
-            may_stay_broken: plan.events.iter().any(|it| {
-                matches!(it.change, Change::Damage(..))
-                    || it.at >= plan.phases.heal
+            may_stay_broken: plan.events.iter().any(|event| {
+                matches!(event.change, Change::Damage(..))
+                    || event.at >= plan.phases.heal
                         && matches!(
-                            it.change,
+                            event.change,
                             Change::Cut(_) | Change::Clog(_) | Change::Pause(_)
                         )
             }),
             replicas: BTreeMap::new(),
             stable: Vec::new(),
             unanswered: BTreeMap::new(),
-            unjudged: BTreeSet::new(),
+            unchecked: BTreeSet::new(),
             last_fault: if crashes_only {
                 Instant::ZERO
             } else {
@@ -118,7 +125,7 @@ impl Judge {
         }
     }
 
-    /// Returns the interesting cases of the run.
+    /// Takes the coverage counters, which say how often each interesting case occurred in the run.
     pub fn sometimes(&mut self) -> Sometimes {
         std::mem::take(&mut self.sometimes)
     }
@@ -175,7 +182,7 @@ impl Judge {
         for (host, replica) in self.complete().filter(|_| self.crashes_only) {
             let mut stable = self.stable.iter().enumerate();
             if let Some((number, update)) =
-                stable.find(|(at, it)| replica.history.get(*at) != Some(it))
+                stable.find(|(at, update)| replica.history.get(*at) != Some(update))
             {
                 let text =
                     format!("update {number}, {update}, is stable, but server {host} lacks it");
@@ -186,7 +193,9 @@ impl Judge {
     }
 
     fn ended(&mut self, host: Host) {
-        let under_way = self.complete().any(|(_, it)| it.stable < it.history.len());
+        let under_way = self
+            .complete()
+            .any(|(_, replica)| replica.stable < replica.history.len());
         let members = self.replicas.remove(&host).unwrap_or_default().members;
         let id = u32::from(host.0);
         let case = match members[..] {
@@ -214,7 +223,7 @@ impl Judge {
             let url_after = |count: usize| {
                 let last = self.stable[..count]
                     .iter()
-                    .rfind(|it| Some(&*it.song) == song);
+                    .rfind(|update| Some(&*update.song) == song);
                 last.and_then(|update| update.url.as_deref())
                     .unwrap_or("NONE")
             };
@@ -284,7 +293,7 @@ impl LineObserver<Server> for Judge {
         let line = line.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
         self.last_request = context.now;
         if line == "snapshot" {
-            self.unjudged.insert(client);
+            self.unchecked.insert(client);
             self.unanswered.remove(&client);
         }
         // These get no reply, or one that can overtake others.
@@ -295,7 +304,7 @@ impl LineObserver<Server> for Judge {
             "crashAfterReceiving",
             "crashAfterSending",
         ];
-        if !silent.contains(&&*line) && !self.unjudged.contains(&client) {
+        if !silent.contains(&&*line) && !self.unchecked.contains(&client) {
             let (step, stable) = (context.step, self.stable.len());
             self.unanswered
                 .entry(client)

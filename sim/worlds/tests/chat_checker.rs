@@ -1,5 +1,5 @@
-//! Tests the judge on correct runs of the server that ships, in which one event is altered, left
-//! out or added. The judge must report that event, and nothing on the unaltered run.
+//! Tests the checker on correct runs of the production server, in which one event is altered, left
+//! out or added. The checker must report that event, and nothing on the unaltered run.
 
 use chatroom_chat::{ChatEvent, ChatServer, CloseReason, LINKS, MASTERS, NodeEvent};
 use chatroom_machine::{Conn, Disconnect, Duration, Instant, RemoteId};
@@ -15,7 +15,7 @@ use chatroom_worlds::chat::judge::{
 use chatroom_worlds::chat::{Grid, Judge, Setup, cases, judge, server};
 use std::collections::BTreeMap;
 
-/// Two masters of server 0 and one of server 1.
+/// Two clients of server 0 and one of server 1.
 const A: Client = master(0, 0);
 const B: Client = master(0, 1);
 const C: Client = master(1, 0);
@@ -26,11 +26,11 @@ const BOTH: Direction = Direction {
     both: true,
 };
 
-type Judgement = Result<(), Violation>;
-/// Passes an event to the judge.
-type Forward<'a> = &'a mut dyn FnMut(&Event<'_, NodeEvent>) -> Judgement;
-/// Passes other events to the judge instead of one event.
-type Alteration = Box<dyn Fn(&Connections, &Event<'_, NodeEvent>, Forward<'_>) -> Judgement>;
+type CheckResult = Result<(), Violation>;
+/// Passes an event to the checker.
+type Forward<'a> = &'a mut dyn FnMut(&Event<'_, NodeEvent>) -> CheckResult;
+/// Passes other events to the checker instead of one event.
+type Alteration = Box<dyn Fn(&Connections, &Event<'_, NodeEvent>, Forward<'_>) -> CheckResult>;
 
 const fn master(host: u16, number: u8) -> Client {
     let host = Host(host);
@@ -80,7 +80,7 @@ impl Connections {
     }
 }
 
-/// An observer between a run and the judge.
+/// An observer between a run and the checker.
 struct AlteringObserver<'a> {
     judge: Judge,
     alteration: &'a Alteration,
@@ -93,7 +93,7 @@ impl Observer<ChatServer> for AlteringObserver<'_> {
         &mut self,
         context: &Context<'_, ChatServer>,
         event: &Event<'_, NodeEvent>,
-    ) -> Judgement {
+    ) -> CheckResult {
         self.recorder.observe(context, event)?;
         self.connections.record(event);
         (self.alteration)(&self.connections, event, &mut |altered| {
@@ -102,15 +102,15 @@ impl Observer<ChatServer> for AlteringObserver<'_> {
     }
 }
 
-/// A violation that the judge found: the property, the text and the events.
+/// A violation that the checker found: the property, the text and the events.
 type ReportedViolation = (&'static str, String, Vec<String>);
 
-/// Returns the violation that a plan's judge finds in its run.
+/// Returns the violation that a plan's checker finds in its run.
 fn find_violation(plan: &Plan, alteration: &Alteration) -> Option<ReportedViolation> {
     find_violation_by(plan, plan, alteration)
 }
 
-/// Returns the violation that one plan's judge finds in the run of another plan.
+/// Returns the violation that one plan's checker finds in the run of another plan.
 fn find_violation_by(
     judges: &Plan,
     plan: &Plan,
@@ -134,7 +134,7 @@ fn find_violation_by(
     Some((violation.property, violation.text, events))
 }
 
-/// Returns a plan for a grid of two without faults, in which masters send these lines at these
+/// Returns a plan for a grid of two without faults, in which clients send these lines at these
 /// times, in milliseconds.
 fn grid(lines: &[(u64, Client, &str)]) -> Plan {
     let mut plan = Plan::new(1, 2, millis(5000));
@@ -164,7 +164,7 @@ fn unaltered() -> Alteration {
     Box::new(|_, event, forward| forward(event))
 }
 
-/// Replaces bytes that were sent to a master.
+/// Replaces bytes that were sent to a client.
 fn alter_sent(those: &'static str, instead: &'static [u8]) -> Alteration {
     Box::new(move |_, event, forward| {
         if let Event::Sent {
@@ -206,7 +206,7 @@ fn alter_emitted(
 }
 
 /// Adds events at the plan's heal, in the middle of a run.
-fn insert_events(more: impl Fn(&Connections, Forward<'_>) -> Judgement + 'static) -> Alteration {
+fn insert_events(more: impl Fn(&Connections, Forward<'_>) -> CheckResult + 'static) -> Alteration {
     Box::new(move |connections, event, forward| {
         if let Event::Change {
             change: Change::Heal,
@@ -225,7 +225,7 @@ fn insert_event(event: impl Fn(&Connections) -> NodeEvent + 'static) -> Alterati
     })
 }
 
-fn emit(forward: Forward<'_>, who: Incarnation, event: NodeEvent) -> Judgement {
+fn emit(forward: Forward<'_>, who: Incarnation, event: NodeEvent) -> CheckResult {
     forward(&Event::Emitted {
         who,
         local: Instant::ZERO,
@@ -269,7 +269,7 @@ fn is_text(event: &NodeEvent, text: &str) -> bool {
 }
 
 /// Makes server 1 give up its second session with server 0, for a valid reason.
-fn end_session(connections: &Connections, forward: Forward<'_>) -> Judgement {
+fn end_session(connections: &Connections, forward: Forward<'_>) -> CheckResult {
     let [_, conn] = connections.sessions[&(1, 0)][..] else {
         panic!("there were two sessions");
     };
@@ -284,7 +284,7 @@ fn end_session(connections: &Connections, forward: Forward<'_>) -> Judgement {
 }
 
 /// Makes server 1 come up again on its first link with server 0.
-fn come_up_on_old_link(connections: &Connections, forward: Forward<'_>) -> Judgement {
+fn come_up_on_old_link(connections: &Connections, forward: Forward<'_>) -> CheckResult {
     let (who, conn) = (first_incarnation(1), connections.sessions[&(1, 0)][0]);
     forward(&Event::Dialling {
         who,
@@ -317,7 +317,7 @@ fn deliver_on_old_link(text: &'static str, held_back: bool) -> Alteration {
     })
 }
 
-/// A run, how its events are altered, and the violation that the judge must report.
+/// A run, how its events are altered, and the violation that the checker must report.
 struct Case {
     plan: Plan,
     alteration: Alteration,
@@ -482,7 +482,7 @@ fn sent_bytes_do_not_count_as_queued() {
     plan.notes.insert("high-water".into(), "2000".into());
     plan.notes.insert("lag".into(), "4103".into());
     assert_eq!(find_violation(&plan, &unaltered()), None);
-    // The judge does not see what the transport took.
+    // The checker does not see what the transport took.
     let hide_sent: Alteration = Box::new(|_, event, forward| {
         if let Event::Sent { .. } = event {
             return Ok(());
@@ -591,7 +591,7 @@ fn wrong_watch_event_is_reported() {
     ]);
 }
 
-/// It is uncertain when the master began to watch, and so what it must be told.
+/// It is uncertain when the client began to watch, and so what it must be told.
 #[test]
 fn watch_after_another_request_is_ambiguous() {
     let plan = grid(&[(1000, A, "alive\nwatch\n"), (2000, C, "broadcast hello\n")]);
@@ -1130,7 +1130,7 @@ fn damaged_bytes_excuse_a_wrong_identity() {
     );
 }
 
-/// Both masters are paused before the same broadcast. One continues, and its broadcast may be
+/// Both clients are paused before the same broadcast. One continues, and its broadcast may be
 /// attributed to the other; then it is uncertain which of them made it.
 #[test]
 fn equal_broadcasts_of_paused_masters_are_ambiguous() {
@@ -1163,7 +1163,7 @@ fn equal_broadcasts_of_paused_masters_are_ambiguous() {
     assert_eq!(find_violation(&ambiguous, &withheld), None);
 }
 
-/// As above, but the other master then continues too, and its own broadcast is made or refused.
+/// As above, but the other client then continues too, and its own broadcast is made or refused.
 #[test]
 fn second_of_two_ambiguous_broadcasts_is_accepted() {
     let requests = format!("{}broadcast same\nget\n", "get\n".repeat(40));
@@ -1191,7 +1191,7 @@ fn second_of_two_ambiguous_broadcasts_is_accepted() {
 
 #[test]
 fn closing_a_client_with_unread_bytes_is_reported() {
-    // Server 0 closes a master that gave no command, and has not read everything that the master
+    // Server 0 closes a client that gave no command, and has not read everything that the client
     // sent.
     let close_with_unread = |said: &'static [u8]| -> Alteration {
         Box::new(move |connections, event, forward| {
@@ -1444,7 +1444,7 @@ fn closing_an_uncontested_link_is_reported() {
 #[test]
 fn command_executed_after_an_http_request_is_reported() {
     const POST: &str = "POST / HTTP/1.1\r\nHost: x\r\n\r\nbroadcast posted\ncrash\n";
-    let instead = |done: fn(Forward<'_>) -> Judgement| -> Alteration {
+    let instead = |done: fn(Forward<'_>) -> CheckResult| -> Alteration {
         Box::new(move |_, event, forward| {
             if let Event::Emitted { event, .. } = event
                 && let NodeEvent::Closed {
@@ -1470,7 +1470,7 @@ fn command_executed_after_an_http_request_is_reported() {
                     first_incarnation(0),
                     NodeEvent::Protocol(ChatEvent::Delivered { sender, conn, text }),
                 )
-            }) as fn(Forward<'_>) -> Judgement,
+            }) as fn(Forward<'_>) -> CheckResult,
             OWN,
             "server 0.0 reported a broadcast of \"posted\", which no master had requested",
         ),

@@ -1,4 +1,4 @@
-//! The judge's view of one master's connection: what the master requested, and what it received.
+//! The checker's view of one client's connection: what the client requested, and what it received.
 
 use chatroom_machine::Instant;
 use std::collections::VecDeque;
@@ -6,13 +6,13 @@ use std::collections::VecDeque;
 /// The white space that is tolerated around a line, in bytes.
 const SLACK: usize = 64;
 
-/// A parsed line from a master.
+/// A parsed line from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Request {
     Get,
     Alive,
     Broadcast(Box<str>),
-    /// With the number of past lines to be sent first.
+    /// A `watch`, with the number of past events to replay first.
     Watch(usize),
     Crash,
     /// Not a command: the server must reply with an error.
@@ -35,7 +35,7 @@ pub(super) struct PendingRequest {
     pub(super) done: Option<usize>,
 }
 
-/// A line for a watcher.
+/// An event that a server sends to the clients that have sent `watch`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum WatchEvent {
     Delivered(usize, Box<str>),
@@ -67,39 +67,40 @@ impl WatchEvent {
     }
 }
 
-/// A master's connection to one incarnation.
+/// A client's connection to one incarnation.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Master {
-    /// The unfinished line from the master.
+pub(super) struct ClientState {
+    /// The unfinished line from the client.
     input: Vec<u8>,
     skipping: bool,
     pub(super) lines: u64,
     /// The number of lines that were commands.
     pub(super) commands: u64,
-    /// Whether it was told that there is no place for it.
+    /// Whether the client was told that no connection slot is free.
     pub(super) refused: bool,
     pub(super) requests: VecDeque<PendingRequest>,
     /// The unfinished line from the server.
     pub(super) output: Vec<u8>,
     /// When the server last sent something, or else when it accepted the connection.
     pub(super) last_output: Instant,
-    /// Complete lines that were not judged yet, with their steps.
+    /// Complete lines that were not checked yet, with their steps.
     pub(super) replies: VecDeque<(u64, Vec<u8>)>,
-    /// The number of log entries up to the last one that it was shown or broadcast itself.
+    /// The length of the log up to the last entry that this client has read or broadcast.
     pub(super) entries: usize,
-    /// Whether its broadcasts may have been confused with equal ones of another master.
+    /// Whether its broadcasts may have been confused with equal ones of another client.
     pub(super) ambiguous: bool,
-    /// The lines due to it since its `watch`, each with the time of its event.
+    /// The events that the server owes the client since its `watch`, each with the time at which it
+    /// happened.
     pub(super) expected_events: Option<VecDeque<(Instant, WatchEvent)>>,
-    /// Whether it sent a `watch` that took effect at an uncertain time.
+    /// Whether the client sent a `watch` that took effect at an uncertain time.
     pub(super) watch_ambiguous: bool,
-    /// Watch events that it received and that were not judged yet, with their steps.
+    /// Watch events that the client received and that were not checked yet, with their steps.
     pub(super) received_events: VecDeque<(u64, WatchEvent)>,
     /// Whether the server was notified of the connection's end.
     pub(super) disconnected: bool,
-    /// Whether it currently does not read.
+    /// Whether the client has stopped reading from its socket.
     pub(super) not_reading: bool,
-    /// When it last did not read.
+    /// When the client's last period of not reading ended.
     pub(super) not_reading_until: Instant,
 }
 
@@ -107,16 +108,16 @@ fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\r' | 0x0b | 0x0c)
 }
 
-/// The beginnings of replies that tell a master that it has no place, or lost it.
+/// The prefixes of replies that tell a client that it got no connection slot, or lost its slot.
 const REFUSALS: [&[u8]; 2] = [b"error idle ", b"error all "];
 
-/// Returns whether a reply tells a master that it has no place, or lost it.
+/// Returns whether a reply tells a client that it got no connection slot, or lost its slot.
 pub(super) fn is_refusal(line: &[u8]) -> bool {
     REFUSALS.iter().any(|begin| line.starts_with(begin))
 }
 
 /// Parses a complete line, following the documentation and not the server's code.
-fn parse_request(line: &[u8], text_limit: usize) -> Request {
+fn parse_request(line: &[u8], max_message: usize) -> Request {
     let start = line.iter().position(|byte| !is_blank(*byte));
     let end = line.iter().rposition(|byte| !is_blank(*byte));
     let (Some(start), Some(end)) = (start, end) else {
@@ -150,7 +151,7 @@ fn parse_request(line: &[u8], text_limit: usize) -> Request {
             }
         }
         _ => match line.strip_prefix("broadcast ") {
-            Some(text) if !text.is_empty() && text.len() <= text_limit => {
+            Some(text) if !text.is_empty() && text.len() <= max_message => {
                 Request::Broadcast(text.into())
             }
             Some(_) | None => Request::Invalid,
@@ -158,7 +159,7 @@ fn parse_request(line: &[u8], text_limit: usize) -> Request {
     }
 }
 
-impl Master {
+impl ClientState {
     pub(super) fn accepted(last_output: Instant) -> Self {
         Self {
             last_output,
@@ -167,24 +168,24 @@ impl Master {
     }
 
     /// Handles bytes that the server received, and returns the lines in them.
-    pub(super) fn handle_input(&mut self, bytes: &[u8], text_limit: usize) -> Vec<Request> {
-        let longest = b"broadcast ".len() + text_limit + SLACK;
+    pub(super) fn handle_input(&mut self, bytes: &[u8], max_message: usize) -> Vec<Request> {
+        let longest = b"broadcast ".len() + max_message + SLACK;
         let mut requests = Vec::new();
         let mut rest = bytes;
         while !rest.is_empty() {
             let end = rest.iter().position(|byte| *byte == b'\n');
-            let (piece, next) = match end {
+            let (chunk, next) = match end {
                 Some(end) => (&rest[..end], &rest[end + 1..]),
                 None => (rest, &rest[rest.len()..]),
             };
             rest = next;
             if !self.skipping {
-                self.input.extend_from_slice(piece);
+                self.input.extend_from_slice(chunk);
                 if self.input.len() > longest {
                     requests.push(Request::Invalid);
                     self.skipping = true;
                 } else if end.is_some() {
-                    requests.push(parse_request(&self.input, text_limit));
+                    requests.push(parse_request(&self.input, max_message));
                 }
             }
             if end.is_some() {
@@ -214,7 +215,8 @@ impl Master {
             .take_while(|pending| pending.request != Request::Http)
     }
 
-    /// Returns the texts of its broadcasts that were not made yet.
+    /// Returns the messages that the client has asked to broadcast and the server has not broadcast
+    /// yet.
     pub(super) fn pending_broadcasts(&self) -> impl Iterator<Item = Box<str>> {
         let open = self.executable().filter(|pending| pending.done.is_none());
         open.filter_map(|pending| {
@@ -225,7 +227,7 @@ impl Master {
         })
     }
 
-    /// Returns whether it was told, or is being told, that there is no place for it.
+    /// Returns whether the client was told, or is being told, that it has no connection slot.
     pub(super) fn was_refused(&self) -> bool {
         let refuses = |(_, line): &(u64, Vec<u8>)| is_refusal(line);
         let output = &self.output;
@@ -241,8 +243,8 @@ impl Master {
         self.requests.pop_front()
     }
 
-    /// Handles bytes from the server, and queues complete lines for judgement. Returns whether
-    /// there were any.
+    /// Handles bytes from the server, and queues complete lines for checking. Returns whether there
+    /// were any.
     pub(super) fn handle_output(&mut self, step: u64, bytes: &[u8]) -> bool {
         let mut rest = bytes;
         let mut whole = false;
@@ -264,13 +266,13 @@ mod tests {
 
     #[test]
     fn requests_are_parsed_across_chunks() {
-        let mut master = Master::default();
-        let mut requests = master.handle_input(b" get\r\nali", 5);
-        requests.extend(master.handle_input(
+        let mut client = ClientState::default();
+        let mut requests = client.handle_input(b" get\r\nali", 5);
+        requests.extend(client.handle_input(
             b"ve\nbroadcast  a b\nbroadcast abcdef\nget 1\n\ncrash\nwatch 70\nwatch +1\nwatch",
             5,
         ));
-        requests.extend(master.handle_input(b"\n", 5));
+        requests.extend(client.handle_input(b"\n", 5));
         let broadcast = Request::Broadcast(" a b".into());
         let bad = Request::Invalid;
         assert_eq!(
@@ -292,10 +294,10 @@ mod tests {
 
     #[test]
     fn overlong_line_is_rejected_once_and_skipped() {
-        let mut master = Master::default();
-        assert_eq!(master.handle_input(&[b'x'; 79], 5), []);
-        assert_eq!(master.handle_input(b"x", 5), [Request::Invalid]);
-        assert_eq!(master.handle_input(&[b'x'; 200], 5), []);
-        assert_eq!(master.handle_input(b"get\nget\n", 5), [Request::Get]);
+        let mut client = ClientState::default();
+        assert_eq!(client.handle_input(&[b'x'; 79], 5), []);
+        assert_eq!(client.handle_input(b"x", 5), [Request::Invalid]);
+        assert_eq!(client.handle_input(&[b'x'; 200], 5), []);
+        assert_eq!(client.handle_input(b"get\nget\n", 5), [Request::Get]);
     }
 }

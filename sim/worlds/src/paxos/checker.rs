@@ -14,26 +14,28 @@ use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The commands after which a server must lead to crash.
+/// The commands that arm a crash at a step which only a leader reaches.
 const LEADING_CRASHES: [&str; 3] = ["crashP1a", "crashP2a", "crashDecision"];
 
-/// No two servers learn different values for one slot, in any incarnation.
+/// Property: no two servers learn different values for one slot, in any incarnation.
 pub const AGREEMENT: &str = "agreement";
-/// Every decided value was sent by a client, or is a no-op.
+/// Property: every decided value was sent by a client, or is a no-op.
 pub const VALIDITY: &str = "validity";
-/// A log that is shown has the messages in the order of their slots, each once, without a gap. So
-/// does what a client watches.
+/// Property: every log that a client reads or watches has the messages in slot order, each once and
+/// without gaps.
 pub const ORDER: &str = "order";
-/// Every acknowledged message was decided, and is at the acknowledged position in the log.
+/// Property: every acknowledged message was decided, and is at the acknowledged position in the
+/// log.
 pub const ACKNOWLEDGED: &str = "acknowledged";
-/// Every acknowledged message is in all logs that are shown at the end.
+/// Property: every acknowledged message is in all logs that are shown at the end.
 pub const DURABILITY: &str = "durability";
-/// At the end all servers show the same log.
+/// Property: at the end all servers show the same log.
 pub const ALIKE: &str = "alike";
-/// Once all faults are over and a majority is up, every message is acknowledged within
-/// [`PROGRESS_BOUND`], or later by a time that follows from the latency and the slowest disk.
+/// Property: once all faults are over and a majority is up, every message is acknowledged within
+/// [`PROGRESS_BOUND`]. Plans with permanently slow links or disks get more time.
 pub const PROGRESS: &str = "progress";
-/// The time limit of [`PROGRESS`], for messages sent at least two seconds after the heal.
+/// The time limit of [`PROGRESS`], for messages sent at least two seconds after the end of all
+/// faults.
 pub const PROGRESS_BOUND: Duration = Duration::from_millis(2_000);
 
 /// An event, with its step in the run.
@@ -43,7 +45,8 @@ struct Seen<T> {
     step: u64,
 }
 
-/// Observes a run and checks the properties.
+/// The checker for the chats on the replicated log: observes a run, and checks agreement, validity,
+/// order, durability and progress.
 #[derive(Clone, Debug)]
 pub struct Judge {
     chat: Chat,
@@ -56,7 +59,7 @@ pub struct Judge {
     sent: BTreeMap<String, String>,
     /// The values of all slots that any server has learned.
     decided: BTreeMap<u64, Seen<Value>>,
-    /// The complete log, up to the first slot that is not decided: each text with its server.
+    /// The complete log, up to the first slot that is not decided: each message with its server.
     log: Vec<(u32, String)>,
     /// The number of commands before each message in `log`.
     positions: BTreeMap<String, u64>,
@@ -64,16 +67,16 @@ pub struct Judge {
     streams: BTreeMap<u32, (u64, u64)>,
     /// The first slot that is not in `log`.
     next: u64,
-    /// The number of commands before that slot.
+    /// The number of commands before the slot `next`.
     index: u64,
     /// The messages that are acknowledged, or were shown to their client, with the step.
     acknowledged: BTreeMap<String, u64>,
     /// The last message of each client, until it is acknowledged.
     unacknowledged: BTreeMap<Client, Seen<(String, Instant)>>,
     readers: Readers,
-    /// The servers that must lead to reach the step at which they are to crash. Until then they keep
-    /// their clients' messages to themselves, and two of them can depose each other again and again
-    /// while disks or links are slow.
+    /// The servers that must lead to reach the step at which they are to crash. Until then they
+    /// keep their clients' messages to themselves, and two of them can depose each other again and
+    /// again while disks or links are slow.
     armed: BTreeSet<Host>,
     /// The log that each server showed at the end.
     last: BTreeMap<Host, Seen<Vec<String>>>,
@@ -82,7 +85,7 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// Creates a judge for a run of this plan.
+    /// Creates a checker for a run of this plan.
     #[must_use]
     pub fn new(chat: Chat, plan: &Plan) -> Self {
         let mut sometimes = Sometimes::new();
@@ -129,7 +132,7 @@ impl Judge {
         }
     }
 
-    /// Returns the interesting cases of the run.
+    /// Takes the coverage counters, which say how often each interesting case occurred in the run.
     pub fn sometimes(&mut self) -> Sometimes {
         core::mem::take(&mut self.sometimes)
     }
@@ -190,9 +193,10 @@ impl Judge {
 
     fn acknowledge(&mut self, step: u64, client: Client, id: &str) {
         let again = self.acknowledged.insert(id.to_owned(), step).is_some();
-        self.sometimes.hit(match again {
-            true => "acknowledged again",
-            false => "acknowledged",
+        self.sometimes.hit(if again {
+            "acknowledged again"
+        } else {
+            "acknowledged"
         });
         if self
             .unacknowledged
@@ -240,7 +244,8 @@ impl Judge {
         Ok(())
     }
 
-    /// Checks what must hold at the end, if enough servers have been up since the heal.
+    /// Checks what must hold at the end, if enough servers have been up since the end of all
+    /// faults.
     fn check_end(&mut self, now: Instant) -> Result<(), Violation> {
         if !self.availability.has_majority() {
             return Ok(());
@@ -294,7 +299,7 @@ impl Judge {
     }
 }
 
-/// Splits a log, or a text in it, at the commas that also separate texts.
+/// Splits a log, or a message in it, at the commas that also separate messages.
 pub(super) fn pieces(log: &str) -> impl Iterator<Item = &str> {
     log.split(',').filter(|piece| !piece.is_empty())
 }
@@ -372,8 +377,8 @@ impl<M: Machine<Event = NodeEvent>> LineObserver<M> for Judge {
             (Chat::Ordered, Some(("error", _))) => self.readers.failed(client, &line),
             (Chat::Ordered, Some(("delivered", told))) => {
                 let (sender, text) = told.split_once(' ').unwrap_or((told, ""));
-                let told = (sender.parse().unwrap_or(u32::MAX), text);
-                self.readers.told(step, client, told, &self.log)?;
+                let sender = sender.parse().unwrap_or(u32::MAX);
+                self.readers.told(step, client, sender, text, &self.log)?;
                 self.sometimes.hit("watched");
             }
             (Chat::Ordered, Some(("gap", missed))) => {

@@ -18,11 +18,11 @@ use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
 
-/// There is an order of all operations that explains every answer, and in which each takes effect
-/// between its call and its answer.
+/// Property: there is an order of all operations that explains every answer, and in which each
+/// takes effect between its call and its answer.
 pub const LINEARIZABLE: &str = "linearizable";
-/// A command that is repeated in a session gets the same answer each time. That it also took effect
-/// only once follows from [`LINEARIZABLE`], which counts all its calls as one.
+/// Property: a command that is repeated in a session gets the same answer each time. That it also
+/// took effect only once follows from [`LINEARIZABLE`], which counts all its calls as one.
 pub const ONCE: &str = "once";
 
 /// A request and its reply.
@@ -65,9 +65,9 @@ struct History {
     numbered: BTreeMap<String, (String, usize)>,
     changes: Changes,
     leases: Leases,
-    /// Whether a restoration was requested, and its end not acknowledged.
+    /// Whether the restore of a backup has begun and its completion is not acknowledged yet.
     is_restoring: bool,
-    /// The doubt with which it ended.
+    /// The fault, if any, that excused this history's replies from checks when it ended.
     final_doubt: Option<Doubt>,
 }
 
@@ -84,14 +84,15 @@ impl History {
     }
 }
 
-/// Observes a run and checks the properties.
+/// The checker for the key-value store: observes a run, and checks linearizability, sessions,
+/// watches, leases and progress.
 #[derive(Clone, Debug)]
 pub struct Judge {
     availability: Availability,
     losses: Losses,
     /// When the group must have recovered from all faults.
     settled: Instant,
-    /// How long a reply may take from then on.
+    /// How long a reply may take after `settled`.
     bound: Duration,
     /// All histories so far. The last is the current one.
     histories: Vec<History>,
@@ -102,7 +103,7 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// Creates a judge for a run of this plan.
+    /// Creates a checker for a run of this plan.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         let mut sometimes = Sometimes::new();
@@ -135,7 +136,7 @@ impl Judge {
         }
     }
 
-    /// Returns the interesting cases of the run.
+    /// Takes the coverage counters, which say how often each interesting case occurred in the run.
     pub fn sometimes(&mut self) -> Sometimes {
         core::mem::take(&mut self.sometimes)
     }
