@@ -3,12 +3,12 @@
 //!
 //! Functions that return no `Result` are meant for tests: they panic if something fails or is late.
 
+mod client;
 mod lines;
-mod master;
 mod process;
 
+pub use client::{Master, connect, ids, texts};
 pub use lines::Lines;
-pub use master::{Master, connect, ids, texts};
 pub use process::{Process, command, kill_all, resident};
 pub use rustix::process::Signal;
 
@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-/// The time limit for what must happen, on a busy machine too.
+/// How long a test waits for something that must happen. It is generous enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns a loopback address that nobody else uses, so that all grids can have the same ports.
@@ -36,7 +36,7 @@ pub const fn link_port(id: usize) -> u16 {
     3000 + id as u16
 }
 
-/// Returns the usual port for the masters of server `id`.
+/// Returns the usual port for the clients of server `id`.
 #[must_use]
 pub const fn master_port(id: usize) -> u16 {
     10_000 + id as u16
@@ -45,7 +45,7 @@ pub const fn master_port(id: usize) -> u16 {
 /// Repeats `attempt` until it succeeds.
 ///
 /// # Errors
-/// That of the last attempt, once `limit` has passed.
+/// The error of the last attempt, once `limit` has passed.
 pub fn retry<T, E>(limit: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     let ms = Duration::from_millis;
     let begin = Instant::now();
@@ -79,13 +79,14 @@ pub fn until_within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool
     begin.elapsed()
 }
 
-/// [`until_within`] the usual [`TIMEOUT`].
+/// Waits up to [`TIMEOUT`] until `holds` returns true, and returns how long that took.
 #[track_caller]
 pub fn until(what: &str, holds: impl FnMut() -> bool) -> Duration {
     until_within(TIMEOUT, what, holds)
 }
 
-/// A folder that nobody else uses. It is removed on drop, unless a panic may need explaining.
+/// A unique temporary folder. It is removed on drop, except during a panic, so that a failed test's
+/// files can be inspected.
 #[derive(Debug)]
 pub struct Folder(PathBuf);
 

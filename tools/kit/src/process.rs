@@ -9,7 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{env, fs, io};
 
-/// Returns a command without input, and without the variables that would give options to a server.
+/// Returns a command with a null stdin and without the `CHATROOM_` environment variables, which
+/// would configure a server.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
@@ -51,20 +52,25 @@ impl Process {
         Ok(Self(child))
     }
 
-    /// Sends a signal. Whether the process still exists is for [`Child::try_wait`] to say.
+    /// Sends a signal, ignoring errors. Use [`Child::try_wait`] to learn whether the process still
+    /// exists.
     pub fn signal(&self, signal: Signal) {
         let _ = kill_process(Pid::from_child(self), signal);
     }
 
-    /// Sends SIGSTOP, and waits until that has reached all threads: before, a server may still answer.
+    /// Sends SIGSTOP, and waits until that has reached all threads: before, a server may still
+    /// answer.
     pub fn stop(&self) {
         self.signal(Signal::STOP);
         let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         let status = waitid(WaitId::Pid(Pid::from_child(self)), options).expect("a child");
-        assert!(status.is_some_and(|it| it.stopped()), "it has ended");
+        assert!(
+            status.is_some_and(|status| status.stopped()),
+            "it has ended"
+        );
     }
 
-    /// Waits until the process has ended. Returns `None` if it still runs after `limit`.
+    /// Waits until the process has exited. Returns `None` if it still runs after `limit`.
     pub fn wait_within(&mut self, limit: Duration) -> Option<ExitStatus> {
         retry(limit, || self.try_wait().ok().flatten().ok_or(())).ok()
     }

@@ -1,4 +1,4 @@
-//! Hostile clients of a soak: connections that break every rule, and masters that do not read. None
+//! Hostile clients of a soak: connections that break every rule, and clients that do not read. None
 //! of them impersonates a peer: any process of the machine could, and the contract allows it.
 
 use fastrand::Rng;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 /// The maximum number of hostile connections that are held open.
 const MAX_HELD: usize = 24;
-/// The maximum time for which one is held open.
+/// The maximum time for which a hostile connection is held open.
 const MAX_HOLD: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(30);
 const TIMEOUT: Duration = Duration::from_millis(200);
@@ -28,15 +28,15 @@ struct Shared {
     /// Whether all connections are closed during a pause.
     disconnected: AtomicBool,
     to_links: AtomicU64,
-    to_masters: AtomicU64,
+    to_clients: AtomicU64,
     slow: AtomicU64,
 }
 
 impl Adversary {
-    pub(crate) fn new(host: Ipv4Addr, links: Vec<u16>, masters: Vec<u16>, seed: u64) -> Self {
+    pub(crate) fn new(host: Ipv4Addr, links: Vec<u16>, client_ports: Vec<u16>, seed: u64) -> Self {
         let shared = Arc::new(Shared::default());
         let theirs = Arc::clone(&shared);
-        let thread = thread::spawn(move || theirs.run(host, &links, &masters, seed));
+        let thread = thread::spawn(move || theirs.run(host, &links, &client_ports, seed));
         Self {
             shared,
             thread: Some(thread),
@@ -53,16 +53,16 @@ impl Adversary {
         }
     }
 
-    /// Returns the number of connections to link ports, to master ports, and of masters that do not
+    /// Returns the number of connections to link ports, to client ports, and of clients that do not
     /// read.
     pub(crate) fn counts(&self) -> [u64; 3] {
         let Shared {
             to_links,
-            to_masters,
+            to_clients,
             slow,
             ..
         } = &*self.shared;
-        [to_links, to_masters, slow].map(|count| count.load(Ordering::Relaxed))
+        [to_links, to_clients, slow].map(|count| count.load(Ordering::Relaxed))
     }
 }
 
@@ -76,7 +76,7 @@ impl Drop for Adversary {
 }
 
 impl Shared {
-    fn run(&self, host: Ipv4Addr, links: &[u16], masters: &[u16], seed: u64) {
+    fn run(&self, host: Ipv4Addr, links: &[u16], client_ports: &[u16], seed: u64) {
         let mut rng = Rng::with_seed(seed);
         let mut held: Vec<(TcpStream, Instant)> = Vec::new();
         while !self.stop.load(Ordering::Acquire) {
@@ -89,8 +89,12 @@ impl Shared {
             let server = rng.usize(..links.len());
             let kind = rng.usize(..8);
             let (port, counter, line) = match kind {
-                0 => (masters[server], &self.slow, b"get\n".repeat(50)),
-                1 | 2 => (masters[server], &self.to_masters, master_input(&mut rng)),
+                0 => (client_ports[server], &self.slow, b"get\n".repeat(50)),
+                1 | 2 => (
+                    client_ports[server],
+                    &self.to_clients,
+                    client_input(&mut rng),
+                ),
                 _ => (
                     links[server],
                     &self.to_links,
@@ -146,8 +150,8 @@ fn link_input(rng: &mut Rng, server: usize, n: usize) -> Vec<u8> {
     }
 }
 
-/// Returns input that a master must not send.
-fn master_input(rng: &mut Rng) -> Vec<u8> {
+/// Returns input that a client must not send.
+fn client_input(rng: &mut Rng) -> Vec<u8> {
     match rng.usize(..8) {
         0 => b"broadcast\n".to_vec(),
         1 => b"get all\nalive 1\ncrash now\n".to_vec(),

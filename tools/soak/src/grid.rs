@@ -1,4 +1,5 @@
-//! The course of a soak: random actions on the grid, and checkpoints.
+//! The main loop of the chat's soak test: random faults and requests, interrupted by checkpoints at
+//! which the servers must converge.
 
 use crate::adversary::Adversary;
 use crate::incarnation::{Incarnation, Request, lock};
@@ -16,17 +17,18 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-/// The exit status after a master's `crash`.
+/// The exit status after a client's `crash`.
 const CRASHED: i32 = 3;
-/// How long a server may take to end; it sends pending bytes for at most a second.
+/// How long a server may take to exit; it sends pending bytes for at most a second.
 const EXIT_LIMIT: Duration = Duration::from_secs(20);
 /// The interval between checks for due actions.
 const TICK: Duration = Duration::from_millis(10);
 /// The interval between samples of the processes' resource usage.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// A condition that is not met within this time will not be met on any machine.
+/// How long a checkpoint waits for the servers to converge. It is long enough that a slow machine
+/// does not explain a timeout.
 const CONDITION_LIMIT: Duration = Duration::from_secs(60);
-/// If texts are still missing after this time, more are sent: a session may have broken.
+/// If messages are still missing after this time, more are sent: a session may have broken.
 const RESEND_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a server may take to release the descriptors of hostile clients.
 const RELEASE_LIMIT: Duration = Duration::from_secs(20);
@@ -68,8 +70,8 @@ impl<'a> Soak<'a> {
             series: Series::default(),
         };
         let links = (0..n).map(link_port).collect();
-        let masters = (0..n).map(master_port).collect();
-        let adversary = Adversary::new(host, links, masters, settings.seed);
+        let client_ports = (0..n).map(master_port).collect();
+        let adversary = Adversary::new(host, links, client_ports, settings.seed);
         Self {
             settings,
             host,
@@ -120,7 +122,7 @@ impl<'a> Soak<'a> {
         lock(&self.ledger).violation(words);
     }
 
-    fn master(&self, id: usize) -> SocketAddr {
+    fn client_address(&self, id: usize) -> SocketAddr {
         SocketAddr::from((self.host, master_port(id)))
     }
 
@@ -139,14 +141,21 @@ impl<'a> Soak<'a> {
             Runtimes::Smol => "smol",
             Runtimes::Mixed => ["std", "smol"][self.rng.usize(..2)],
         };
-        let (n, host, master) = (self.n(), self.host, self.master(id));
-        let port = master.port();
+        let (n, host, client_address) = (self.n(), self.host, self.client_address(id));
+        let port = client_address.port();
         let words = format!("serve {id} {n} {port} --host {host} --runtime {runtime} --log error");
         let slot = &mut self.slots[id];
         // Before the process starts: nothing that was accepted earlier may be in its log.
-        let (number, floors) = lock(&self.ledger).start_incarnation(id, Instant::now());
+        let (number, baselines) = lock(&self.ledger).start_incarnation(id, Instant::now());
         let process = Process::start(command(&self.settings.binary).args(words.split(' ')))?;
-        let incarnation = Incarnation::new(process, (id, number), &floors, master, &self.ledger);
+        let incarnation = Incarnation::new(
+            process,
+            id,
+            number,
+            &baselines,
+            client_address,
+            &self.ledger,
+        );
         slot.incarnation = Some(incarnation);
         slot.starts_at = None;
         Ok(())
@@ -173,7 +182,7 @@ impl<'a> Soak<'a> {
         Ok(())
     }
 
-    /// Replaces servers that ended without being asked to, which is a violation.
+    /// Replaces servers that exited without being asked to, which is a violation.
     fn replace_dead(&mut self) -> io::Result<()> {
         for id in 0..self.n() {
             if let Some(incarnation) = &mut self.slots[id].incarnation
@@ -199,19 +208,21 @@ impl<'a> Soak<'a> {
         slot.starts_at = Some(back_at);
     }
 
-    /// Ends an incarnation in one of three ways.
+    /// Terminates a server by SIGTERM, the `crash` command or SIGKILL, checks its exit status, and
+    /// schedules its restart after `back_in`.
     fn kill(&mut self, id: usize, back_in: Duration) -> io::Result<()> {
         let way = self.rng.usize(..4);
-        let master = self.master(id);
+        let client_address = self.client_address(id);
         let stopped = self.slots[id].resumes_at.is_some();
         let Some(incarnation) = &mut self.slots[id].incarnation else {
             return Ok(());
         };
         incarnation.expect_exit();
         let at = Instant::now();
-        let outage = match way == 0 && !stopped {
-            true => Outage::Shutdown,
-            false => Outage::Crash,
+        let outage = if way == 0 && !stopped {
+            Outage::Shutdown
+        } else {
+            Outage::Crash
         };
         lock(&self.ledger).record_outage(id, outage, at);
         // The expected exit: a code, or the signal that was sent.
@@ -223,7 +234,7 @@ impl<'a> Soak<'a> {
             }
             1 if !stopped => {
                 // This fails if the server does not listen yet.
-                let told = TcpStream::connect_timeout(&master, Duration::from_millis(200))
+                let told = TcpStream::connect_timeout(&client_address, Duration::from_millis(200))
                     .and_then(|mut socket| socket.write_all(b"crash\n"));
                 if told.is_err() {
                     incarnation.process.signal(Signal::KILL);
@@ -252,18 +263,20 @@ impl<'a> Soak<'a> {
 
     fn stop(&mut self, id: usize, now: Instant) {
         let long = self.rng.bool();
-        let millis = match long {
-            true => self.rng.u64(1300..4000),
-            false => self.rng.u64(50..700),
+        let millis = if long {
+            self.rng.u64(1300..4000)
+        } else {
+            self.rng.u64(50..700)
         };
         let slot = &mut self.slots[id];
         if let (Some(incarnation), None) = (&slot.incarnation, slot.resumes_at) {
             lock(&self.ledger).record_outage(id, Outage::Stop, Instant::now());
             incarnation.process.signal(Signal::STOP);
             slot.resumes_at = Some(now + Duration::from_millis(millis));
-            match long {
-                true => self.actions.long_stops += 1,
-                false => self.actions.short_stops += 1,
+            if long {
+                self.actions.long_stops += 1
+            } else {
+                self.actions.short_stops += 1
             }
         }
     }
@@ -341,7 +354,7 @@ impl<'a> Soak<'a> {
         }
     }
 
-    /// Pauses all faults, and waits until the grid is fully connected and every text is on every
+    /// Pauses all faults, and waits until the grid is fully connected and every message is on every
     /// server.
     fn checkpoint(&mut self) -> io::Result<()> {
         self.adversary.set_paused(true);
@@ -368,7 +381,7 @@ impl<'a> Soak<'a> {
         let ids: Vec<_> = (0..self.n()).map(|id| id.to_string()).collect();
         let wanted = format!("alive {}", ids.join(","));
         let connected = retry(CONDITION_LIMIT, || {
-            let ask = |id| alive(self.master(id)).unwrap_or_else(|error| error.to_string());
+            let ask = |id| alive(self.client_address(id)).unwrap_or_else(|error| error.to_string());
             let replies: Vec<_> = (0..self.n()).map(ask).collect();
             let is_whole = replies.iter().all(|reply| *reply == wanted);
             is_whole.then_some(()).ok_or(replies)
@@ -380,7 +393,7 @@ impl<'a> Soak<'a> {
         }
     }
 
-    /// Waits until every server has the last text of every server, and every log was compared.
+    /// Waits until every server has the last message of every server, and every log was compared.
     fn wait_until_delivered(&mut self) {
         let begin = Instant::now();
         let mut asked = vec![None; self.n()];
@@ -511,7 +524,7 @@ impl<'a> Soak<'a> {
         Ok(())
     }
 
-    fn report(self, took: Duration) -> Report {
+    fn report(self, elapsed: Duration) -> Report {
         let mut ledger = lock(&self.ledger);
         if self.settings.strict {
             let late = ledger.deaths.late + ledger.stops.late + ledger.undetected_stops;
@@ -529,7 +542,7 @@ impl<'a> Soak<'a> {
         }
         Report {
             settings: self.settings.clone(),
-            took,
+            elapsed,
             ledger: ledger.clone(),
             actions: self.actions,
             adversary: self.adversary.counts(),
@@ -559,7 +572,7 @@ fn record_stalls(ledger: &Arc<Mutex<Ledger>>) {
 }
 
 /// Returns a server's reply to `alive` on a new connection.
-fn alive(master: SocketAddr) -> io::Result<String> {
-    let socket = TcpStream::connect_timeout(&master, CONDITION_LIMIT)?;
+fn alive(client_address: SocketAddr) -> io::Result<String> {
+    let socket = TcpStream::connect_timeout(&client_address, CONDITION_LIMIT)?;
     Master::new(socket, CONDITION_LIMIT)?.try_ask("alive")
 }

@@ -1,9 +1,9 @@
-//! One incarnation of a server: its process, and the master connection that sends it commands and
+//! One incarnation of a server: its process, and the client connection that sends it commands and
 //! watches it to the end.
 
-use crate::judge::{Digest, Judge};
+use crate::checker::{Checker, Digest};
 use crate::ledger::Ledger;
-use crate::text::{self, Identity};
+use crate::payload::{self, Identity};
 use chatroom_kit::{Process, TIMEOUT, retry};
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader, Write};
@@ -22,7 +22,7 @@ const CHUNK: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Request {
-    /// Broadcast `count` texts with `length` bytes of padding each.
+    /// Broadcast `count` messages with `length` bytes of padding each.
     Broadcast { count: u64, length: usize },
     /// Request the log, which is compared with what was watched.
     Get,
@@ -64,9 +64,10 @@ impl Incarnation {
     /// Controls and watches `process`, which is incarnation `number` of server `id`.
     pub(crate) fn new(
         process: Process,
-        (id, number): (usize, u32),
-        floors: &[(u32, u64)],
-        master: SocketAddr,
+        id: usize,
+        number: u32,
+        baselines: &[(u32, u64)],
+        client_address: SocketAddr,
         ledger: &Arc<Mutex<Ledger>>,
     ) -> Self {
         let (requests, receiver) = sync_channel(MAX_QUEUED);
@@ -75,15 +76,15 @@ impl Incarnation {
             number,
             exit_expected: AtomicBool::new(false),
             progress: Mutex::new(Progress {
-                last: vec![None; floors.len()],
+                last: vec![None; baselines.len()],
                 ..Progress::default()
             }),
             ledger: Arc::clone(ledger),
         });
-        let judge = Judge::new(id, number, floors);
+        let checker = Checker::new(id, number, baselines);
         let sender = Arc::clone(&shared);
         thread::spawn(move || {
-            if let Err(error) = sender.send_requests(master, judge, &receiver)
+            if let Err(error) = sender.send_requests(client_address, checker, &receiver)
                 && !sender.exit_expected.load(Ordering::Acquire)
             {
                 sender.violation(&format!(
@@ -112,7 +113,7 @@ impl Incarnation {
         self.shared.exit_expected.store(true, Ordering::Release);
     }
 
-    /// Waits for the process to end, and kills it after `limit`.
+    /// Waits for the process to exit, and kills it after `limit`.
     pub(crate) fn wait_for_exit(&mut self, limit: Duration) -> io::Result<ExitStatus> {
         if self.process.wait_within(limit).is_none() {
             self.process.kill()?;
@@ -136,11 +137,11 @@ impl Shared {
     /// Connects, begins to watch, and carries out requests until the connection ends.
     fn send_requests(
         self: &Arc<Self>,
-        master: SocketAddr,
-        judge: Judge,
+        client_address: SocketAddr,
+        checker: Checker,
         requests: &Receiver<Request>,
     ) -> io::Result<()> {
-        let connected = retry(TIMEOUT, || match TcpStream::connect(master) {
+        let connected = retry(TIMEOUT, || match TcpStream::connect(client_address) {
             Err(_) if self.exit_expected.load(Ordering::Acquire) => Ok(None),
             connected => connected.map(Some),
         });
@@ -152,7 +153,7 @@ impl Shared {
         socket.write_all(b"watch\nget\n")?;
         let (watcher, reads) = (Arc::clone(self), socket.try_clone()?);
         thread::spawn(move || {
-            let ended = watcher.watch(BufReader::with_capacity(CHUNK, reads), judge);
+            let ended = watcher.watch(BufReader::with_capacity(CHUNK, reads), checker);
             if !watcher.exit_expected.load(Ordering::Acquire) {
                 let how = ended.map_or_else(
                     |error| error.to_string(),
@@ -173,7 +174,7 @@ impl Shared {
                             incarnation: self.number,
                             number,
                         };
-                        text::push(&mut buffer, identity, length);
+                        payload::push(&mut buffer, identity, length);
                         buffer.push(b'\n');
                         if buffer.len() >= CHUNK {
                             socket.write_all(&buffer)?;
@@ -194,18 +195,19 @@ impl Shared {
     }
 
     /// Reads and checks what the server sends until the connection ends.
-    fn watch(&self, mut reads: BufReader<TcpStream>, mut judge: Judge) -> io::Result<()> {
+    fn watch(&self, mut reads: BufReader<TcpStream>, mut checker: Checker) -> io::Result<()> {
         let mut line = Vec::new();
         let mut watched = false;
         loop {
             line.clear();
-            // A log may be long, so it is read text by text, and everything else line by line.
+            // A log may be long, so it is read message by message, and everything else line by
+            // line.
             let Some(end) = until_comma_or_newline(&mut reads, &mut line)? else {
                 return Ok(());
             };
             if let Some(first) = line.strip_prefix(b"messages ") {
                 let first = first.to_vec();
-                self.check_reply(&mut reads, &mut judge, watched, first, end)?;
+                self.check_reply(&mut reads, &mut checker, watched, first, end)?;
                 watched = true;
                 continue;
             }
@@ -213,11 +215,11 @@ impl Shared {
                 line.push(b',');
                 reads.read_until(b'\n', &mut line)?;
             }
-            self.handle_line(&mut judge, watched, &line);
+            self.handle_line(&mut checker, watched, &line);
         }
     }
 
-    fn handle_line(&self, judge: &mut Judge, watched: bool, line: &[u8]) {
+    fn handle_line(&self, checker: &mut Checker, watched: bool, line: &[u8]) {
         let at = Instant::now();
         let line = String::from_utf8_lossy(line);
         let mut words = line.splitn(3, ' ');
@@ -226,25 +228,31 @@ impl Shared {
         let peer = (peer.and_then(|peer| peer.parse().ok())).filter(|&peer: &usize| peer < n);
         match (kind, peer) {
             (Some("up"), Some(peer)) => {
-                judge.up(peer);
+                checker.up(peer);
                 lock(&self.ledger).up(self.id, peer, at);
             }
             (Some("down"), Some(peer)) => lock(&self.ledger).down(self.id, peer, at),
             (Some("delivered"), Some(peer)) => {
-                // Texts delivered before the first log was read are in that log.
+                // Messages delivered before the first log was read are in that log.
                 if watched {
                     let text = words.next().unwrap_or_default();
-                    self.check_entry(judge, text.as_bytes(), true, Some(peer));
+                    self.check_entry(checker, text.as_bytes(), true, Some(peer));
                 }
             }
             _ => self.violation(&format!("12 bounds: sent the unknown line {line:?}")),
         }
     }
 
-    fn check_entry(&self, judge: &mut Judge, text: &[u8], watched: bool, sender: Option<usize>) {
+    fn check_entry(
+        &self,
+        checker: &mut Checker,
+        text: &[u8],
+        watched: bool,
+        sender: Option<usize>,
+    ) {
         let mut ledger = lock(&self.ledger);
         ledger.entries += 1;
-        match judge.check_entry(text, watched, |id, incarnation| {
+        match checker.check_entry(text, watched, |id, incarnation| {
             ledger.issued(id, incarnation)
         }) {
             Ok(entry) => {
@@ -258,8 +266,8 @@ impl Shared {
                     ));
                 }
                 let mut progress = lock(&self.progress);
-                progress.last[entry.server] = judge.last(entry.server);
-                progress.log_bytes = judge.digest().bytes;
+                progress.last[entry.server] = checker.last(entry.server);
+                progress.log_bytes = checker.digest().bytes;
             }
             Err(words) => {
                 drop(ledger);
@@ -273,7 +281,7 @@ impl Shared {
     fn check_reply(
         &self,
         reads: &mut BufReader<TcpStream>,
-        judge: &mut Judge,
+        checker: &mut Checker,
         watched: bool,
         mut text: Vec<u8>,
         mut end: u8,
@@ -281,9 +289,10 @@ impl Shared {
         let mut digest = Digest::default();
         let mut more = !text.is_empty() || end == b',';
         while more {
-            match watched {
-                true => digest.add(&text),
-                false => self.check_entry(judge, &text, false, None),
+            if watched {
+                digest.add(&text)
+            } else {
+                self.check_entry(checker, &text, false, None)
             }
             more = end == b',';
             if more {
@@ -295,14 +304,14 @@ impl Shared {
             }
         }
         let expected = lock(&self.progress).pending_gets.pop_front();
-        let own = judge.last(self.id).map_or(0, |(_, number)| number);
+        let own = checker.last(self.id).map_or(0, |(_, number)| number);
         if expected != Some(own) {
             self.violation(&format!(
                 "5 own messages: {own} in the log, {expected:?} broadcast before the get"
             ));
         }
         if watched {
-            let seen = judge.digest();
+            let seen = checker.digest();
             if (digest.finish(), digest.texts) != (seen.finish(), seen.texts) {
                 self.violation(&format!(
                     "9 exact log: {} texts of {} bytes in the reply, but {} of {} bytes were watched",
@@ -312,7 +321,7 @@ impl Shared {
         }
         let mut ledger = lock(&self.ledger);
         ledger.replies += 1;
-        ledger.unwatched_gaps += std::mem::take(&mut judge.unwatched_gaps);
+        ledger.unwatched_gaps += std::mem::take(&mut checker.unwatched_gaps);
         drop(ledger);
         lock(&self.progress).replies += 1;
         Ok(())
@@ -326,20 +335,20 @@ fn until_comma_or_newline(
     out: &mut Vec<u8>,
 ) -> io::Result<Option<u8>> {
     loop {
-        let piece = reads.fill_buf()?;
-        if piece.is_empty() {
+        let chunk = reads.fill_buf()?;
+        if chunk.is_empty() {
             return Ok(None);
         }
-        match piece.iter().position(|&b| b == b',' || b == b'\n') {
+        match chunk.iter().position(|&b| b == b',' || b == b'\n') {
             Some(at) => {
-                let end = piece[at];
-                out.extend_from_slice(&piece[..at]);
+                let end = chunk[at];
+                out.extend_from_slice(&chunk[..at]);
                 reads.consume(at + 1);
                 return Ok(Some(end));
             }
             None => {
-                let length = piece.len();
-                out.extend_from_slice(piece);
+                let length = chunk.len();
+                out.extend_from_slice(chunk);
                 reads.consume(length);
             }
         }

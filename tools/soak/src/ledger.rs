@@ -20,11 +20,11 @@ const BINS: usize = 10_000;
 /// How a server became silent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outage {
-    /// It was killed or crashed, and its sockets closed.
+    /// The server was killed or crashed, and its sockets closed.
     Crash,
-    /// It was asked to end, and may send pending bytes for a second.
+    /// The server got SIGTERM, and may send pending bytes for a second.
     Shutdown,
-    /// It was stopped, and its sockets stay open.
+    /// The server got SIGSTOP, and its sockets stay open.
     Stop,
 }
 
@@ -52,12 +52,12 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    fn add(&mut self, took: Duration) {
-        let bin = (took.as_micros() / BIN.as_micros()) as usize;
+    fn add(&mut self, elapsed: Duration) {
+        let bin = (elapsed.as_micros() / BIN.as_micros()) as usize;
         self.bins[bin.min(BINS - 1)] += 1;
         self.count += 1;
-        self.max = self.max.max(took);
-        self.late += u64::from(took > TIME_LIMIT);
+        self.max = self.max.max(elapsed);
+        self.late += u64::from(elapsed > TIME_LIMIT);
     }
 
     /// Returns the duration that `share` percent of all durations do not exceed.
@@ -88,9 +88,9 @@ struct Undetected {
 #[derive(Clone, Debug)]
 struct Server {
     is_running: bool,
-    /// Since when it has run without a fault.
+    /// Since when the server has run without a fault.
     healthy_since: Instant,
-    /// When it last started, fell silent or resumed.
+    /// When the server last started, fell silent or resumed.
     last_fault: Instant,
     /// By peer: whether the server reports it as up.
     up: Vec<bool>,
@@ -110,11 +110,12 @@ pub struct Ledger {
     undetected: Vec<Undetected>,
     /// Times from a kill until each peer noticed it.
     pub deaths: Histogram,
-    /// Times from a request to end until each peer noticed the end.
+    /// Times from a SIGTERM until each peer reported the server as down.
     pub ends: Histogram,
-    /// Times from a stop that lasted long enough until each peer noticed it.
+    /// Times from a SIGSTOP until each peer reported the server as down, if the pause lasted that
+    /// long.
     pub stops: Histogram,
-    /// Times from when a pair could have a session until each side reported it.
+    /// Times from when two servers were able to connect until each reported the other as up.
     pub reunions: Histogram,
     /// Peers that had not noticed a stop of more than a second when it ended.
     pub undetected_stops: u64,
@@ -128,9 +129,10 @@ pub struct Ledger {
     pub violations: u64,
     /// Descriptions of the first violations.
     pub violation_texts: Vec<String>,
-    /// Gaps in the parts of logs that are older than their watcher.
+    /// Gaps in log entries that a server delivered before the soak began to watch it. Whether a
+    /// lost connection explains them is unknown.
     pub unwatched_gaps: u64,
-    /// Entries that were judged.
+    /// The number of log entries that were checked.
     pub entries: u64,
     /// Replies to `get` that were compared byte for byte.
     pub replies: u64,
@@ -214,18 +216,18 @@ impl Ledger {
         server: usize,
         at: Instant,
     ) -> (u32, Vec<(u32, u64)>) {
-        let floors = self.servers.iter().map(|server| {
+        let baselines = self.servers.iter().map(|server| {
             let incarnation = server.issued.len().saturating_sub(1);
             (incarnation as u32, server.accepted)
         });
-        let floors = floors.collect();
+        let baselines = baselines.collect();
         let this = &mut self.servers[server];
         this.issued.push(0);
         this.accepted = 0;
         this.is_running = true;
         (this.healthy_since, this.last_fault) = (at, at);
         this.up.fill(false);
-        (this.issued.len() as u32 - 1, floors)
+        (this.issued.len() as u32 - 1, baselines)
     }
 
     pub(crate) fn record_resume(&mut self, server: usize, at: Instant) {
@@ -271,11 +273,11 @@ impl Ledger {
         this.up[peer] = true;
         if this.is_running && other.0 {
             let could = this.healthy_since.max(other.1).max(this.lost[peer]);
-            let took = at.saturating_duration_since(could);
-            self.reunions.add(took);
-            if took > TIME_LIMIT {
+            let elapsed = at.saturating_duration_since(could);
+            self.reunions.add(elapsed);
+            if elapsed > TIME_LIMIT {
                 self.note(at, || {
-                    format!("{server} reconnected to {peer} after {took:.1?}")
+                    format!("{server} reconnected to {peer} after {elapsed:.1?}")
                 });
             }
         }
@@ -294,11 +296,11 @@ impl Ledger {
                     Outage::Shutdown => &mut self.ends,
                     Outage::Stop => &mut self.stops,
                 };
-                let took = at.saturating_duration_since(entry.at);
-                times.add(took);
+                let elapsed = at.saturating_duration_since(entry.at);
+                times.add(elapsed);
                 // A server that was asked to end may still send for a second.
                 let due = entry.outage != Outage::Shutdown;
-                late = (due && took > TIME_LIMIT).then_some((entry.outage, took));
+                late = (due && elapsed > TIME_LIMIT).then_some((entry.outage, elapsed));
             }
         }
         let recent = |s: &Server| !s.is_running || at < s.last_fault + AFTERMATH;
@@ -308,9 +310,9 @@ impl Ledger {
             }
             self.note(at, || format!("{server} lost {peer} without a cause"));
         }
-        if let Some((outage, took)) = late {
+        if let Some((outage, elapsed)) = late {
             self.note(at, || {
-                format!("{server} detected the {outage:?} of {peer} after {took:.3?}")
+                format!("{server} detected the {outage:?} of {peer} after {elapsed:.3?}")
             });
         }
     }

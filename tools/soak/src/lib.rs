@@ -1,26 +1,26 @@
 //! Soak tests on a real grid, for minutes or hours: random kills, crashes, stops, restarts and
-//! bursts, masters that do not read, and hostile clients that break every rule. The log of every
+//! bursts, clients that do not read, and hostile clients that break every rule. The log of every
 //! incarnation is checked entry by entry against the contract, and memory, descriptors and
 //! processor time are sampled.
 //!
-//! The checks on the logs are exact, since every text identifies its broadcast. Whatever depends on
-//! the machine, such as how fast a death was noticed or whether a live server was suspected, is
+//! The checks on the logs are exact, since every message identifies its broadcast. Whatever depends
+//! on the machine, such as how fast a death was noticed or whether a live server was suspected, is
 //! measured, and is a violation only with [`Settings::strict`]. The harness uses bounded memory: it
 //! checks logs while it reads them, and never keeps them.
 //!
-//! At checkpoints the faults pause. All servers must then connect, every text must be everywhere,
-//! and every `get` must equal what was watched. Servers that lived throughout must have released
-//! every descriptor, and have at most 32 MiB more memory than at first, besides their log.
+//! At checkpoints the faults pause. All servers must then connect, every message must be
+//! everywhere, and every `get` must equal what was watched. Servers that lived throughout must have
+//! released every descriptor, and have at most 32 MiB more memory than at first, besides their log.
 
 mod adversary;
+mod checker;
 mod grid;
 mod incarnation;
-mod judge;
 mod ledger;
+mod payload;
 mod report;
 mod sample;
 pub mod store;
-mod text;
 
 pub use ledger::{Histogram, Ledger};
 pub use report::{Report, Series};

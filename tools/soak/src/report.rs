@@ -82,7 +82,7 @@ impl Series {
 #[derive(Clone, Debug)]
 pub struct Report {
     pub(crate) settings: Settings,
-    pub(crate) took: StdDuration,
+    pub(crate) elapsed: StdDuration,
     /// The events of all servers.
     pub ledger: Ledger,
     pub(crate) actions: Actions,
@@ -118,7 +118,7 @@ impl fmt::Display for Report {
             Runtimes::Smol => "smol",
             Runtimes::Mixed => "mixed",
         };
-        let seconds = self.took.as_secs_f64();
+        let seconds = self.elapsed.as_secs_f64();
         writeln!(
             f,
             "# Soak: {} servers on {runtime}, {seconds:.0} s, seed {}\n\n**{} violations**\n",
@@ -128,7 +128,7 @@ impl fmt::Display for Report {
             writeln!(f, "- {words}")?;
         }
         writeln!(f, "\n## Actions\n\n| action | count |\n| --- | ---: |")?;
-        let [to_links, to_masters, slow] = self.adversary;
+        let [to_links, to_clients, slow] = self.adversary;
         for (what, count) in [
             ("incarnations", ledger.incarnations() as u64),
             ("broadcasts", ledger.broadcasts()),
@@ -145,7 +145,7 @@ impl fmt::Display for Report {
             ("servers stopped for less than 0.7 s", actions.short_stops),
             ("servers stopped for 1.3 to 4 s", actions.long_stops),
             ("hostile clients at link ports", to_links),
-            ("hostile clients at master ports", to_masters),
+            ("hostile clients at master ports", to_clients),
             ("masters that do not read", slow),
             (
                 "requests dropped because the server was slow",

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Run a replicated key-value store under kills, stops, cuts of links and rolling restarts. Check that
-/// the history of its clients is linearizable, and that watchers see each write once.
+/// Run a replicated key-value store under kills, stops, cuts of links and rolling restarts. Check
+/// that the history of its clients is linearizable, and that watchers see each write once.
 #[derive(Debug, Parser)]
 #[command(
     version,
@@ -25,14 +25,16 @@ struct Arguments {
     /// The program whose `up` command runs the store.
     #[arg(long, default_value = "target/release/chatroom")]
     binary: PathBuf,
-    /// Run the simulator's shop of agents instead, change them all the time, and let its judge check them.
-    /// Also check by real time that locks and leases never have two holders, and end soon after their time.
+    /// Test a sample application of agents instead, while reconfiguring it continuously. The
+    /// simulator's checker verifies its events. Clients also check by the wall clock that locks and
+    /// leases never have two holders, and expire soon after their TTL.
     #[arg(long)]
     agents: bool,
     /// The number of servers.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=9))]
     servers: u16,
-    /// The number of concurrent clients: of Rust, of Python, of asyncio, and of plain lines.
+    /// The number of concurrent clients. They are a mix of the Rust, blocking Python and asyncio
+    /// libraries, and raw TCP connections.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=64))]
     clients: u16,
     /// The pause of each client between two operations, in milliseconds.

@@ -1,6 +1,9 @@
-//! The same faults for the simulator's shop of agents, while their replicas, shards and kind of replication
-//! change. `chatroom up` runs the simulator's judge on all events of the servers. That judge takes its
-//! time from the log, so further clients check locks and leases by real time (`locks.rs`).
+//! The soak test for agents: runs the simulator's test application (the shop) under the same faults
+//! as the store, while its replicas, shards and kind of replication change.
+//!
+//! `chatroom up` runs the simulator's checker on all events of the servers. That checker reads the
+//! time from the replicated log, so additional clients check locks and leases by the wall clock
+//! (`locks.rs`).
 
 use super::client::{ask, ask_once, connect};
 use super::grid::UpGrid;
@@ -20,10 +23,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-/// The time between two changes, which need not be finished by then.
+/// The interval between reconfigurations. The previous one may still be in progress.
 const CHANGE: Duration = Duration::from_secs(1);
 
-/// One for each agent that always exists.
+/// One progress probe for each agent that exists throughout the soak.
 const PROBES: &[Probe] = &[
     probe("agent till\nsales"),
     probe("agent stock\ncount a"),
@@ -49,7 +52,8 @@ fn apply(address: SocketAddr, agents: &Composition) -> Result<(), String> {
     }
 }
 
-/// Adds the agents of the contests, and waits for them before further changes can delay that one.
+/// Adds the agents that the lock clients compete on, and waits until they serve requests, so that
+/// later reconfigurations can't delay their creation.
 fn add_contested_agents(address: SocketAddr, mut shop: Composition) -> io::Result<()> {
     shop.agents.extend(locks::agents());
     let attempt = || {
@@ -94,7 +98,7 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
                     connection = connection.or_else(|| connect(address));
                     let answer = connection
                         .as_mut()
-                        .map(|it| ask(it, &example(shop, &mut rng)));
+                        .map(|connection| ask(connection, &example(shop, &mut rng)));
                     if !matches!(answer, Some(Some(_))) {
                         unanswered.fetch_add(answer.is_some().into(), Ordering::Relaxed);
                         connection = None;
@@ -127,7 +131,7 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
             scope.spawn(move || contest.run())
         };
         let contests: Vec<_> = agents.enumerate().map(start_contest).collect();
-        let result = inject_faults(settings, (&grid, PROBES), || calm.run(), &mut report);
+        let result = inject_faults(settings, &grid, PROBES, || calm.run(), &mut report);
         is_over.store(true, Ordering::Release);
         for contest in contests {
             let found = contest.join().expect("a contest does not panic");
@@ -153,11 +157,12 @@ pub fn run(settings: &Settings) -> io::Result<Report> {
     Ok(report)
 }
 
-/// Returns any message to any agent, after the line that chooses it. `copy` may not exist at the time.
+/// Returns a line that selects a random agent, followed by a random message for it. The agent
+/// `copy` may not exist at the time.
 fn example(shop: &Composition, rng: &mut Rng) -> String {
     let agent = &shop.agents[rng.usize(..shop.agents.len())];
-    let kind = shop.types.iter().find(|it| it.name == agent.kind);
-    let messages = kind.map_or(&[""][..], |it| it.messages);
+    let kind = shop.types.iter().find(|kind| kind.name == agent.kind);
+    let messages = kind.map_or(&[""][..], |kind| kind.messages);
     let message = messages[rng.usize(..messages.len())];
     let name = if agent.name == "ledger" && rng.bool() {
         "copy"
@@ -170,7 +175,8 @@ fn example(shop: &Composition, rng: &mut Rng) -> String {
     )
 }
 
-/// Returns the shop with other replicas and shards, a second ledger that is a chain, and the agents of the contests.
+/// Returns the shop with random replicas and shards, a second ledger under chain replication, and
+/// the agents that the lock clients compete on.
 fn changed(shop: &Composition, servers: usize, rng: &mut Rng) -> Composition {
     let mut shop = shop.clone();
     shop.agents.push(AgentSpec {
@@ -180,7 +186,10 @@ fn changed(shop: &Composition, servers: usize, rng: &mut Rng) -> Composition {
     shop.agents.extend(locks::agents());
     for agent in &mut shop.agents {
         agent.voters = [1, 3, 3][rng.usize(..3)];
-        agent.servers = { rng.choose_multiple(0..servers as u32, 3).into_iter() }.collect();
+        agent.servers = rng
+            .choose_multiple(0..servers as u32, 3)
+            .into_iter()
+            .collect();
         agent.shards = agent.shards.map(|_| rng.u32(1..=4));
     }
     shop

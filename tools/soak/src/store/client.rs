@@ -16,23 +16,23 @@ use std::time::{Duration, Instant};
 
 /// The time limit of a call. Some faults last longer, so that calls reach it.
 pub(super) const LIMIT: Duration = Duration::from_secs(2);
-/// How much later a call may end on a busy machine. The report has the exact time.
+/// How far a call may exceed [`LIMIT`] on a busy machine. The report has the exact time.
 const SLACK: Duration = Duration::from_secs(1);
 const DIAL: Duration = Duration::from_millis(200);
 /// A server without a quorum says so within 2 s. One that does not answer by then may be paused.
 const ANSWER: Duration = Duration::from_millis(2_500);
-/// The pause after a failure, which may come at once.
+/// The pause after a failed call, so that immediate failures don't cause a busy loop.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// How a client talks to the store.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind<'a> {
     Rust,
-    /// The same without following the leader, so that followers have clients too.
-    Staying,
-    /// With this interpreter, in this mode of client.py.
+    /// The Rust library, configured not to follow the leader, so that followers have clients too.
+    RustPinned,
+    /// The Python library: the interpreter, and the mode of client.py (`blocking` or `asyncio`).
     Python(&'a Path, &'static str),
-    /// Each command once, without a session.
+    /// A raw TCP connection that sends each command once, without a session.
     Lines,
 }
 
@@ -40,9 +40,9 @@ pub(super) enum Kind<'a> {
 #[derive(Debug)]
 pub(super) enum Outcome {
     Answered(String),
-    /// It may have taken effect, or may still do so.
+    /// The operation may have taken effect, or may still do so.
     Uncertain,
-    /// The client promises that it has no effect.
+    /// The client library guarantees that the operation had no effect.
     NoEffect,
 }
 
@@ -66,7 +66,8 @@ impl<'a> Shared<'a> {
         }
     }
 
-    /// Returns the addresses in the order of the client with this number.
+    /// Returns the servers' addresses rotated by `number`, so that clients start at different
+    /// servers.
     pub(super) fn servers(&self, number: usize) -> Vec<String> {
         let all = self.addresses.iter().cycle().skip(number);
         all.take(self.addresses.len())
@@ -100,7 +101,8 @@ pub(super) fn ask_once(address: SocketAddr, line: &str) -> Option<String> {
     ask(&mut connect(address)?, line)
 }
 
-/// Makes the call for a line, and returns what the server must have answered.
+/// Performs `operation` through the Rust library, and converts the result back to the server's
+/// reply line.
 fn call(store: &mut Store, key: &str, operation: Operation) -> Result<String, Error> {
     let word = |is_done, otherwise: &str| String::from(if is_done { "ok" } else { otherwise });
     Ok(match operation {
@@ -122,8 +124,8 @@ enum Client {
 }
 
 impl Client {
-    /// Returns the outcome of a line, and how long the call of a library took. An error is one that no
-    /// fault explains.
+    /// Executes a command, and returns its outcome and how long the library call took. Returns an
+    /// error only for a failure that no injected fault explains.
     fn perform(&mut self, line: &str, any: SocketAddr) -> io::Result<(Outcome, Duration)> {
         let wrong = |what: &str| io::Error::other(format!("{line}: {what}"));
         let (answer, time) = match self {
@@ -138,7 +140,9 @@ impl Client {
             Self::Python(python) => python.call(line)?,
             Self::Lines(kept) => {
                 let mut connection = kept.take().or_else(|| connect(any));
-                let answer = connection.as_mut().and_then(|it| ask(it, line));
+                let answer = connection
+                    .as_mut()
+                    .and_then(|connection| ask(connection, line));
                 let answer = answer.filter(|answer| !answer.starts_with("error"));
                 *kept = connection.filter(|_| answer.is_some());
                 let outcome = answer.map_or(Outcome::Uncertain, Outcome::Answered);
@@ -160,7 +164,7 @@ pub(super) fn run(shared: &Shared<'_>, kind: Kind<'_>, number: usize) -> io::Res
     let rust = |config| Client::Rust(Box::new(Store::new(config)));
     let mut client = match kind {
         Kind::Rust => rust(shared.config(number)?),
-        Kind::Staying => rust(shared.config(number)?.follow_leader(false)),
+        Kind::RustPinned => rust(shared.config(number)?.follow_leader(false)),
         Kind::Python(program, mode) => {
             Client::Python(Python::start(program, mode, &shared.servers(number))?)
         }

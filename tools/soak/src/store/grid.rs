@@ -1,4 +1,5 @@
-//! The grid, run by `chatroom up`: the actions of its page kill and stop servers, and cut links.
+//! Runs the servers under `chatroom up`, and injects faults through the HTTP interface of its live
+//! page.
 
 use super::Settings;
 use chatroom_kit::{Process, Signal, TIMEOUT, command};
@@ -45,9 +46,10 @@ impl UpGrid {
         grid.addresses = addresses
             .filter_map(|address| address.as_str()?.parse().ok())
             .collect();
-        match grid.addresses.len() == settings.servers {
-            true => Ok(grid),
-            false => Err(unexpected("servers' addresses")),
+        if grid.addresses.len() == settings.servers {
+            Ok(grid)
+        } else {
+            Err(unexpected("servers' addresses"))
         }
     }
 
@@ -75,16 +77,17 @@ impl UpGrid {
         let mut answer = String::new();
         self.request("POST", "do", words)?
             .read_to_string(&mut answer)?;
-        match answer.starts_with("HTTP/1.1 200") || answer.starts_with("HTTP/1.1 409") {
-            true => Ok(()),
-            false => Err(io::Error::other(format!("{words}: {answer:?}"))),
+        if answer.starts_with("HTTP/1.1 200") || answer.starts_with("HTTP/1.1 409") {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("{words}: {answer:?}")))
         }
     }
 }
 
 impl Drop for UpGrid {
     fn drop(&mut self) {
-        // It has to end its servers.
+        // SIGTERM lets `chatroom up` terminate its servers.
         self.child.signal(Signal::TERM);
         let _ = self.child.wait();
     }

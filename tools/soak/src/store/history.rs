@@ -56,7 +56,7 @@ impl History {
             self.last += 1;
             let before = std::mem::replace(&mut self.current[slot], self.last);
             self.keys.insert(self.last, Key::default());
-            self.judge_if_complete(before);
+            self.check_if_complete(before);
         }
         let (number, called) = (self.current[slot], self.now());
         let key = self.keys.entry(number).or_default();
@@ -105,22 +105,23 @@ impl History {
             }
             Outcome::Uncertain => self.unanswered += 1,
             Outcome::NoEffect => {
-                // A read without an answer explains nothing.
+                // An unanswered read constrains no order, so this removes the operation from the
+                // check.
                 op.operation = Operation::Get;
                 self.refused += 1;
             }
         }
-        self.judge_if_complete(number);
+        self.check_if_complete(number);
     }
 
-    fn judge_if_complete(&mut self, number: u64) {
+    fn check_if_complete(&mut self, number: u64) {
         let is_complete = |key: &Key| key.open == 0;
         if !self.current.contains(&number) && self.keys.get(&number).is_some_and(is_complete) {
-            self.judge(number);
+            self.check(number);
         }
     }
 
-    fn judge(&mut self, number: u64) {
+    fn check(&mut self, number: u64) {
         let Some(key) = self.keys.remove(&number) else {
             return;
         };
@@ -143,7 +144,7 @@ impl History {
 
     pub(super) fn finish(&mut self) {
         while let Some((number, _)) = self.keys.first_key_value() {
-            self.judge(*number);
+            self.check(*number);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Clients that contest locks and leases of agents, and check them by this machine's clock.
 //!
-//! In each round a holder takes a new lock, and may renew it. A rival then asks for the same lock, at any
-//! server, until it gets it. On a store, a lock is a key that is held with a lease.
+//! In each round a holder takes a new lock, and may renew it. A rival then asks for the same lock,
+//! at any server, until it gets it. On a store, a lock is a key that is held with a lease.
 
 mod checker;
 
@@ -17,7 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// The number of concurrent contests. Few, so that groups are also idle while a lock runs.
+/// The number of concurrent pairs of a holder and a rival. It is small, so that replica groups are
+/// sometimes idle while a lock is held.
 pub(super) const CONTESTS: usize = 9;
 /// The pause between two attempts to get a lock.
 const POLL: Duration = Duration::from_millis(40);
@@ -134,8 +135,8 @@ impl Contest<'_> {
         })
     }
 
-    /// Asks as the rival. On a store it only looks whether the key is free, since a short lease of its own
-    /// could expire before it is used.
+    /// Asks as the rival. On a store it only looks whether the key is free, since a short lease of
+    /// its own could expire before it is used.
     fn challenge(&mut self, name: &str) -> Outcome {
         if self.agent.kind == "locks" {
             return self.acquire(name, RIVAL_TTL, &mut None);

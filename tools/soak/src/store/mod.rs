@@ -1,8 +1,9 @@
-//! The replicated key-value store under kills, stops, cuts of links and rolling restarts, while clients
-//! record a history that is checked for linearizability, and watchers see each write once.
+//! The replicated key-value store under kills, stops, cuts of links and rolling restarts, while
+//! clients record a history that is checked for linearizability, and watchers see each write once.
 //!
-//! Its clients are those of Rust, Python and asyncio, and plain lines; no call may outlast its
-//! limit. Every ten seconds the faults pause, and every server must decide something within 15 s.
+//! The clients use the Rust, blocking Python and asyncio libraries, and raw TCP connections. No
+//! library call may outlast its timeout. Every ten seconds the faults pause, and every server must
+//! commit a request within 15 s.
 
 mod agents;
 mod client;
@@ -31,9 +32,9 @@ use std::time::{Duration, Instant};
 
 /// The time between two checkpoints, at which all faults are healed.
 const CHECKPOINT: Duration = Duration::from_secs(10);
-/// How long after the heal every server may take to decide something.
+/// How long after the faults are repaired each server may take to commit a request.
 const PROGRESS: Duration = Duration::from_secs(15);
-/// Every so many checkpoints begin with a rolling restart.
+/// A rolling restart follows one in this many checkpoints.
 const ROLLING: u64 = 3;
 /// The interval between checks for due repairs.
 const TICK: Duration = Duration::from_millis(10);
@@ -47,8 +48,9 @@ pub struct Settings {
     pub servers: usize,
     /// The runtime of the servers, a value of `--runtime`.
     pub runtime: String,
-    /// The number of concurrent clients. In turn they are those of Rust, of Python and of asyncio, one of
-    /// Rust that does not follow the leader, and plain lines without a session.
+    /// The number of concurrent clients. They cycle through the Rust, blocking Python and asyncio
+    /// libraries, the Rust library without following the leader, and a raw connection without a
+    /// session.
     pub clients: usize,
     /// The pause of each client between two operations.
     pub pause: Duration,
@@ -75,9 +77,9 @@ pub struct Report {
     pub longest: Duration,
     /// Writes that a watcher saw, summed over the watchers.
     pub watched: u64,
-    /// Keys whose history was judged.
+    /// Keys whose history was found linearizable.
     pub judged: u64,
-    /// Keys whose history takes too long to judge.
+    /// Keys for which the linearizability search gave up.
     pub unjudged: u64,
     /// Servers killed one at a time.
     pub kills: u64,
@@ -91,15 +93,15 @@ pub struct Report {
     pub cuts: u64,
     /// Changes of running agents that were asked for.
     pub changes: u64,
-    /// Locks of agents that a second client got, neither early nor late.
+    /// Locks that passed to a second client after expiring neither early nor late.
     pub locks: u64,
-    /// The same for keys that were held with a lease.
+    /// Leases whose key became free neither early nor late.
     pub leases: u64,
-    /// The longest that a lock or lease was still held after its time, under faults too.
+    /// The longest that a lock or lease was still held after its TTL, under faults too.
     pub overdue: Duration,
     /// The number of checkpoints.
     pub checkpoints: u64,
-    /// The longest time after a heal until every server had decided something.
+    /// The longest time from the repair of all faults until every server had committed a request.
     pub slowest: Duration,
 }
 
@@ -169,36 +171,39 @@ type Repair = (Instant, String);
 pub fn run(settings: &Settings) -> io::Result<Report> {
     let grid = UpGrid::start(settings, "kv")?;
     let mut report = Report::default();
-    check_progress((&grid.addresses, STORE_PROBES), &mut report);
+    check_progress(&grid.addresses, STORE_PROBES, &mut report);
     if let Some(violation) = report.violations.pop() {
         let found = format!("{violation}: does `chatroom up --protocol kv` work?");
         return Err(io::Error::other(found));
     }
     let python = |mode| Kind::Python(&settings.python, mode);
     let libraries = [Kind::Rust, python("blocking"), python("asyncio")];
-    let kinds = libraries.into_iter().chain([Kind::Staying, Kind::Lines]);
+    let kinds = libraries.into_iter().chain([Kind::RustPinned, Kind::Lines]);
     let clients: Vec<_> = kinds.cycle().take(settings.clients).collect();
     let shared = Shared::new(&grid.addresses, settings.pause, settings.seed);
-    let act = |report: &mut Report| inject_faults(settings, (&grid, STORE_PROBES), || (), report);
+    let act = |report: &mut Report| inject_faults(settings, &grid, STORE_PROBES, || (), report);
     with_clients(&shared, &clients, &libraries, &mut report, act)?;
     Ok(report)
 }
 
-/// Judges a running store, whose faults somebody else causes and ends within `time`.
+/// Runs clients against an already running store for `time`, then checks linearizability and
+/// progress. The caller injects the faults, and must repair them within `time`.
 #[must_use]
 pub fn judge(addresses: &[SocketAddr], clients: usize, time: Duration, seed: u64) -> Report {
     let mut report = Report::default();
-    let kinds = [Kind::Lines, Kind::Staying, Kind::Rust].into_iter().cycle();
+    let kinds = [Kind::Lines, Kind::RustPinned, Kind::Rust]
+        .into_iter()
+        .cycle();
     let clients: Vec<_> = kinds.take(clients).collect();
     let shared = Shared::new(addresses, Duration::ZERO, seed);
     with_clients(&shared, &clients, &[], &mut report, |report| {
         sleep(time);
-        check_progress((addresses, STORE_PROBES), report);
+        check_progress(addresses, STORE_PROBES, report);
     });
     report
 }
 
-/// Runs clients and watchers while `act` runs, and judges what they saw.
+/// Runs clients and watchers while `act` runs, and checks what they saw.
 fn with_clients<T>(
     shared: &Shared<'_>,
     clients: &[Kind<'_>],
@@ -235,14 +240,16 @@ fn with_clients<T>(
     report.violations.append(&mut history.violations);
     report
         .violations
-        .extend(history.writes.judge(watchers.len()));
+        .extend(history.writes.check(watchers.len()));
     result
 }
 
-/// Injects faults until the time is over. Calls `on_recovery` whenever the grid has recovered from them.
+/// Injects faults until the time is over. Calls `on_recovery` whenever the grid has recovered from
+/// them.
 fn inject_faults(
     settings: &Settings,
-    (grid, probes): (&UpGrid, &[Probe]),
+    grid: &UpGrid,
+    probes: &[Probe],
     on_recovery: impl Fn(),
     report: &mut Report,
 ) -> io::Result<()> {
@@ -255,7 +262,7 @@ fn inject_faults(
         if now >= next_checkpoint || now >= end {
             repairs.clear();
             grid.perform("heal")?;
-            check_progress((&grid.addresses, probes), report);
+            check_progress(&grid.addresses, probes, report);
             if rounds > 0 {
                 on_recovery();
             }
@@ -264,7 +271,8 @@ fn inject_faults(
             }
             if rounds % ROLLING == 0 {
                 restart_in_turn(grid, probes, report)?;
-                // The time is that of the other faults, however slowly servers start.
+                // Rolling restarts don't count towards the duration, so slow starts take no time
+                // from other faults.
                 end += now.elapsed();
             }
             rounds += 1;
@@ -287,7 +295,7 @@ fn inject_faults(
 fn restart_in_turn(grid: &UpGrid, probes: &[Probe], report: &mut Report) -> io::Result<()> {
     for id in 0..grid.addresses.len() {
         grid.perform(&format!("restart {id}"))?;
-        wait_for_progress((&grid.addresses, probes), report);
+        wait_for_progress(&grid.addresses, probes, report);
     }
     report.rolling += 1;
     Ok(())
@@ -341,9 +349,9 @@ fn perform_random_action(
     }
 }
 
-/// Passes a checkpoint.
-fn check_progress(servers: (&[SocketAddr], &[Probe]), report: &mut Report) {
-    if let Some(time) = wait_for_progress(servers, report) {
+/// Checks that every server makes progress, and records the checkpoint in `report`.
+fn check_progress(addresses: &[SocketAddr], probes: &[Probe], report: &mut Report) {
+    if let Some(time) = wait_for_progress(addresses, probes, report) {
         report.checkpoints += 1;
         report.slowest = report.slowest.max(time);
     }
@@ -351,7 +359,8 @@ fn check_progress(servers: (&[SocketAddr], &[Probe]), report: &mut Report) {
 
 /// Waits until every server has decided something, and returns how long that took.
 fn wait_for_progress(
-    (addresses, probes): (&[SocketAddr], &[Probe]),
+    addresses: &[SocketAddr],
+    probes: &[Probe],
     report: &mut Report,
 ) -> Option<Duration> {
     let failures = match progress::wait(addresses, probes, PROGRESS) {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-/// A request that needs a decision.
+/// A request that succeeds only if the server can reach consensus.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Probe {
     pub(super) request: &'static str,
@@ -13,7 +13,8 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// Repeats the request until it succeeds. The error tells how the last attempt before `deadline` ended.
+    /// Repeats the request until it succeeds. The error tells how the last attempt before
+    /// `deadline` ended.
     fn repeat(self, address: SocketAddr, deadline: Instant) -> Result<(), String> {
         loop {
             let reply = ask_once(address, self.request);
@@ -28,10 +29,11 @@ impl Probe {
     }
 }
 
-/// Waits until each probe has succeeded at each server, and returns how long that took. The error names those
-/// that took longer than `limit`.
+/// Waits until each probe has succeeded at each server, and returns how long that took. The error
+/// names those that took longer than `limit`.
 ///
-/// All probes run side by side. In turn, the last server would be blamed for the time that the others took.
+/// All probes run concurrently. If they ran sequentially, the last server would be blamed for the
+/// time that the others took.
 pub(super) fn wait(
     addresses: &[SocketAddr],
     probes: &[Probe],

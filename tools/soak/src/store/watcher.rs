@@ -10,10 +10,10 @@ use std::sync::atomic::Ordering;
 use std::thread::{Scope, ScopedJoinHandle};
 use std::time::Instant;
 
-/// The last value that is written.
+/// The sentinel value that is written last, and tells the watchers to stop.
 const END: &str = "end";
 
-fn patient(shared: &Shared<'_>) -> io::Result<Store> {
+fn client_with_long_timeout(shared: &Shared<'_>) -> io::Result<Store> {
     Ok(Store::new(shared.config(0)?.timeout(PROGRESS)))
 }
 
@@ -24,7 +24,8 @@ pub(super) fn start<'a>(
     kinds: &'a [Kind<'_>],
 ) -> Vec<ScopedJoinHandle<'a, io::Result<()>>> {
     let watchers = kinds.iter().enumerate().map(|(number, kind)| {
-        let after = patient(shared).and_then(|mut it| it.revision().map_err(io::Error::other));
+        let after = client_with_long_timeout(shared)
+            .and_then(|mut store| store.revision().map_err(io::Error::other));
         scope.spawn(move || run(shared, *kind, number, after?))
     });
     watchers.collect()
@@ -32,10 +33,12 @@ pub(super) fn start<'a>(
 
 /// Lets the watchers end once they have seen everything.
 pub(super) fn stop(shared: &Shared<'_>) -> io::Result<()> {
-    patient(shared)?.put("k", END).map_err(io::Error::other)
+    client_with_long_timeout(shared)?
+        .put("k", END)
+        .map_err(io::Error::other)
 }
 
-/// Returns the same text as client.py.
+/// Formats the result of a poll as client.py does.
 fn text(polled: Result<Vec<Change>, Error>) -> String {
     let value = |change: Change| Some(format!(" {}", change.value?.escape_ascii()));
     match polled {
@@ -53,7 +56,7 @@ fn run(shared: &Shared<'_>, kind: Kind<'_>, number: usize, after: u64) -> io::Re
             let mut python = Python::start(program, mode, &shared.servers(number))?;
             Box::new(move || Ok(python.call(&format!("watch k {after}"))?.0))
         }
-        Kind::Rust | Kind::Staying | Kind::Lines => {
+        Kind::Rust | Kind::RustPinned | Kind::Lines => {
             let mut watch = Store::new(shared.config(number)?).watch("k", after);
             Box::new(move || Ok(text(watch.poll())))
         }

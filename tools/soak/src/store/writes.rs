@@ -1,5 +1,6 @@
-//! Checks that a write takes effect once if it was acknowledged, never if it was refused, and at most once
-//! otherwise. Each write has a value of its own, `vNUMBER`, and watchers report those that took effect.
+//! Checks that a write takes effect once if it was acknowledged, never if it was refused, and at
+//! most once otherwise. Each write has a value of its own, `vNUMBER`, and watchers report those
+//! that took effect.
 
 use super::client::Outcome;
 
@@ -13,14 +14,16 @@ const MAX_VIOLATIONS: usize = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Writes {
-    /// By the number in the value.
+    /// The flags of each write, indexed by the number in its value.
     flags: Vec<u8>,
     pub(super) watched: u64,
 }
 
 impl Writes {
     fn flags(&mut self, value: &str) -> &mut u8 {
-        let number = value.strip_prefix('v').and_then(|it| it.parse().ok());
+        let number = value
+            .strip_prefix('v')
+            .and_then(|digits| digits.parse().ok());
         let number: usize = number.expect("only such values are written");
         self.flags.resize(self.flags.len().max(number + 1), 0);
         &mut self.flags[number]
@@ -41,8 +44,8 @@ impl Writes {
         self.watched += 1;
     }
 
-    /// Returns the violations, once so many watchers have seen everything.
-    pub(super) fn judge(&self, watchers: usize) -> Vec<String> {
+    /// Returns the violations. Call it after all `watchers` have read to the end.
+    pub(super) fn check(&self, watchers: usize) -> Vec<String> {
         let all = (SEEN << watchers) - SEEN;
         let violations = self.flags.iter().enumerate().filter_map(|(number, flags)| {
             let (is, seen) = (|flag: u8| flags & flag != 0, flags & all);
@@ -83,7 +86,7 @@ mod tests {
             let mut writes = Writes::default();
             writes.end("v7", &outcome);
             watchers.iter().for_each(|at| writes.see(*at, "v7"));
-            let found = writes.judge(2).concat();
+            let found = writes.check(2).concat();
             let fits = expected.map_or(found.is_empty(), |word| found.contains(word));
             assert!(fits, "{outcome:?} {watchers:?}: {found}");
         }

@@ -1,4 +1,4 @@
-//! What real time allows a lock to do.
+//! Checks two properties of a lock against the wall clock.
 //!
 //! - It has one holder: no rival has it before its time to live (TTL) has passed since the holder *sent* its
 //!   request. No fault excuses that.
@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 pub(super) const RIVAL_TTL: Duration = Duration::from_millis(100);
 /// All processes read the same clock, but servers round it.
 const ROUNDING: Duration = Duration::from_millis(2);
-/// Covers the changes of leaders and shards, which go on while there are no faults.
+/// How late a lock may expire. This allows for leader changes and resharding, which continue while
+/// there are no faults.
 const GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,9 +41,10 @@ pub(super) struct Hold {
     ttl: Duration,
     /// When the holder sent its last request that was granted.
     asked: Instant,
-    /// When the lock would end at the latest, if no clock ever stood still.
+    /// When the lock would expire at the latest, if no clock ever stood still.
     ends: Instant,
-    /// The [`Call::calm`] after which only [`GRACE`] is left.
+    /// The fault-free time (see [`Call::calm`]) at which the lock is due to expire. It may be
+    /// [`GRACE`] late.
     due: Duration,
 }
 
@@ -65,7 +67,8 @@ impl Hold {
         self.extend(call, self.ttl);
     }
 
-    /// Allows for the time that a call took, and for the lock that it may have got.
+    /// Postpones the deadline for expiry by the duration of `call`, and to a new `ttl` if the call
+    /// may have acquired the lock.
     fn extend(&mut self, call: &Call, ttl: Duration) {
         if matches!(call.outcome, Outcome::Granted | Outcome::Uncertain) {
             self.ends = self.ends.max(call.received + ttl);
@@ -74,7 +77,8 @@ impl Hold {
         self.due += call.received - call.sent;
     }
 
-    /// Checks a rival's attempt. Returns how long after its time that found the lock held, or the violation.
+    /// Checks a rival's attempt to take the lock. Returns how long past its expiry the lock was
+    /// found held (zero if it was not), or the violation.
     pub(super) fn check(&mut self, rival: &Call) -> Result<Duration, String> {
         self.extend(rival, RIVAL_TTL);
         let (ttl, age) = (self.ttl, rival.received - self.asked);

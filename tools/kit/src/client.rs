@@ -1,4 +1,4 @@
-//! Connections to the port at which a server accepts masters.
+//! Connections to the port at which a server accepts clients.
 
 use crate::{TIMEOUT, retry, until_within};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -21,12 +21,12 @@ fn configure(socket: TcpStream, limit: Duration) -> io::Result<TcpStream> {
     Ok(socket)
 }
 
-/// Sends commands to a server, and reads its replies.
+/// A client connection: sends commands to a server, and reads its replies.
 #[derive(Debug)]
 pub struct Master<S = TcpStream> {
-    /// The connection, for what is not a line.
+    /// The buffered connection, for reading data that is not line-based.
     pub reader: BufReader<S>,
-    /// The time limit for a reply that is waited for.
+    /// How long [`Self::wait_for`] and [`Self::wait_for_log`] keep retrying.
     pub limit: Duration,
 }
 
@@ -163,7 +163,7 @@ impl<S: Read + Write> Master<S> {
 /// Returns the ids in a reply to `alive`.
 ///
 /// # Errors
-/// If it is something else.
+/// If `reply` is not a reply to `alive`.
 pub fn ids(reply: &[u8]) -> io::Result<Vec<usize>> {
     let reply = String::from_utf8_lossy(reply);
     let ids = reply.strip_prefix("alive ");
@@ -171,7 +171,7 @@ pub fn ids(reply: &[u8]) -> io::Result<Vec<usize>> {
     ids.ok_or_else(|| io::Error::other(format!("{reply:?} is no reply to alive")))
 }
 
-/// Returns the texts in a reply to `get`. They must not contain commas.
+/// Returns the messages in a reply to `get`. They must not contain commas.
 #[track_caller]
 pub fn texts(reply: &str) -> Vec<String> {
     let log = reply.strip_prefix("messages ").expect(reply);

@@ -1,4 +1,4 @@
-//! Texts that contain their identity, so that every entry of a log tells which broadcast it is.
+//! Messages that contain their identity, so that every entry of a log tells which broadcast it is.
 
 use std::io::Write;
 
@@ -10,14 +10,14 @@ pub(crate) struct Identity {
     pub(crate) number: u64,
 }
 
-/// Returns the byte at `at` of a text's padding, which depends on the text's identity.
+/// Returns the byte at `at` of a message's padding, which depends on the message's identity.
 fn padding_byte(identity: Identity, at: usize) -> u8 {
     let mix =
         identity.number * 31 + u64::from(identity.incarnation) * 17 + identity.server as u64 * 7;
     b'a' + ((mix + at as u64 * 3) % 26) as u8
 }
 
-/// Appends the text of `identity` with `length` bytes of padding. It has no comma and no blank.
+/// Appends the payload of `identity` with `length` bytes of padding. It has no comma and no blank.
 pub(crate) fn push(out: &mut Vec<u8>, identity: Identity, length: usize) {
     let Identity {
         server,
@@ -29,7 +29,7 @@ pub(crate) fn push(out: &mut Vec<u8>, identity: Identity, length: usize) {
     out.extend((0..length).map(|at| padding_byte(identity, at)));
 }
 
-/// Returns the identity in a text, or `None` if the text is not exactly what [`push`] writes.
+/// Returns the identity in a message, or `None` if the message is not exactly what [`push`] writes.
 #[must_use]
 pub(crate) fn parse(text: &[u8]) -> Option<Identity> {
     let colon = text.iter().position(|&byte| byte == b':')?;

@@ -1,21 +1,21 @@
 //! Checks the log of one incarnation, entry by entry and in bounded memory, for the properties of
 //! the contract that a single log can break.
 //!
-//! The simulator's judge cannot be used: it follows every link from both ends, which only the
-//! simulator can see, and remembers each broadcast of a run. Here each text identifies its
+//! The simulator's checker cannot be used: it follows every link from both ends, which only the
+//! simulator can see, and remembers each broadcast of a run. Here each message identifies its
 //! broadcast, so that one position for each peer is enough.
 
-use crate::text::{self, Identity};
+use crate::payload::{self, Identity};
 use std::hash::{DefaultHasher, Hasher};
 
 /// The state of the checks on one incarnation's log.
 #[derive(Clone, Debug)]
-pub(crate) struct Judge {
+pub(crate) struct Checker {
     own: usize,
     incarnation: u32,
     peers: Vec<Peer>,
     digest: Digest,
-    /// Gaps between the texts of a first `get`, from sessions that were not watched.
+    /// Gaps between the messages of a first `get`, from sessions that were not watched.
     pub(crate) unwatched_gaps: u64,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Judge {
 struct Peer {
     /// The last broadcast that the server had accepted when this incarnation began: only later ones
     /// may arrive.
-    floor: (u32, u64),
+    baseline: (u32, u64),
     last: Option<(u32, u64)>,
     /// Whether a session began after the last entry.
     new_session: bool,
@@ -55,20 +55,21 @@ impl Digest {
     }
 }
 
-impl Judge {
-    /// Creates a judge for the log of one incarnation of server `own`. `floors` has, for every
-    /// server, its incarnation when that one began, and the number of its last accepted broadcast.
+impl Checker {
+    /// Creates a checker for the log of one incarnation of server `own`. For every server,
+    /// `baselines` has its incarnation and the number of its last accepted broadcast at the time
+    /// when `own` started.
     #[must_use]
-    pub(crate) fn new(own: usize, incarnation: u32, floors: &[(u32, u64)]) -> Self {
-        let peer = |&floor: &(u32, u64)| Peer {
-            floor,
+    pub(crate) fn new(own: usize, incarnation: u32, baselines: &[(u32, u64)]) -> Self {
+        let peer = |&baseline: &(u32, u64)| Peer {
+            baseline,
             last: None,
             new_session: false,
         };
         Self {
             own,
             incarnation,
-            peers: floors.iter().map(peer).collect(),
+            peers: baselines.iter().map(peer).collect(),
             digest: Digest::default(),
             unwatched_gaps: 0,
         }
@@ -104,7 +105,8 @@ impl Judge {
         issued: impl Fn(usize, u32) -> Option<u64>,
     ) -> Result<Identity, String> {
         self.digest.add(text);
-        let Some(entry) = text::parse(text).filter(|entry| entry.server < self.peers.len()) else {
+        let Some(entry) = payload::parse(text).filter(|entry| entry.server < self.peers.len())
+        else {
             let shown = String::from_utf8_lossy(&text[..text.len().min(80)]).into_owned();
             return Err(format!("1 no creation: {shown:?} was never broadcast"));
         };
@@ -127,7 +129,7 @@ impl Judge {
             }
             return Ok(entry);
         }
-        if now <= peer.floor {
+        if now <= peer.baseline {
             return Err(format!(
                 "8 empty log: {entry:?} was sent before this incarnation"
             ));
@@ -162,15 +164,15 @@ impl Judge {
 mod tests {
     use super::*;
 
-    const FLOORS: [(u32, u64); 3] = [(0, 0), (0, 0), (4, 10)];
+    const BASELINES: [(u32, u64); 3] = [(0, 0), (0, 0), (4, 10)];
 
     /// Checks a log of (server, incarnation, number) as that of incarnation 0 of server 0. A new
     /// session begins before entry `up_before`.
-    fn judged(log: &[(usize, u32, u64)], up_before: Option<usize>) -> Result<(), String> {
-        let mut judge = Judge::new(0, 0, &FLOORS);
+    fn check_log(log: &[(usize, u32, u64)], up_before: Option<usize>) -> Result<(), String> {
+        let mut checker = Checker::new(0, 0, &BASELINES);
         for (i, &(server, incarnation, number)) in log.iter().enumerate() {
             if up_before == Some(i) {
-                judge.up(server);
+                checker.up(server);
             }
             let identity = Identity {
                 server,
@@ -178,8 +180,8 @@ mod tests {
                 number,
             };
             let mut text = Vec::new();
-            text::push(&mut text, identity, 5);
-            judge.check_entry(&text, true, |_, incarnation| {
+            payload::push(&mut text, identity, 5);
+            checker.check_entry(&text, true, |_, incarnation| {
                 (incarnation <= 5).then_some(100)
             })?;
         }
@@ -189,9 +191,9 @@ mod tests {
     #[test]
     fn correct_log_passes() {
         let log = [(0, 0, 1), (1, 0, 4), (2, 4, 11), (1, 0, 5), (0, 0, 2)];
-        assert_eq!(judged(&log, None), Ok(()));
-        assert_eq!(judged(&[(1, 0, 4), (1, 0, 9)], Some(1)), Ok(()));
-        assert_eq!(judged(&[(1, 0, 4), (1, 1, 3)], Some(1)), Ok(()));
+        assert_eq!(check_log(&log, None), Ok(()));
+        assert_eq!(check_log(&[(1, 0, 4), (1, 0, 9)], Some(1)), Ok(()));
+        assert_eq!(check_log(&[(1, 0, 4), (1, 1, 3)], Some(1)), Ok(()));
     }
 
     #[test]
@@ -210,11 +212,11 @@ mod tests {
             (&[(2, 4, 10)], "8 "),
             (&[(2, 3, 50)], "8 "),
         ] {
-            let error = judged(log, None).unwrap_err();
+            let error = check_log(log, None).unwrap_err();
             assert!(error.starts_with(property), "{log:?}: {error}");
         }
-        let mut judge = Judge::new(0, 0, &FLOORS);
-        let result = judge.check_entry(b"1.0.1.3:ab", true, |_, _| Some(9));
+        let mut checker = Checker::new(0, 0, &BASELINES);
+        let result = checker.check_entry(b"1.0.1.3:ab", true, |_, _| Some(9));
         assert!(result.unwrap_err().starts_with("1 "));
     }
 
