@@ -129,7 +129,8 @@ impl<S: Subject> AnySubject for S {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Judged {
-    /// The violation, the interesting cases, and the amount that was simulated.
+    /// The violation, if any, the coverage counters, and the number of events and the time
+    /// simulated.
     pub verdict: Verdict,
     /// A hash of everything that happened.
     pub hash: u64,

@@ -1,5 +1,5 @@
 //! Type-erased worlds, machines and observers, so that the engine is compiled once for all
-//! protocols and judges.
+//! protocols and checkers.
 
 use super::{Spawn, World};
 use crate::disk::{DiskError, SimDisk};

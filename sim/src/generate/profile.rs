@@ -4,7 +4,7 @@ use crate::random::Choice;
 use std::fmt;
 use std::str::FromStr;
 
-/// The kind of plan that is generated from a seed.
+/// Selects which kinds of faults a generated plan contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Profile {
     /// Nothing goes wrong.

@@ -3,7 +3,7 @@
 use crate::random::Choice;
 use std::collections::VecDeque;
 
-/// A piece of the stream that travels separately.
+/// A part of the stream that travels separately.
 #[derive(Clone, Copy, Debug)]
 struct Chunk {
     at: u64,

@@ -58,8 +58,8 @@ impl Process {
         let _ = kill_process(Pid::from_child(self), signal);
     }
 
-    /// Sends SIGSTOP, and waits until that has reached all threads: before, a server may still
-    /// answer.
+    /// Sends SIGSTOP and waits until all threads have stopped. Until then a server could still
+    /// reply.
     pub fn stop(&self) {
         self.signal(Signal::STOP);
         let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;

@@ -87,7 +87,7 @@ pub struct Report {
     pub ledger: Ledger,
     pub(crate) actions: Actions,
     pub(crate) adversary: [u64; 3],
-    /// By server; only those that ran for the whole soak have samples.
+    /// The resource usage of each server. Only servers that ran for the whole soak have samples.
     pub permanent: Vec<Series>,
     pub(crate) peak: Usage,
     pub(crate) cpu: StdDuration,

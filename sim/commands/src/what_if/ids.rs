@@ -1,7 +1,8 @@
 //! Translates lock tokens, leases and revisions between a recording and its replay.
 //!
-//! Real servers count them from the time of day, and a replay from 0. Where a recorded reply has
-//! such an id and the replay's reply a small number, the two stand for each other.
+//! Real servers derive these ids from the time of day, while a replay counts from 0. Where a
+//! recorded reply has such an id and the replayed reply has a small number, the two are taken to
+//! correspond.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

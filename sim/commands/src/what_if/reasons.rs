@@ -37,8 +37,8 @@ fn agent_of<'a>(agents: &'a Composition, request: &Request) -> Option<&'a AgentS
     agents.agents.iter().find(is_chosen)
 }
 
-/// Says why a request has another reply than in the recording although nothing failed. `changed`
-/// has all requests for which that is so.
+/// Explains why a replay without faults gives request `index` a different reply than the recording.
+/// `changed` lists all requests whose replies differ.
 pub(super) fn of_composition(
     agents: &Composition,
     requests: &[Request],
@@ -77,7 +77,8 @@ pub(super) fn of_composition(
     }
 }
 
-/// Says why a request has another reply in a run with a fault than in one without.
+/// Explains why request `index` gets a different reply in `run`, which has a fault, than in `calm`,
+/// which has none.
 pub(super) fn of_fault(
     agents: &Composition,
     request: &Request,

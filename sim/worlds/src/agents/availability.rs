@@ -25,8 +25,9 @@ pub(super) const NOT_ANSWERED: &str = "has not answered it";
 
 /// How long after a fault a group must work again, with fast links and disks.
 const RECOVERY: Duration = Duration::from_millis(1_600);
-/// How long a reply may take that needs one unchanging group, with fast links and disks. It is less
-/// than a request's timeout, so waiting for another agent's requests to time out is a violation.
+/// The deadline for a reply that depends on a single replica group which is not reconfiguring, with
+/// fast links and disks. It is shorter than a request's timeout, so waiting for another agent's
+/// requests to time out is a violation.
 const PROMPT: Duration = Duration::from_millis(1_500);
 /// A link counts as narrow (of low throughput) if its buffer has fewer bytes than this.
 const NARROW: u32 = 16 << 10;

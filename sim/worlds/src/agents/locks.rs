@@ -22,9 +22,9 @@ const GRACE: Duration = Duration::from_millis(1_200);
 
 #[derive(Debug, Default)]
 pub(super) struct Locks {
-    /// By the names of the agent and the lock.
+    /// The state of each lock, by agent name and lock name.
     locks: BTreeMap<(String, String), Lock>,
-    /// The event that showed each lease id of each agent.
+    /// The step at which a client received each lease id, by agent name and id.
     leases: BTreeMap<(String, String), u64>,
 }
 
@@ -33,7 +33,7 @@ struct Lock {
     grants: Vec<Grant>,
     /// How many requests may have taken the lock without their clients knowing.
     uncertain: usize,
-    /// The tokens with which anybody has tried to unlock it.
+    /// The tokens with which anybody has tried to release the lock.
     released: Vec<String>,
 }
 

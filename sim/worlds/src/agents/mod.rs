@@ -66,8 +66,8 @@ fn replace_type(composition: &mut Composition, new: AgentType) {
 /// each.
 #[derive(Clone, Debug)]
 pub struct AgentServers<P: Protocol = Agents> {
-    /// The composition, how many servers it is for, and the options that select it. By default
-    /// those of the [`chain()`].
+    /// A user's configuration of agents, the number of servers, and the command-line options that
+    /// select it. `None` selects the test application of [`chain()`].
     given: Option<(Composition, u16, String)>,
     flaw: Option<Flaw>,
     /// An agent type with an injected bug, which replaces the type of the same name.

@@ -199,8 +199,8 @@ impl Commands for Clients {
                     builder.say(host, number, at, bytes);
                 }
                 89..=92 => {
-                    // A line in two pieces, split within its first word. If another line comes in
-                    // between, the second piece is not a command.
+                    // A line in two chunks, split within its first word. If another line comes in
+                    // between, the second chunk is not a command.
                     let mut bytes = Vec::new();
                     self.broadcast(number, choice.on("text"), &mut bytes);
                     let middle = choice.on("middle").between(1, 9);

@@ -133,7 +133,8 @@ fn read_note<T: FromStr>(plan: &Plan, key: &str, into: &mut T) -> Result<(), Pla
 impl Setup {
     /// Reads the setup from a plan's notes; missing notes mean the defaults.
     ///
-    /// # Errors If a note is invalid, a limit is out of bounds, or the plan cannot be checked: its
+    /// # Errors
+    /// If a note is invalid, a limit is out of bounds, or the plan cannot be checked: its
     /// network is too slow even without faults such as [`Lag`](Change::Lag), or a client connects
     /// to a listener that servers do not have.
     pub fn of(plan: &Plan) -> Result<Self, PlanError> {

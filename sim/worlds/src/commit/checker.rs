@@ -115,7 +115,7 @@ struct SeenDecision {
     decision: Decision,
     host: Host,
     step: u64,
-    /// The number of total failures before it.
+    /// The number of total failures before this decision.
     failures: u64,
 }
 

@@ -61,7 +61,8 @@ impl Finding {
 #[derive(Clone, Debug)]
 struct History {
     ops: BTreeMap<String, Vec<Call>>,
-    /// The operations in sessions, by session and number: the key and the index.
+    /// Maps a session id and sequence number to the operation's key and its index in `ops`, so that
+    /// retries count as one operation.
     numbered: BTreeMap<String, (String, usize)>,
     changes: Changes,
     leases: Leases,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// revision is reused, and ids from before the loss are refused.
 pub const UNIQUE: &str = "unique";
 
-/// The history that issued each id, by kind and number.
+/// Maps each id, as (kind, number), to the index of the history that issued it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ids(BTreeMap<(&'static str, u64), usize>);
 

@@ -117,7 +117,7 @@ impl Call {
 pub enum Verdict {
     /// There is an order that explains every answer.
     Linearizable,
-    /// There is no such order.
+    /// No order of the operations explains every answer.
     NotLinearizable,
     /// The search would take too long, or there are more than 128 operations.
     Unknown,

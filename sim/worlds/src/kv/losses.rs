@@ -93,8 +93,8 @@ impl Losses {
         had_state && self.with_state.is_empty()
     }
 
-    /// Begins a new history. Returns the doubt about the previous one, whose replies may still
-    /// arrive.
+    /// Begins a new history. Returns the fault, if any, that waives checks of the previous history,
+    /// whose replies may still arrive.
     pub(super) fn start_anew(&mut self) -> Option<Doubt> {
         self.lost_disks.clear();
         self.doubt.take_if(|doubt| *doubt != Doubt::Damaged)

@@ -18,7 +18,7 @@ pub(super) struct Pending {
     /// The index of the history in which the request was sent. No connection outlives a history,
     /// which ends when all servers lose their state.
     pub(super) history: usize,
-    /// The key of its operation, and the index among that key's calls.
+    /// The key that the request operates on, and the operation's index among that key's calls.
     pub(super) operation: Option<(String, usize)>,
 }
 

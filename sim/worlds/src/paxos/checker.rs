@@ -74,9 +74,9 @@ pub struct Judge {
     /// The last message of each client, until it is acknowledged.
     unacknowledged: BTreeMap<Client, Seen<(String, Instant)>>,
     readers: Readers,
-    /// The servers that must lead to reach the step at which they are to crash. Until then they
-    /// keep their clients' messages to themselves, and two of them can depose each other again and
-    /// again while disks or links are slow.
+    /// The servers with an armed crash at a step that only a leader reaches. Until then they don't
+    /// forward their clients' messages, and two of them can depose each other repeatedly while
+    /// disks or links are slow.
     armed: BTreeSet<Host>,
     /// The log that each server showed at the end.
     last: BTreeMap<Host, Seen<Vec<String>>>,

@@ -12,8 +12,8 @@ pub(super) struct Wallet<const LIMIT: u64>(Bank);
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Bank(Vec<u8>);
 
-/// Makes locks from the leases of a store. A plan's clients can't: what they send is fixed before
-/// the store has chosen the id of a lease.
+/// An agent that builds locks from a store's leases. A plan's clients can't do that themselves,
+/// since their requests are fixed before the store chooses a lease id.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Broker {
     /// For each reply that the store owes: the client, and the name of its lock or else its lease.

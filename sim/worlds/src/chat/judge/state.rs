@@ -120,14 +120,16 @@ pub(super) struct IncarnationState {
     /// Whether the server has begun to shut down.
     pub(super) shutting_down: bool,
     pub(super) log_was_full: bool,
-    /// By server: the number of its messages that this one reported as not kept.
+    /// For each peer: how many of its messages this server reported as dropped because the log was
+    /// full.
     pub(super) missed: Vec<u64>,
     pub(super) deliveries: u64,
-    /// By server: the position in its broadcasts, once this one has reported where they continue.
+    /// For each peer: this server's position in the peer's broadcasts, once it has reported where
+    /// the stream resumes.
     pub(super) positions: Vec<Option<Position>>,
-    /// The number of broadcasts from others that it reported as lost.
+    /// The number of peers' broadcasts that this server reported as lost.
     pub(super) lost: u64,
-    /// The total size of its broadcasts as sent on each link, in bytes.
+    /// The total size of this server's broadcasts as sent on each link, in bytes.
     pub(super) broadcast_bytes: u64,
     /// By server: the link of the latest session, even if that has ended.
     pub(super) latest_link: Vec<Option<usize>>,
@@ -183,7 +185,8 @@ impl IncarnationState {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Side {
     pub(super) who: Option<Incarnation>,
-    /// The number of its first broadcast in the session, and the step in which the session began.
+    /// The number of this side's first broadcast in the session, and the step in which the session
+    /// began.
     pub(super) first: Option<(u64, u64)>,
     pub(super) up: bool,
     /// The number of messages from the other side that this side delivered.

@@ -1,9 +1,10 @@
 //! Checks two properties of a lock against the wall clock.
 //!
-//! - It has one holder: no rival has it before its time to live (TTL) has passed since the holder *sent* its
-//!   request. No fault excuses that.
-//! - It is free within [`GRACE`] after its TTL. A log's clock stands still in an outage, so only time without
-//!   faults counts, and none in which the client waited for a reply.
+//! - Mutual exclusion: no rival gets the lock before its time to live (TTL) has passed since the
+//!   holder *sent* its request. No fault excuses a violation.
+//! - Expiry: the lock is free within [`GRACE`] after its TTL. The replicated log's clock stands
+//!   still in an outage, so only time without faults counts, and none in which the client waited
+//!   for a reply.
 
 use std::time::{Duration, Instant};
 
