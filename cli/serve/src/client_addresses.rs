@@ -2,9 +2,9 @@
 
 use crate::choice::Choice;
 use crate::failure::Failure;
-use crate::grid_command::alone;
 use crate::grid_file::GridFile;
 use crate::protocol_options::Frame;
+use crate::serve::Serve;
 use chatroom_driver::Remote;
 use chatroom_tls::{Files, NodeNames};
 use std::net::SocketAddr;
@@ -46,8 +46,8 @@ impl ClientAddresses {
             })?;
             servers.push(client_address(masters, remote).ok_or(masters));
         }
-        let (serve, _) = alone(&file, 0)?;
-        if serve.framing == Frame::Length {
+        let (serve, _) = Serve::from_file(&file, 0)?;
+        if serve.options.framing == Frame::Length {
             return Err(Failure::usage(
                 format!(
                     "{}: `framing = \"length\"` is not supported by this client",
@@ -58,9 +58,9 @@ impl ClientAddresses {
         }
         Ok(Self {
             name: file.name().to_owned(),
-            protocol: serve.protocol.in_order(serve.order),
+            protocol: serve.options.protocol.in_order(serve.options.order),
             servers,
-            tls: serve.tls.files()?,
+            tls: serve.options.tls.files()?,
             node_names: file.node_names(),
             file,
         })

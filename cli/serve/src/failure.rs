@@ -1,6 +1,6 @@
 //! The error of a failed command, as shown to the user.
 
-use crate::output;
+use crate::stderr;
 use std::fmt;
 use std::process::ExitCode;
 
@@ -57,14 +57,14 @@ impl Failure {
     #[cfg(unix)]
     pub(crate) fn warn(&self) {
         let text = format!("warning: {}\nhint: {}\n", self.message, self.hint);
-        output::print_error(text.as_bytes());
+        stderr::print_error(text.as_bytes());
     }
 
     /// Prints the error and the hint on standard error.
     #[must_use]
     pub fn report(&self) -> ExitCode {
         let text = format!("error: {}\nhint: {}\n", self.message, self.hint);
-        output::print_last_error(&text);
+        stderr::print_last_error(&text);
         ExitCode::from(self.status)
     }
 }

@@ -10,7 +10,7 @@ use crate::serve::Serve;
 use crate::what_if::{Replayer, WhatIf};
 use chatroom_agents::{AgentType, Composition};
 use chatroom_core::MAX_SERVERS;
-use clap::{ArgMatches, Args, FromArgMatches, Subcommand};
+use clap::{ArgMatches, Args, Subcommand};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -178,12 +178,12 @@ impl GridCommand {
     /// Checks that server `id` could run with the options in the file alone. Returns its protocol and
     /// these options.
     fn check(&self, file: &GridFile, id: u32) -> Result<(Choice, ArgMatches), Failure> {
-        let (mut serve, matches) = alone(file, id)?;
+        let (mut serve, matches) = Serve::from_file(file, id)?;
         serve.types.clone_from(&self.types);
-        let chosen = serve.protocol.in_order(serve.order);
+        let chosen = serve.options.protocol.in_order(serve.options.order);
         protocols::check_options(&matches, |option| file.sets(id, option))
             .and_then(|()| chosen.run(&serve, true))
-            .and_then(|_| serve.tls.files())
+            .and_then(|_| serve.options.tls.files())
             .map_err(|failure| file.add_location(id, failure))?;
         Ok((chosen, matches))
     }
@@ -204,20 +204,4 @@ fn describe(kind: &AgentType) -> String {
         ""
     };
     format!("{}{group}{}", kind.name, lines.collect::<String>())
-}
-
-/// Returns the options of server `id` as set in the file, without the environment.
-pub(crate) fn alone(file: &GridFile, id: u32) -> Result<(Serve, ArgMatches), Failure> {
-    let options = Serve::command();
-    let line = ["serve", "--grid", "FILE", "--id", &id.to_string()].map(str::to_owned);
-    let matches = file.set_defaults(id, options).try_get_matches_from(line);
-    let serve = matches.and_then(|matches| Ok((Serve::from_arg_matches(&matches)?, matches)));
-    let (mut serve, matches) = serve.map_err(|error| {
-        Failure::usage(
-            error.to_string().trim_end(),
-            "each option can have only one value in a file",
-        )
-    })?;
-    serve.file = Some(file.clone());
-    Ok((serve, matches))
 }

@@ -8,7 +8,7 @@ use crate::agent_tables::AgentTables;
 use crate::environment::closest;
 use crate::failure::Failure;
 use crate::input;
-use crate::serve::Serve;
+use crate::options::ServeOptions;
 use crate::site::Route;
 use crate::source::{Source, scalar};
 use chatroom_agents::{AgentType, Composition};
@@ -105,7 +105,7 @@ impl GridFile {
 
     /// Parses `text`. Errors name `path` as the file.
     pub(crate) fn parse(path: &str, text: &str) -> Result<Self, Failure> {
-        let command = Serve::command();
+        let command = ServeOptions::command();
         let mut source = Source {
             path,
             text,
@@ -618,6 +618,9 @@ log = \"info\"
 }
 
 #[cfg(test)]
+mod agent_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::agent_tables::SETTINGS;
@@ -764,7 +767,7 @@ mod tests {
 
     #[test]
     fn json_schema_has_every_key() {
-        let serve = Serve::augment_args(Command::new("serve"));
+        let serve = ServeOptions::augment_args(Command::new("serve"));
         let options = serve.get_arguments().filter_map(|arg| {
             let name = arg.get_long().filter(|name| !NOT_IN_FILE.contains(name))?;
             Some((name.to_owned(), schema_of(arg)))
@@ -838,12 +841,12 @@ mod tests {
             "id = 1\nlog = \"debug\"\nroute = { 0 = \"a.b:1\" }",
         );
         let file = GridFile::parse("grid.toml", &text).unwrap();
-        let serve = Serve::augment_args(Command::new("serve"));
+        let serve = ServeOptions::augment_args(Command::new("serve"));
         let matches = file
             .set_defaults(1, serve)
             .mut_args(|arg| arg.env(None))
             .get_matches_from(["serve", "--grid", "grid.toml", "--id", "1"]);
-        let serve = <Serve as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
+        let serve = <ServeOptions as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
         assert_eq!(serve.route, ["0=a.b:1".parse().unwrap()]);
         assert!(file.sets(1, "route") && !file.sets(0, "route") && file.sets(0, "log"));
     }

@@ -25,8 +25,11 @@ mod replay;
 mod serve;
 #[cfg_attr(not(unix), allow(dead_code, reason = "only a server is set up"))]
 pub mod settings;
+mod stderr;
 pub mod switch;
 
+#[cfg(unix)]
+mod addresses;
 #[cfg(unix)]
 mod agent_tables;
 #[cfg(unix)]
@@ -37,6 +40,8 @@ mod changes;
 mod client_addresses;
 #[cfg(unix)]
 mod command_line;
+#[cfg(unix)]
+mod config;
 #[cfg(unix)]
 mod environment;
 #[cfg(unix)]
@@ -50,11 +55,15 @@ mod hints;
 #[cfg(unix)]
 mod journal;
 #[cfg(unix)]
+mod launch;
+#[cfg(unix)]
 mod liveness;
 #[cfg(unix)]
 pub mod metrics;
 #[cfg(unix)]
 mod observer;
+#[cfg(unix)]
+mod options;
 #[cfg(unix)]
 pub mod process;
 #[cfg(unix)]
@@ -65,6 +74,8 @@ mod protocols;
 mod reload;
 #[cfg(unix)]
 mod server;
+#[cfg(unix)]
+mod service;
 #[cfg(unix)]
 pub mod signals;
 #[cfg(unix)]

@@ -12,7 +12,9 @@ use crate::process;
 use crate::protocols::is_of_protocol;
 use crate::replay::replay;
 #[cfg(unix)]
-use crate::serve::{Serve, Service};
+use crate::serve::Serve;
+#[cfg(unix)]
+use crate::service::Service;
 use chatroom_core::{Node, Protocol};
 #[cfg(unix)]
 use clap::Args;

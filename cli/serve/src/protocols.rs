@@ -2,11 +2,13 @@
 
 use crate::choice::Choice;
 use crate::commit_by::CommitBy;
-use crate::environment::is_given;
+use crate::environment::{check_environment, has_variables, is_given};
 use crate::failure::Failure;
 use crate::order::Order;
+use crate::process;
 use crate::protocol_options::{Frame, VoteBy};
-use crate::serve::{Serve, Service};
+use crate::serve::Serve;
+use crate::service::Service;
 use crate::settings;
 use chatroom_agents::Agents;
 use chatroom_chain::Chain;
@@ -17,8 +19,27 @@ use chatroom_machine::Role;
 use chatroom_paxos::{
     ChatRoom, InitialQuorum, KeyValue, OrderedChat, Paxos, Sessions, StateMachine,
 };
-use clap::{ArgMatches, ValueEnum};
+use clap::{ArgMatches, Args, ValueEnum};
 use std::process::ExitCode;
+
+impl Serve {
+    /// Runs the server until it ends.
+    ///
+    /// # Errors
+    /// The options conflict, or the system denied a resource.
+    pub fn run(self) -> Result<ExitCode, Failure> {
+        process::abort_on_panic();
+        // To list the options takes a quarter of a start.
+        if has_variables() {
+            check_environment(&Self::augment_args(clap::Command::new("serve")))?;
+        }
+        self.check_master_port()?;
+        self.options
+            .protocol
+            .in_order(self.options.order)
+            .run(&self, false)
+    }
+}
 
 macro_rules! servers {
     ($($(#[$about:meta])* $variant:ident: $name:literal, $type:ty, $options:expr, $server:expr, $simulation:expr;)*) => {
@@ -103,10 +124,10 @@ pub fn check_options(matches: &ArgMatches, in_file: impl Fn(&str) -> bool) -> Re
 }
 
 fn chat(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
-    let options = serve.settings.chat();
+    let options = serve.options.settings.chat();
     let mut non_default = settings::non_default_chat(&options);
-    if serve.framing == Frame::Length {
-        if serve.record.is_some() {
+    if serve.options.framing == Frame::Length {
+        if serve.options.record.is_some() {
             return Err(Failure::usage(
                 "--record conflicts with --framing length, since a replay answers in lines",
                 "remove one of the two",
@@ -122,7 +143,7 @@ fn chat(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
 }
 
 fn commit(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
-    match serve.commit {
+    match serve.options.commit {
         CommitBy::ThreePhases => serve.serve(commit_by::<Commit>(serve), only_check),
         CommitBy::TwoPhases | CommitBy::Paxos => {
             serve.serve(commit_by::<PaxosCommit>(serve), only_check)
@@ -133,22 +154,22 @@ fn commit(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
 /// Returns one of the commit protocols, which share their options and folders.
 fn commit_by<P: Protocol<Options = Options>>(serve: &Serve) -> Service<P> {
     let options = Options {
-        vote: match serve.vote {
+        vote: match serve.options.vote {
             VoteBy::Command => Vote::Command,
             VoteBy::Length => Vote::Length,
         },
-        framing: match serve.framing {
+        framing: match serve.options.framing {
             Frame::Lines => Framing::Lines,
             Frame::Length => Framing::Length,
         },
-        faults: serve.commit.faults(),
-        pipeline: serve.pipeline,
+        faults: serve.options.commit.faults(),
+        pipeline: serve.options.pipeline,
         ..Options::default()
     };
     let given = [
         (
-            serve.commit != CommitBy::ThreePhases,
-            format!("--commit {}", value_name(serve.commit)),
+            serve.options.commit != CommitBy::ThreePhases,
+            format!("--commit {}", value_name(serve.options.commit)),
         ),
         (
             options.pipeline > 1,
@@ -170,7 +191,7 @@ fn commit_by<P: Protocol<Options = Options>>(serve: &Serve) -> Service<P> {
 }
 
 fn chain(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
-    let frames_replies = serve.framing == Frame::Length;
+    let frames_replies = serve.options.framing == Frame::Length;
     let options = chatroom_chain::Options {
         frames_replies,
         ..Default::default()
@@ -187,15 +208,15 @@ where
     S: StateMachine + Send,
 {
     let options = chatroom_paxos::Options {
-        framing: match serve.framing {
+        framing: match serve.options.framing {
             Frame::Lines => chatroom_paxos::Framing::Lines,
             Frame::Length => chatroom_paxos::Framing::Length,
         },
-        initial_quorum: match serve.members.is_empty() {
+        initial_quorum: match serve.options.members.is_empty() {
             true => S::INITIAL_QUORUM,
             false => InitialQuorum::All,
         },
-        members: serve.members.clone(),
+        members: serve.options.members.clone(),
         ..Default::default()
     };
     let mut given = Vec::new();
@@ -223,10 +244,11 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
     };
     let has_own_types = crate::agent_types::count_own(&serve.types) > 0;
     let calls = has_own_types.then(|| *serve.calls.get_or_init(|| Box::leak(Box::default())));
-    let mut composition = file.all_agents(&serve.recovery.supervise(&serve.types, calls))?;
-    serve.recovery.check(&composition)?;
-    if serve.record.is_some()
-        && let Some((option, _)) = serve.recovery.given().next()
+    let mut composition =
+        file.all_agents(&serve.options.recovery.supervise(&serve.types, calls))?;
+    serve.options.recovery.check(&composition)?;
+    if serve.options.record.is_some()
+        && let Some((option, _)) = serve.options.recovery.given().next()
     {
         return Err(Failure::usage(
             format!(
@@ -235,7 +257,7 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
             "leave --record out until the agent is repaired",
         ));
     }
-    composition.own_zone = serve.zone.clone().unwrap_or_default();
+    composition.own_zone = serve.options.zone.clone().unwrap_or_default();
     let fixed = Some("the replicas of its agents are on the servers that it started with");
     let has_groups = composition.services(0).is_some();
     let id = if has_groups { serve.site()?.id } else { 0 };
@@ -246,7 +268,7 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
         };
         return serve.serve(service, only_check);
     };
-    if serve.record.is_some() {
+    if serve.options.record.is_some() {
         return Err(Failure::usage(
             "--record: a server with group agents can't be recorded",
             "leave the option out, or those agents",

@@ -69,20 +69,20 @@ pub(crate) fn follow(
     hangups: UnixStream,
     fixed: Option<&'static str>,
 ) -> Result<(), Failure> {
-    let (Some(path), Some(grid)) = (serve.grid.clone(), site.grid.clone()) else {
+    let (Some(path), Some(grid)) = (serve.options.grid.clone(), site.grid.clone()) else {
         return Ok(());
     };
     let mut state = GridState {
         path,
         id: site.id,
         grid,
-        routes: serve.has_own_routes.then(|| serve.route.clone()),
+        routes: serve.has_own_routes.then(|| serve.options.route.clone()),
         remotes: site.remotes.clone(),
         credentials,
         started_with: serve.file.clone(),
     };
     // A socket accepts any timeout but zero.
-    let _ = hangups.set_read_timeout(serve.watch_grid.then_some(CHECK_INTERVAL));
+    let _ = hangups.set_read_timeout(serve.options.watch_grid.then_some(CHECK_INTERVAL));
     let mut known = version(&state.path);
     let reads = move || {
         while wait(&hangups, &state.path, &mut known) {

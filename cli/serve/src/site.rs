@@ -1,7 +1,6 @@
 //! The id and the addresses of a server and its peers.
 
 use crate::failure::Failure;
-use crate::serve::Serve;
 use chatroom_driver::{ParseRemoteError, Remote};
 use chatroom_tls::NodeNames;
 use std::net::SocketAddr;
@@ -67,83 +66,5 @@ pub(crate) struct Site {
 impl Site {
     pub(crate) fn servers(&self) -> u32 {
         self.remotes.len() as u32
-    }
-
-    pub(crate) fn of(serve: &Serve) -> Result<Self, Failure> {
-        let mut site = match (&serve.file, serve.id, serve.servers, serve.master_port) {
-            (None, Some(id), Some(servers), Some(port)) => {
-                Self::on_one_host(serve, id, servers, port)
-            }
-            _ => Self::in_file(serve),
-        }?;
-        apply_routes(&mut site.remotes, &serve.route)?;
-        Ok(site)
-    }
-
-    /// Returns the site for `ID N PORT`: all servers share an address and have consecutive link
-    /// ports.
-    fn on_one_host(serve: &Serve, id: u32, servers: u32, port: u16) -> Result<Self, Failure> {
-        let base = serve.base_port;
-        let links = u32::from(base.get())..u32::from(base.get()) + servers;
-        if links.end > 1 << 16 {
-            return Err(Failure::usage(
-                format!(
-                    "the link port of server {} would be {}",
-                    servers - 1,
-                    links.end - 1
-                ),
-                "the highest port is 65535: use a smaller --base-port",
-            ));
-        }
-        if links.contains(&u32::from(port)) {
-            return Err(Failure::usage(
-                format!(
-                    "master port {port} is also the link port of server {}",
-                    u32::from(port) - links.start
-                ),
-                "use another port, or another --base-port",
-            ));
-        }
-        let link = |id: u32| SocketAddr::new(serve.host, base.get() + id as u16);
-        Ok(Self {
-            id,
-            grid: None,
-            remotes: (0..servers).map(|id| link(id).into()).collect(),
-            node_names: NodeNames::default(),
-            links: serve.listen.unwrap_or_else(|| link(id)),
-            masters: serve
-                .masters
-                .unwrap_or_else(|| SocketAddr::new(serve.host, port)),
-            files: format!("{}/{base}", serve.host),
-        })
-    }
-
-    fn in_file(serve: &Serve) -> Result<Self, Failure> {
-        let Some(file) = &serve.file else {
-            return Err(Failure::usage(
-                "a server needs its ID, N and PORT, or a grid's file",
-                "`chatroom serve --help` shows both",
-            ));
-        };
-        let id = serve.own_id()?;
-        let missing = |key: &str, what: &str| {
-            Failure::usage(
-                format!("{}: server {id} has no `{key}`", file.location(id)),
-                format!("set the address and port {what}"),
-            )
-        };
-        Ok(Self {
-            id,
-            grid: Some(file.name().to_owned()),
-            remotes: file.remotes()?,
-            node_names: file.node_names(),
-            links: serve
-                .listen
-                .ok_or_else(|| missing("listen", "on which it accepts links"))?,
-            masters: serve
-                .masters
-                .ok_or_else(|| missing("masters", "on which it accepts masters"))?,
-            files: file.name().to_owned(),
-        })
     }
 }

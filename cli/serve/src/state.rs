@@ -2,7 +2,6 @@
 
 use crate::commit_by::CommitBy;
 use crate::failure::Failure;
-use crate::serve::Serve;
 use crate::site::Site;
 use chatroom_core::{LINKS, MASTERS};
 use chatroom_machine::ListenerId;
@@ -19,9 +18,13 @@ use std::path::{Path, PathBuf};
 /// # Errors
 /// There is no DIR, or the server would start without data although DIR has some that is probably
 /// its own: its grid, address or port had another name then.
-pub(crate) fn directory(serve: &Serve, site: &Site, protocol: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn directory(
+    state: Option<&Path>,
+    site: &Site,
+    protocol: &str,
+) -> Result<PathBuf, Failure> {
     let name = |all: &Path| all.join(format!("{}-{protocol}-{}", site.files, site.id));
-    let Some(all) = &serve.state else {
+    let Some(all) = state else {
         // The labs' scripts use that one, and remove what they left there.
         return default_state_directory()
             .map(|all| name(&all))

@@ -227,9 +227,11 @@ impl Metrics {
         self.numbers().ready = ready;
         let bound = TcpListener::bind(at).and_then(|listener| {
             let at = listener.local_addr()?;
+            let (for_liveness, for_readiness) = (Arc::clone(self), Arc::clone(self));
             let endpoints = Endpoints {
                 registry: self.registry(others),
-                metrics: Arc::clone(self),
+                liveness: Box::new(move || for_liveness.liveness()),
+                readiness: Box::new(move || for_readiness.readiness()),
             };
             scrape::serve(listener, endpoints)?;
             Ok(at)

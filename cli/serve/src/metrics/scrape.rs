@@ -1,14 +1,12 @@
 //! A minimal HTTP server for metrics and health checks: one thread, which waits for no client, with a
 //! bound on every resource.
 
-use super::Metrics;
 use super::exposition::Format;
 use prometheus_client::registry::Registry;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -21,10 +19,14 @@ const MAX_REQUEST: usize = 8 << 10;
 /// The pause after a failed accept, most likely for lack of a descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Returns whether a health check passes, and the body of its response.
+type HealthCheck = Box<dyn Fn() -> (bool, String) + Send>;
+
 /// The data for the responses.
 pub(super) struct Endpoints {
     pub(super) registry: Registry,
-    pub(super) metrics: Arc<Metrics>,
+    pub(super) liveness: HealthCheck,
+    pub(super) readiness: HealthCheck,
 }
 
 /// A client, which sends one request.
@@ -201,9 +203,9 @@ fn respond<'a>(
         "/metrics" => {}
         "/healthz" | "/readyz" => {
             let (passes, state) = if path == "/healthz" {
-                endpoints.metrics.liveness()
+                (endpoints.liveness)()
             } else {
-                endpoints.metrics.readiness()
+                (endpoints.readiness)()
             };
             let status = if passes {
                 "200 OK"

@@ -1,0 +1,161 @@
+//! Derives a server's addresses from its options and the grid's file, and checks that they are
+//! allowed.
+
+use crate::failure::Failure;
+use crate::serve::Serve;
+use crate::site::{Site, apply_routes};
+use chatroom_tls::NodeNames;
+use std::net::SocketAddr;
+
+/// The lowest port for masters with `ID N PORT`. The ports below are for the links of the largest
+/// grid.
+const MIN_MASTER_PORT: u16 = 10_000;
+
+impl Serve {
+    /// Determines the server's id and addresses, and rejects addresses that the options do not
+    /// allow.
+    pub(crate) fn site(&self) -> Result<Site, Failure> {
+        let site = self.unchecked_site()?;
+        let mut ports = vec![site.links, site.masters];
+        ports.extend(self.options.metrics);
+        ports.retain(|address| address.port() != 0);
+        if (1..ports.len()).any(|index| ports[..index].contains(&ports[index])) {
+            return Err(Failure::usage(
+                format!("server {} would listen twice on the same port", site.id),
+                "links, masters and metrics each need their own port",
+            ));
+        }
+        for address in [site.links.ip(), site.masters.ip()] {
+            self.options.check_exposure(address)?;
+            if !(address.to_canonical().is_loopback()
+                || self.options.tls.is_on()
+                || self.options.insecure)
+            {
+                return Err(Failure::usage(
+                    format!(
+                        "{address} can be reached from other machines, but TLS is not configured"
+                    ),
+                    "set --tls-cert, --tls-key and --tls-ca, or use --insecure to allow everybody on that \
+                     network to run all commands",
+                ));
+            }
+        }
+        Ok(site)
+    }
+
+    pub(crate) fn check_master_port(&self) -> Result<(), Failure> {
+        match self.options.master_port {
+            Some(port @ ..MIN_MASTER_PORT) if self.file.is_none() => Err(Failure::usage(
+                format!("master port {port}: expected {MIN_MASTER_PORT} to 65535"),
+                "the ports below are for the links between servers",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Describes who may connect, and from where.
+    pub(crate) fn access(&self, site: &Site) -> String {
+        let reach = |address: SocketAddr| match address.ip().to_canonical().is_loopback() {
+            true => "any local process",
+            false => "any host",
+        };
+        let (links, masters) = (reach(site.links), reach(site.masters));
+        match &site.grid {
+            Some(grid) if self.options.tls.is_on() => format!(
+                "connections require a certificate of grid {grid}: \
+                 links from {links}, masters from {masters}"
+            ),
+            _ if links == masters => {
+                format!("no authentication: {masters} can run all commands")
+            }
+            _ => format!(
+                "no authentication: {masters} can run all commands, \
+                 {links} can connect as a server"
+            ),
+        }
+    }
+
+    fn unchecked_site(&self) -> Result<Site, Failure> {
+        let mut site = match (
+            &self.file,
+            self.options.id,
+            self.options.servers,
+            self.options.master_port,
+        ) {
+            (None, Some(id), Some(servers), Some(port)) => self.site_on_one_host(id, servers, port),
+            _ => self.site_in_file(),
+        }?;
+        apply_routes(&mut site.remotes, &self.options.route)?;
+        Ok(site)
+    }
+
+    /// Returns the site for `ID N PORT`: all servers share an address and have consecutive link
+    /// ports.
+    fn site_on_one_host(&self, id: u32, servers: u32, port: u16) -> Result<Site, Failure> {
+        let base = self.options.base_port;
+        let links = u32::from(base.get())..u32::from(base.get()) + servers;
+        if links.end > 1 << 16 {
+            return Err(Failure::usage(
+                format!(
+                    "the link port of server {} would be {}",
+                    servers - 1,
+                    links.end - 1
+                ),
+                "the highest port is 65535: use a smaller --base-port",
+            ));
+        }
+        if links.contains(&u32::from(port)) {
+            return Err(Failure::usage(
+                format!(
+                    "master port {port} is also the link port of server {}",
+                    u32::from(port) - links.start
+                ),
+                "use another port, or another --base-port",
+            ));
+        }
+        let link = |id: u32| SocketAddr::new(self.options.host, base.get() + id as u16);
+        Ok(Site {
+            id,
+            grid: None,
+            remotes: (0..servers).map(|id| link(id).into()).collect(),
+            node_names: NodeNames::default(),
+            links: self.options.listen.unwrap_or_else(|| link(id)),
+            masters: self
+                .options
+                .masters
+                .unwrap_or_else(|| SocketAddr::new(self.options.host, port)),
+            files: format!("{}/{base}", self.options.host),
+        })
+    }
+
+    fn site_in_file(&self) -> Result<Site, Failure> {
+        let Some(file) = &self.file else {
+            return Err(Failure::usage(
+                "a server needs its ID, N and PORT, or a grid's file",
+                "`chatroom serve --help` shows both",
+            ));
+        };
+        let id = self.options.own_id()?;
+        let missing = |key: &str, what: &str| {
+            Failure::usage(
+                format!("{}: server {id} has no `{key}`", file.location(id)),
+                format!("set the address and port {what}"),
+            )
+        };
+        Ok(Site {
+            id,
+            grid: Some(file.name().to_owned()),
+            remotes: file.remotes()?,
+            node_names: file.node_names(),
+            links: self
+                .options
+                .listen
+                .ok_or_else(|| missing("listen", "on which it accepts links"))?,
+            masters: self
+                .options
+                .masters
+                .ok_or_else(|| missing("masters", "on which it accepts masters"))?,
+            files: file.name().to_owned(),
+        })
+    }
+}

@@ -1,0 +1,131 @@
+//! Builds the node for a protocol, with its state directory and its recorder, and launches it.
+
+use crate::config::config_failure;
+use crate::failure::Failure;
+use crate::grid_file::GridFile;
+use crate::protocol_options::Frame;
+use crate::serve::Serve;
+use crate::server::NodeWrapper;
+use crate::settings;
+use crate::state;
+use chatroom_agents::Agents;
+use chatroom_core::{Node, Protocol};
+use chatroom_record::Recorder;
+use chatroom_tls::HANDSHAKE;
+use std::fs::File;
+use std::path::Path;
+use std::process::ExitCode;
+
+/// How a server runs a protocol.
+pub(crate) struct Service<P: Protocol> {
+    pub(crate) options: P::Options,
+    /// Those of the options that differ from their defaults, as on the command line.
+    pub(crate) non_default: Vec<String>,
+    /// The protocol's name in those of its folders, if it stores anything.
+    pub(crate) folder: Option<&'static str>,
+    /// Why the number of servers cannot change while they run, if it cannot.
+    pub(crate) fixed: Option<&'static str>,
+}
+
+impl<P: Protocol> Service<P> {
+    pub(crate) fn new(options: P::Options) -> Self {
+        let is_fixed = !P::RESIZES;
+        Self {
+            options,
+            non_default: Vec::new(),
+            folder: (!P::VOLUMES.is_empty()).then_some(P::WORD),
+            fixed: is_fixed.then_some("its protocol needs the number that it started with"),
+        }
+    }
+}
+
+impl Serve {
+    /// Runs a server until it ends. With `only_check` it only finds out whether it could run, as far
+    /// as this can be known on another machine.
+    pub(crate) fn serve<P: Protocol>(
+        &self,
+        service: Service<P>,
+        only_check: bool,
+    ) -> Result<ExitCode, Failure>
+    where
+        Node<P>: Send,
+    {
+        if self.file.as_ref().is_some_and(GridFile::has_agents)
+            && service.folder != Some(Agents::WORD)
+        {
+            return Err(Failure::usage(
+                "the grid's file has agents, which only --protocol agents runs",
+                "remove them, or the option",
+            ));
+        }
+        let site = self.site()?;
+        let mut config = self.config::<P>(&site, service.options)?;
+        if only_check {
+            return Ok(ExitCode::SUCCESS);
+        }
+        let non_default = [settings::non_default(&config), service.non_default].concat();
+        if self.options.tls.is_on() {
+            // The first line of a link follows the TLS handshake, which has its own timeout.
+            config.times.greeting = config.times.greeting + HANDSHAKE;
+        }
+        let state = match service.folder {
+            None => None,
+            Some(_) if config.ephemeral && self.options.state.is_none() => None,
+            Some(_) if config.ephemeral => {
+                return Err(Failure::usage(
+                    "--state conflicts with --durability memory, which stores nothing",
+                    "remove one of the two",
+                ));
+            }
+            Some(protocol) => Some(state::directory(
+                self.options.state.as_deref(),
+                &site,
+                protocol,
+            )?),
+        };
+        match state.as_ref().zip(service.folder) {
+            Some((folder, Agents::WORD)) => state::check_groups(folder, P::WORD != Agents::WORD)?,
+            // Without --state the files are what a lab's script left.
+            Some((folder, "commit")) if self.options.state.is_some() => {
+                state::check_algorithm(folder, self.options.commit)?;
+            }
+            _ => {}
+        }
+        let server = Node::<P>::new(config.clone()).map_err(config_failure)?;
+        let mut server = server.with_memory(chatroom_driver::huge_pages);
+        if self.options.framing == Frame::Length {
+            server = server.with_framed_replies();
+        }
+        let server = match &self.options.record {
+            None => server.boxed(),
+            Some(path) => {
+                let mut header = settings::header_of(&config, &self.options.settings.chat());
+                header.extend((P::WORD == Agents::WORD).then_some(settings::AGENTS));
+                record(server, &header, path)?.boxed()
+            }
+        };
+        let times = config.times;
+        self.launch(server, site, state, service.fixed, times, non_default)
+    }
+}
+
+/// Wraps the server in a recorder that writes to `path`.
+fn record<P: Protocol>(
+    server: Node<P>,
+    header: &str,
+    path: &Path,
+) -> Result<Recorder<Node<P>, File>, Failure> {
+    let stem = format!("server-{}", server.id());
+    chatroom_record::create(path, &stem)
+        .and_then(|(file, _)| {
+            chatroom_record::record(server, file, header.as_bytes(), |error| {
+                tracing::error!(%error, "recording stopped");
+            })
+        })
+        .map_err(|e| {
+            Failure::denied(
+                format!("cannot record in {}: {e}", path.display()),
+                "give a file that does not exist, in an existing directory",
+            )
+        })
+}
