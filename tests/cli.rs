@@ -28,12 +28,12 @@ fn invalid_values_get_an_error_and_a_hint() {
         ),
         (
             "serve 0 3 9999",
-            "error: master port 9999: expected 10000 to 65535\n\
+            "error: client port 9999: expected 10000 to 65535\n\
              hint: the ports below are for the links between servers\n",
         ),
         (
             "serve 0 3 10000 --base-port 9999",
-            "error: master port 10000 is also the link port of server 1\n\
+            "error: client port 10000 is also the link port of server 1\n\
              hint: use another port, or another --base-port\n",
         ),
         (
@@ -47,8 +47,8 @@ fn invalid_values_get_an_error_and_a_hint() {
              hint: use --expose to allow this; see `chatroom serve --help`\n",
         ),
         (
-            "serve 0 3 10000 --max-text 0",
-            "error: --max-text 0: expected 1 to 1073741824\n\
+            "serve 0 3 10000 --max-message 0",
+            "error: --max-message 0: expected 1 to 1073741824\n\
              hint: `chatroom serve --help` describes each value\n",
         ),
         (
@@ -58,12 +58,12 @@ fn invalid_values_get_an_error_and_a_hint() {
         ),
         (
             "serve 0 3 10000 --max-text 10000000",
-            "error: --max-text 10000000 requires --max-watch of at least 10000016, but it is 8388608\n\
+            "error: --max-message 10000000 requires --max-watch of at least 10000016, but it is 8388608\n\
              hint: `chatroom serve --help` describes each value\n",
         ),
         (
             "serve 0 3 10000 --max-text 99999 --max-lag 65536 --max-high-water 65536",
-            "error: --max-text 99999 requires --max-lag of at least 100008, but it is 65536\n\
+            "error: --max-message 99999 requires --max-lag of at least 100008, but it is 65536\n\
              hint: `chatroom serve --help` describes each value\n",
         ),
         (

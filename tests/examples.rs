@@ -67,7 +67,7 @@ fn the_counter_has_a_grids_file_and_recordings() {
     client.wait_for("get", "sum 2");
     assert_eq!(server.end(Signal::TERM), Some(0));
     let log = server.errors();
-    assert!(log.contains("max-text 100"), "{log}");
+    assert!(log.contains("max-message 100"), "{log}");
 
     let replayed = run("counter", &format!("replay {}", recording.display()));
     assert!(replayed.status.success(), "{replayed:?}");

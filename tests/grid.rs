@@ -58,7 +58,7 @@ fn peers_dial_the_configured_address() {
     }
 }
 
-/// In the first grid of docs/OPERATIONS.md each server accepts masters only on its own machine.
+/// In the first grid of docs/OPERATIONS.md each server accepts clients only on its own machine.
 #[test]
 fn status_shows_servers_that_only_their_own_machine_can_reach() {
     let here = host();
@@ -81,7 +81,7 @@ fn status_shows_servers_that_only_their_own_machine_can_reach() {
     assert!(one.ends_with("! not seen by 0"), "{one}");
 
     let refused = run(&format!("up --grid {file}"));
-    let why = format!(":2: server 0 accepts masters on {here}:10000, which only its own machine");
+    let why = format!(":2: server 0 accepts clients on {here}:10000, which only its own machine");
     assert!(text(&refused.stderr).contains(&why), "{refused:?}");
 }
 

@@ -49,7 +49,7 @@ fn the_start_logs_addresses_and_expected_peers() {
         log.wait_for(&["INFO peers expected server=1 dials=0 awaits=2,3"]);
         log.wait_for(&[
             "INFO non-default options",
-            "options=\"--max-text 99 --heartbeat 300\"",
+            "options=\"--max-message 99 --heartbeat 300\"",
         ]);
     }
     // None of this is logged without peers and options, and nothing at all at the default level.

@@ -16,7 +16,7 @@ fn a_taken_port_is_named_and_ends_with_status_1() {
         let host = host();
         let hint = "hint: stop the server that runs there, \
                     or use another port, --base-port or --host\n";
-        for (taken, whose) in [(3001, "the link port"), (10_000, "the master port")] {
+        for (taken, whose) in [(3001, "the link port"), (10_000, "the client port")] {
             let _taken = TcpListener::bind((host, taken)).unwrap();
             let output = run(&format!(
                 "serve 1 3 10000 --host {host} --runtime {runtime}"
@@ -62,20 +62,51 @@ fn environment_variables_configure_a_server() {
 }
 
 #[test]
+fn renamed_variables_have_both_names() {
+    for (name, former, error) in [
+        ("CHATROOM_CLIENTS", "CHATROOM_MASTERS", "'0' for '--clients"),
+        (
+            "CHATROOM_MAX_CLIENTS",
+            "CHATROOM_MAX_MASTERS",
+            "--max-clients 0: expected",
+        ),
+        (
+            "CHATROOM_MAX_MESSAGE",
+            "CHATROOM_MAX_TEXT",
+            "--max-message 0: expected",
+        ),
+    ] {
+        // The error for an invalid value shows which option received it.
+        for (value, former_value) in [("0", ""), ("", "0"), ("0", "0")] {
+            let mut command = chatroom(&serve(host(), 0, 1, ""));
+            command.envs([(name, value), (former, former_value)]);
+            let output = command.output().unwrap();
+            assert!(text(&output.stderr).contains(error), "{output:?}");
+        }
+    }
+    let mut command = chatroom(&serve(host(), 0, 1, ""));
+    command.envs([("CHATROOM_MAX_MESSAGE", "0"), ("CHATROOM_MAX_TEXT", "5")]);
+    let output = command.output().unwrap();
+    let error = "error: CHATROOM_MAX_MESSAGE=0 conflicts with CHATROOM_MAX_TEXT=5\n";
+    assert!(text(&output.stderr).starts_with(error), "{output:?}");
+    assert_eq!(output.status.code(), Some(2));
+}
+
+#[test]
 fn an_empty_variable_counts_as_unset() {
     let host = host();
     let mut command = chatroom("serve 0 1 10000");
     let held = text(&run("serve --help").stdout).to_owned();
     let named = held.split("[env: ").skip(1);
     let mut names: Vec<_> = named.filter_map(|rest| rest.split('=').next()).collect();
-    assert_eq!(names.len(), 50, "{names:?}");
+    assert_eq!(names.len(), 53, "{names:?}");
     names.retain(|name| *name != "CHATROOM_HOST");
     command.envs(names.iter().map(|name| (name, "")));
     command.args(["--host", &host.to_string()]);
     let server = Server::spawn(command, host, 10_000);
     assert_eq!(server.master().ask("alive"), "alive 0");
     let status = chatroom("serve 0 1 9999").env("CHATROOM_HOST", "").output();
-    assert!(text(&status.unwrap().stderr).starts_with("error: master port 9999"));
+    assert!(text(&status.unwrap().stderr).starts_with("error: client port 9999"));
 }
 
 #[test]
@@ -143,7 +174,9 @@ fn every_variable_in_the_sources_is_known() {
             "CHATROOM_STATE" => (name, "target/tmp"),
             "CHATROOM_DURABILITY" => (name, "memory"),
             "CHATROOM_HOST" => (name, "127.0.0.1"),
-            "CHATROOM_LISTEN" | "CHATROOM_MASTERS" | "CHATROOM_METRICS" => (name, "127.0.0.1:0"),
+            "CHATROOM_LISTEN" | "CHATROOM_CLIENTS" | "CHATROOM_MASTERS" | "CHATROOM_METRICS" => {
+                (name, "127.0.0.1:0")
+            }
             "CHATROOM_ROUTE" => (name, "0=localhost:1"),
             "CHATROOM_RUNTIME" => (name, "std"),
             "CHATROOM_LOG" => (name, "off"),

@@ -131,6 +131,27 @@ fn refuses(mut master: Master, line: &str) -> bool {
 }
 
 #[test]
+fn the_role_write_is_issued_under_the_name_that_released_servers_know() {
+    let grid = SecuredGrid::new("std");
+    grid.cert("client test write");
+    let certificate = Command::new("openssl")
+        .args(["x509", "-noout", "-text", "-in"])
+        .arg(grid.path("test-client-write.pem"))
+        .output()
+        .expect("this test needs OpenSSL 3");
+    let uri = "URI:spiffe://chatroom/grid/test/client/speak";
+    assert!(text(&certificate.stdout).contains(uri), "{certificate:?}");
+    // Another authority may use the new name.
+    grid.cert_for("external", "URI:spiffe://x/grid/test/client/write");
+    let _servers = grid.up();
+    for name in ["test-client-write", "external"] {
+        let mut client = grid.connect(name, 0, 10_000);
+        let denied = client.ask("broadcast yes\ncrash");
+        assert!(denied.ends_with("expected admin"), "{denied}");
+    }
+}
+
+#[test]
 fn the_certificate_determines_the_role_of_a_client() {
     for runtime in RUNTIMES {
         let grid = SecuredGrid::new(runtime);

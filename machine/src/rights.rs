@@ -19,7 +19,19 @@ impl Role {
     /// All roles, in order of increasing permissions.
     pub const ALL: [Self; 3] = [Self::Read, Self::Speak, Self::Admin];
 
-    /// Returns its name in a certificate.
+    /// Parses the name of a role: `read`, `write` or `admin`, or `speak`, the former name of `write`.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "read" => Some(Self::Read),
+            "write" | "speak" => Some(Self::Speak),
+            "admin" => Some(Self::Admin),
+            _ => None,
+        }
+    }
+
+    /// Returns the role's name in certificates and error replies. The role `write` is spelt `speak`
+    /// there, because released servers know only that name and recordings contain it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -17,6 +17,8 @@ use std::process::ExitCode;
 
 /// The longest file of keys, certificates or revocations, in bytes.
 const MAX_FILE: usize = 16 << 20;
+/// The roles that can be given on the command line. `speak` is the former name of `write`.
+const ROLES: [&str; 4] = ["read", "write", "admin", "speak"];
 
 /// Create certificates for a grid that has no authority of its own.
 ///
@@ -29,7 +31,7 @@ EXAMPLE
 
         chatroom cert ca office
         chatroom cert node office 0
-        chatroom cert client office speak
+        chatroom cert client office write
 
 EXIT STATUS
     0  created
@@ -67,8 +69,8 @@ enum What {
         common: Common,
         /// What it may send: read (get, scan, alive, watch, status), speak (all but crashes, traces,
         /// and changes of members or agents) or admin (all).
-        #[arg(value_parser = role())]
-        role: Role,
+        #[arg(value_parser = ROLES)]
+        role: String,
         #[command(flatten)]
         issue: Issue,
     },
@@ -108,10 +110,11 @@ struct Issue {
 }
 
 pub(crate) fn role() -> impl TypedValueParser<Value = Role> {
-    PossibleValuesParser::new(Role::ALL.map(Role::name)).map(|name| {
-        let mut roles = Role::ALL.into_iter();
-        roles.find(|role| role.name() == name).unwrap_or(Role::Read)
-    })
+    PossibleValuesParser::new(ROLES).map(|name| known_role(&name))
+}
+
+fn known_role(name: &str) -> Role {
+    Role::from_name(name).expect("clap accepts only the names in ROLES")
 }
 
 impl Cert {
@@ -129,8 +132,9 @@ impl Cert {
                 role,
                 issue,
             } => {
-                let name = format!("client-{}", role.name());
-                common.issue(&name, Holder::Client(*role), issue)?;
+                // The files are named after the role as it was typed, where scripts expect them.
+                let holder = Holder::Client(known_role(role));
+                common.issue(&format!("client-{role}"), holder, issue)?;
             }
             What::Revoke {
                 common,

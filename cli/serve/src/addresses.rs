@@ -7,25 +7,25 @@ use crate::site::{Site, apply_routes};
 use chatroom_tls::NodeNames;
 use std::net::SocketAddr;
 
-/// The lowest port for masters with `ID N PORT`. The ports below are for the links of the largest
+/// The lowest port for clients with `ID N PORT`. The ports below are for the links of the largest
 /// grid.
-const MIN_MASTER_PORT: u16 = 10_000;
+const MIN_CLIENT_PORT: u16 = 10_000;
 
 impl Serve {
     /// Determines the server's id and addresses, and rejects addresses that the options do not
     /// allow.
     pub(crate) fn site(&self) -> Result<Site, Failure> {
         let site = self.unchecked_site()?;
-        let mut ports = vec![site.links, site.masters];
+        let mut ports = vec![site.links, site.clients];
         ports.extend(self.options.metrics);
         ports.retain(|address| address.port() != 0);
         if (1..ports.len()).any(|index| ports[..index].contains(&ports[index])) {
             return Err(Failure::usage(
                 format!("server {} would listen twice on the same port", site.id),
-                "links, masters and metrics each need their own port",
+                "links, clients and metrics each need their own port",
             ));
         }
-        for address in [site.links.ip(), site.masters.ip()] {
+        for address in [site.links.ip(), site.clients.ip()] {
             self.options.check_exposure(address)?;
             if !(address.to_canonical().is_loopback()
                 || self.options.tls.is_on()
@@ -43,10 +43,10 @@ impl Serve {
         Ok(site)
     }
 
-    pub(crate) fn check_master_port(&self) -> Result<(), Failure> {
-        match self.options.master_port {
-            Some(port @ ..MIN_MASTER_PORT) if self.file.is_none() => Err(Failure::usage(
-                format!("master port {port}: expected {MIN_MASTER_PORT} to 65535"),
+    pub(crate) fn check_client_port(&self) -> Result<(), Failure> {
+        match self.options.client_port {
+            Some(port @ ..MIN_CLIENT_PORT) if self.file.is_none() => Err(Failure::usage(
+                format!("client port {port}: expected {MIN_CLIENT_PORT} to 65535"),
                 "the ports below are for the links between servers",
             )),
             _ => Ok(()),
@@ -59,17 +59,17 @@ impl Serve {
             true => "any local process",
             false => "any host",
         };
-        let (links, masters) = (reach(site.links), reach(site.masters));
+        let (links, clients) = (reach(site.links), reach(site.clients));
         match &site.grid {
             Some(grid) if self.options.tls.is_on() => format!(
                 "connections require a certificate of grid {grid}: \
-                 links from {links}, masters from {masters}"
+                 links from {links}, clients from {clients}"
             ),
-            _ if links == masters => {
-                format!("no authentication: {masters} can run all commands")
+            _ if links == clients => {
+                format!("no authentication: {clients} can run all commands")
             }
             _ => format!(
-                "no authentication: {masters} can run all commands, \
+                "no authentication: {clients} can run all commands, \
                  {links} can connect as a server"
             ),
         }
@@ -80,7 +80,7 @@ impl Serve {
             &self.file,
             self.options.id,
             self.options.servers,
-            self.options.master_port,
+            self.options.client_port,
         ) {
             (None, Some(id), Some(servers), Some(port)) => self.site_on_one_host(id, servers, port),
             _ => self.site_in_file(),
@@ -107,7 +107,7 @@ impl Serve {
         if links.contains(&u32::from(port)) {
             return Err(Failure::usage(
                 format!(
-                    "master port {port} is also the link port of server {}",
+                    "client port {port} is also the link port of server {}",
                     u32::from(port) - links.start
                 ),
                 "use another port, or another --base-port",
@@ -120,9 +120,9 @@ impl Serve {
             remotes: (0..servers).map(|id| link(id).into()).collect(),
             node_names: NodeNames::default(),
             links: self.options.listen.unwrap_or_else(|| link(id)),
-            masters: self
+            clients: self
                 .options
-                .masters
+                .clients
                 .unwrap_or_else(|| SocketAddr::new(self.options.host, port)),
             files: format!("{}/{base}", self.options.host),
         })
@@ -151,10 +151,10 @@ impl Serve {
                 .options
                 .listen
                 .ok_or_else(|| missing("listen", "on which it accepts links"))?,
-            masters: self
+            clients: self
                 .options
-                .masters
-                .ok_or_else(|| missing("masters", "on which it accepts masters"))?,
+                .clients
+                .ok_or_else(|| missing("clients", "on which it accepts clients"))?,
             files: file.name().to_owned(),
         })
     }

@@ -38,13 +38,13 @@ impl ClientAddresses {
         let remotes = file.remotes()?;
         let mut servers = Vec::new();
         for (id, remote) in (0..).zip(&remotes) {
-            let masters = file.masters(id).ok_or_else(|| {
+            let clients = file.clients(id).ok_or_else(|| {
                 Failure::usage(
-                    format!("{}: server {id} has no `masters`", file.location(id)),
-                    "set the address and port on which it accepts masters",
+                    format!("{}: server {id} has no `clients`", file.location(id)),
+                    "set the address and port on which it accepts clients",
                 )
             })?;
-            servers.push(client_address(masters, remote).ok_or(masters));
+            servers.push(client_address(clients, remote).ok_or(clients));
         }
         let (serve, _) = Serve::from_file(&file, 0)?;
         if serve.options.framing == Frame::Length {
@@ -72,10 +72,10 @@ impl ClientAddresses {
     /// A server is on a network but accepts commands only on a loopback address.
     pub fn remotes(&self) -> Result<Vec<Remote>, Failure> {
         let remotes = (0..).zip(&self.servers).map(|(id, server)| {
-            server.clone().map_err(|masters| {
+            server.clone().map_err(|clients| {
                 Failure::usage(
-                    format!("{}: server {id} accepts masters on {masters}, which only its own machine can reach", self.file.location(id)),
-                    "set `masters` to a network address; or, in a copy of the file, to one that leads there, such as the local end of an SSH tunnel, and remove `address`",
+                    format!("{}: server {id} accepts clients on {clients}, which only its own machine can reach", self.file.location(id)),
+                    "set `clients` to a network address; or, in a copy of the file, to one that leads there, such as the local end of an SSH tunnel, and remove `address`",
                 )
             })
         });
@@ -90,7 +90,7 @@ impl ClientAddresses {
 /// A server has no address that can be dialled.
 pub(crate) fn list(file: &GridFile) -> Result<String, Failure> {
     let reached = (0..).zip(file.remotes()?).map(|(id, remote)| {
-        let address = client_address(file.masters(id)?, &remote)?;
+        let address = client_address(file.clients(id)?, &remote)?;
         Some(address.to_string())
     });
     let shown = reached.map(|address| address.unwrap_or_else(|| "-".to_owned()));
@@ -99,13 +99,13 @@ pub(crate) fn list(file: &GridFile) -> Result<String, Failure> {
 
 /// Returns the address at which clients reach a server that accepts commands on `masters` and that
 /// other servers dial at `remote`.
-fn client_address(masters: SocketAddr, remote: &Remote) -> Option<Remote> {
-    let port = masters.port();
+fn client_address(clients: SocketAddr, remote: &Remote) -> Option<Remote> {
+    let port = clients.port();
     let is_here = match remote {
         Remote::Address(address) => address.ip().is_loopback(),
         Remote::Name { host, .. } => host == "localhost",
     };
-    match masters.ip() {
+    match clients.ip() {
         ip if ip.is_unspecified() => Some(match remote {
             Remote::Address(address) => SocketAddr::new(address.ip(), port).into(),
             Remote::Name { host, .. } => Remote::Name {
@@ -114,7 +114,7 @@ fn client_address(masters: SocketAddr, remote: &Remote) -> Option<Remote> {
             },
         }),
         ip if ip.is_loopback() && !is_here => None,
-        _ => Some(masters.into()),
+        _ => Some(clients.into()),
     }
 }
 
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn client_address_uses_the_host_of_the_link() {
-        for (masters, remote, found) in [
+        for (clients, remote, found) in [
             ("127.0.0.1:10000", "127.0.0.1:3000", Some("127.0.0.1:10000")),
             ("127.0.0.2:10000", "localhost:3000", Some("127.0.0.2:10000")),
             (
@@ -145,9 +145,9 @@ mod tests {
             ("127.0.0.1:10000", "a.example.org:3000", None),
             ("[::1]:10000", "192.0.2.7:3000", None),
         ] {
-            let address = client_address(masters.parse().unwrap(), &remote.parse().unwrap());
+            let address = client_address(clients.parse().unwrap(), &remote.parse().unwrap());
             let address = address.map(|address| address.to_string());
-            assert_eq!(address.as_deref(), found, "{masters} {remote}");
+            assert_eq!(address.as_deref(), found, "{clients} {remote}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Builds a node's configuration from the options, and reports invalid values by their options.
 
+use crate::aliases::current_name;
 use crate::client_addresses;
 use crate::failure::Failure;
 use crate::process;
@@ -87,5 +88,5 @@ pub(crate) fn config_failure(error: ConfigError) -> Failure {
 
 /// Returns the option for the limit that the core calls `name`.
 fn limit_option(name: &str) -> String {
-    format!("--max-{name}")
+    format!("--{}", current_name(&format!("max-{name}")))
 }

@@ -22,7 +22,7 @@ pub(crate) struct StartConfig {
     pub(crate) links: SocketAddr,
     /// The address at which each server is dialled, by id.
     pub(crate) remotes: Vec<Remote>,
-    pub(crate) masters: SocketAddr,
+    pub(crate) clients: SocketAddr,
     pub(crate) metrics: Option<SocketAddr>,
     pub(crate) runtime: &'static str,
     /// Who may connect, as a sentence.
@@ -78,7 +78,7 @@ impl PeerTracker {
             server,
             links,
             remotes,
-            masters,
+            clients,
             metrics,
             runtime,
             access,
@@ -87,7 +87,8 @@ impl PeerTracker {
         } = &self.grid;
         let version = env!("CARGO_PKG_VERSION");
         let metrics = metrics.map(tracing::field::display);
-        info!(server, %links, %masters, metrics, runtime, version, "listening");
+        // The field keeps its released name, because programs parse the log.
+        info!(server, %links, masters = %clients, metrics, runtime, version, "listening");
         info!(server, "{access}");
         let (dials, awaits) = (
             format_ids(0..*server),

@@ -5,6 +5,7 @@
 //! and the environment take precedence, and all three are validated by the same rules.
 
 use crate::agent_tables::AgentTables;
+use crate::aliases::current_name;
 use crate::environment::closest;
 use crate::failure::Failure;
 use crate::input;
@@ -270,6 +271,7 @@ impl GridFile {
     /// Returns whether the file sets `option` for server `id`.
     #[must_use]
     pub fn sets(&self, id: u32, option: &str) -> bool {
+        let option = current_name(option);
         self.options_for(id).any(|given| given.option == option)
     }
 
@@ -339,8 +341,8 @@ impl GridFile {
     }
 
     /// Returns the address on which server `id` accepts clients, if the file sets it.
-    pub(crate) fn masters(&self, id: u32) -> Option<SocketAddr> {
-        self.value(id, "masters")?.parse().ok()
+    pub(crate) fn clients(&self, id: u32) -> Option<SocketAddr> {
+        self.value(id, "clients")?.parse().ok()
     }
 
     /// Returns the first value of `option` for server `id`.
@@ -452,6 +454,7 @@ impl Source<'_> {
 
     /// Returns the command-line option with this name, if it can be set in a file.
     fn arg(&self, option: &str) -> Option<&Arg> {
+        let option = current_name(option);
         let mut options = self.command.get_arguments();
         options.find(|arg| arg.get_long() == Some(option) && !NOT_IN_FILE.contains(&option))
     }
@@ -494,9 +497,15 @@ impl Source<'_> {
             if other_keys.contains(&option) {
                 continue;
             }
+            let name = current_name(option);
+            if name != option && table.contains_key(name) {
+                let what =
+                    format!("`{option}` is the former name of `{name}`: expected only one of them");
+                return Err(self.error(&key.span(), what));
+            }
             let values = self.values(option, &key.span(), other_keys, value)?;
             options.push(FileOption {
-                option: option.to_owned(),
+                option: name.to_owned(),
                 values,
                 line: self.line(&key.span()),
             });
@@ -599,9 +608,9 @@ log = \"info\"
 ",
     );
     for id in 0..servers {
-        let (links, masters) = (3000 + id, 10_000 + id);
+        let (links, clients) = (3000 + id, 10_000 + id);
         text.push_str(&format!(
-            "\n[[server]]\nid = {id}\nlisten = \"127.0.0.1:{links}\"\nmasters = \"127.0.0.1:{masters}\"\n"
+            "\n[[server]]\nid = {id}\nlisten = \"127.0.0.1:{links}\"\nclients = \"127.0.0.1:{clients}\"\n"
         ));
         if id == 0 {
             text.push_str(
@@ -772,7 +781,15 @@ mod tests {
             let name = arg.get_long().filter(|name| !NOT_IN_FILE.contains(name))?;
             Some((name.to_owned(), schema_of(arg)))
         });
-        let options: serde_json::Map<_, _> = options.collect();
+        let mut options: serde_json::Map<_, _> = options.collect();
+        for arg in serve.get_arguments() {
+            for alias in arg.get_all_aliases().unwrap_or_default() {
+                let mut schema = schema_of(arg);
+                schema["description"] =
+                    json!(format!("The former name of `{}`", current_name(alias)));
+                options.insert(alias.to_owned(), schema);
+            }
+        }
         let with = |own: Value| {
             let own = own.as_object().unwrap().clone();
             own.into_iter()
@@ -832,6 +849,36 @@ mod tests {
         }
         let kept = fs::read_to_string(path).unwrap();
         assert!(kept == made, "run this test with CHATROOM_GOLDEN=write");
+    }
+
+    #[test]
+    fn renamed_options_have_both_names_and_their_former_id() {
+        for (name, former, common, own) in [
+            ("clients", "masters", "127.0.0.1:7", "127.0.0.1:8"),
+            ("max-clients", "max-masters", "7", "8"),
+            ("max-message", "max-text", "7", "8"),
+        ] {
+            let server = "[[server]]\nid = 0\nlisten = '127.0.0.1:3000'";
+            for (one, other) in [(name, former), (former, name)] {
+                let text = format!("name = 'a'\n{one} = '{common}'\n{server}\n{other} = '{own}'");
+                let file = GridFile::parse("grid.toml", &text).unwrap();
+                assert!(file.sets(0, one) && file.sets(0, other));
+                let value = |options: &str| {
+                    let line = format!("serve --grid grid.toml {options}");
+                    let command = file.set_defaults(0, ServeOptions::command());
+                    let matches = command.try_get_matches_from(line.split_whitespace());
+                    let matches = matches.map_err(|error| error.kind())?;
+                    Ok(matches.get_raw(former).unwrap().next().unwrap().to_owned())
+                };
+                assert_eq!(value(""), Ok(own.into()));
+                assert_eq!(value(&format!("--{one} {common}")), Ok(common.into()));
+                let both = format!("--{one} {common} --{other} {own}");
+                assert_eq!(value(&both), Err(ErrorKind::ArgumentConflict));
+            }
+            let both = format!("name = 'a'\n{name} = '{own}'\n{former} = '{own}'\n{server}");
+            let expected = format!("grid.toml:3: `{former}` is the former name of `{name}`");
+            assert_eq!(error_of(&both), expected + ": expected only one of them");
+        }
     }
 
     #[test]

@@ -133,7 +133,7 @@ impl Serve {
             server: site.id,
             links: site.links,
             remotes: site.remotes.clone(),
-            masters: site.masters,
+            clients: site.clients,
             metrics: metrics_at,
             runtime: self.options.runtime.name(),
             access: self.access(&site),
@@ -211,7 +211,7 @@ impl Serve {
 fn listeners(site: &Site) -> Vec<SocketAddr> {
     let mut listeners = vec![site.links; 2];
     listeners[usize::from(LINKS.0)] = site.links;
-    listeners[usize::from(MASTERS.0)] = site.masters;
+    listeners[usize::from(MASTERS.0)] = site.clients;
     listeners
 }
 
@@ -229,7 +229,7 @@ fn driver_failure(id: u32, error: &Error) -> Failure {
         return process::failure(error);
     }
     let port = if *listener == MASTERS {
-        "the master port"
+        "the client port"
     } else {
         "the link port"
     };

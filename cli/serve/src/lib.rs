@@ -12,6 +12,8 @@
 
 #[cfg(unix)]
 pub mod agents;
+#[cfg_attr(not(unix), allow(dead_code, reason = "only a server is set up"))]
+mod aliases;
 mod choice;
 pub mod commit_by;
 pub mod failure;

@@ -1,6 +1,7 @@
 //! The options of `chatroom serve`. The command line, the environment and the grid's file all use
 //! these definitions.
 
+use crate::aliases::ArgExt;
 use crate::choice::Choice;
 use crate::commit_by::CommitBy;
 use crate::failure::Failure;
@@ -44,12 +45,13 @@ pub(crate) struct ServeOptions {
     pub(crate) servers: Option<u32>,
     /// The port for masters, at least 10000.
     #[arg(
+        id = "master_port",
         value_name = "PORT",
         required_unless_present = "grid",
         allow_negative_numbers = true,
         value_parser = expecting::<u16>("a port from 10000 to 65535")
     )]
-    pub(crate) master_port: Option<u16>,
+    pub(crate) client_port: Option<u16>,
 
     /// Read the grid from a file, instead of N and PORT.
     ///
@@ -102,13 +104,15 @@ pub(crate) struct ServeOptions {
     pub(crate) listen: Option<SocketAddr>,
     /// The address on which this server accepts masters.
     #[arg(
-        long,
-        env = "CHATROOM_MASTERS",
+        id = "masters",
+        long = "clients",
+        env = "CHATROOM_CLIENTS",
+        with_former_names(),
         value_name = "ADDRESS:PORT",
         help_heading = "Grid",
         value_parser = expecting::<SocketAddr>("an address with a port, such as 127.0.0.1:10000 or [::1]:10000")
     )]
-    pub(crate) masters: Option<SocketAddr>,
+    pub(crate) clients: Option<SocketAddr>,
     /// Dial a server at another address than the grid's, as in `0=192.0.2.1:3000`.
     ///
     /// For relays, and for servers that reach each other at different addresses. A host name is

@@ -33,7 +33,7 @@ impl Serve {
         if has_variables() {
             check_environment(&Self::augment_args(clap::Command::new("serve")))?;
         }
-        self.check_master_port()?;
+        self.check_client_port()?;
         self.options
             .protocol
             .in_order(self.options.order)

@@ -24,6 +24,13 @@ use std::sync::OnceLock;
 /// switched on by 1, true, yes, on, t or y, and off by 0, false, no, off, f or n.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
+FORMER NAMES
+    These names from earlier releases still work, also as keys in the grid's file:
+
+    --masters       is now --clients       [env: CHATROOM_MASTERS=]
+    --max-masters   is now --max-clients   [env: CHATROOM_MAX_MASTERS=]
+    --max-text      is now --max-message   [env: CHATROOM_MAX_TEXT=]
+
 EXAMPLE
     Server 1 of a grid of 3, on another address, with a log of its connections:
 
@@ -37,7 +44,7 @@ EXIT STATUS
     0  shut down by SIGINT, SIGTERM or SIGHUP
     1  a port is in use, or a resource is not available
     2  the command line is wrong
-    3  a master sent `crash`
+    3  a client sent `crash`
     4  shut down by a signal before everything accepted had arrived, or while it hung
     5  the server cannot run with what its files (--state) contain")]
 pub struct Serve {
@@ -114,7 +121,7 @@ impl Serve {
         if is_given("host") || is_given("base_port") {
             return Err(Failure::usage(
                 "--grid conflicts with --host and --base-port",
-                "the grid's file contains the addresses: --listen and --masters override them",
+                "the grid's file contains the addresses: --listen and --clients override them",
             ));
         }
         let file = GridFile::read(path)?;

@@ -1,5 +1,6 @@
 //! The limits and times of a server, as options and in the header of a recording.
 
+use crate::aliases::{ArgExt, former_name};
 use crate::failure::Failure;
 use chatroom_chat::{Config, Limits, Options, Times};
 use chatroom_core::Config as AnyConfig;
@@ -55,7 +56,8 @@ macro_rules! settings {
             $(
                 #[doc = $help]
                 #[arg(
-                    id = $long, long = $long, env = $env, value_name = "MAX", help_heading = "Limits",
+                    id = former_name($long), long = $long, env = $env, with_former_names(),
+                    value_name = "MAX", help_heading = "Limits",
                     default_value_t = Limits::default().$limit
                 )]
                 $limit: $kind,
@@ -143,7 +145,7 @@ macro_rules! settings {
             let mut text = format!("chatroom {VERSION}\n");
             let _ = write!(text, "id {id}\nservers {servers}\ngrid {grid}\nclients {clients}\nseed {seed}\n");
             let _ = write!(text, "incarnation {incarnation}\nobserve {observe}\n");
-            $(let _ = writeln!(text, "{} {}", $long, limits.$limit);)*
+            $(let _ = writeln!(text, "{} {}", former_name($long), limits.$limit);)*
             $(let _ = writeln!(text, "{} {}", $option_long, chat.$option);)*
             $(let _ = writeln!(text, "{} {}", $time_long, times.$time.as_micros());)*
             text
@@ -178,7 +180,7 @@ macro_rules! settings {
             set(text, "observe", &mut config.observe)?;
             // Its name in recordings of version 2.
             set(text, "max-nameless", &mut config.limits.unidentified)?;
-            $(set(text, $long, &mut config.limits.$limit)?;)*
+            $(set(text, former_name($long), &mut config.limits.$limit)?;)*
             $(set(text, $option_long, &mut chat.$option)?;)*
             $(if let Some(time) = value(text, $time_long)? {
                 config.times.$time = Duration::from_micros(time);
@@ -192,7 +194,7 @@ macro_rules! settings {
         pub fn unknown(header: &[u8]) -> Vec<String> {
             let known = [
                 "chatroom", "id", "servers", "grid", "clients", "seed", "incarnation", "observe",
-                "protocol", "max-nameless", $($long,)* $($option_long,)* $($time_long,)*
+                "protocol", "max-nameless", $(former_name($long),)* $($option_long,)* $($time_long,)*
             ];
             let text = String::from_utf8_lossy(header);
             let names = text.lines().map(|line| line.split(' ').next().unwrap_or(line));
@@ -209,7 +211,7 @@ impl Settings {
         }
         Err(Failure::usage(
             format!(
-                "--max-log {} is less than --max-text {}",
+                "--max-log {} is less than --max-message {}",
                 self.log, self.text
             ),
             "a text of the maximum length must fit into an empty log",
@@ -247,11 +249,11 @@ fn set<T: FromStr>(text: &str, name: &str, field: &mut T) -> Result<(), String> 
 
 settings! {
     limits {
-        text: usize, "max-text", "CHATROOM_MAX_TEXT",
+        text: usize, "max-message", "CHATROOM_MAX_MESSAGE",
             "Bytes of one text. A longer one from a master is answered with an error.";
         unidentified: usize, "max-unidentified", "CHATROOM_MAX_UNIDENTIFIED",
             "Connections at each port that have not identified themselves or sent a valid command. At the limit, new ones wait until one of them can be closed.";
-        masters: usize, "max-masters", "CHATROOM_MAX_MASTERS",
+        masters: usize, "max-clients", "CHATROOM_MAX_CLIENTS",
             "Masters that have sent a valid command. At the limit, a new one replaces a master that was idle for 10 s, or is refused.";
         accepts: u32, "max-accepts", "CHATROOM_MAX_ACCEPTS",
             "Connections accepted per second at each port, not counting those that identify themselves or disconnect. Further ones wait.";
@@ -308,6 +310,13 @@ mod tests {
             (config.id, config.servers, config.observe),
             (101, 102, true)
         );
+    }
+
+    #[test]
+    fn header_keeps_the_former_names_of_options() {
+        let text = header(&Config::new(0, 1));
+        assert!(text.contains("\nmax-text 65536\n"), "{text}");
+        assert!(text.contains("\nmax-masters 32\n"), "{text}");
     }
 
     #[test]

@@ -58,7 +58,7 @@ pub(crate) struct Site {
     /// The address on which this server accepts links.
     pub(crate) links: SocketAddr,
     /// The address on which it accepts masters.
-    pub(crate) masters: SocketAddr,
+    pub(crate) clients: SocketAddr,
     /// The prefix of its state directory, which differs between the grids on one machine.
     pub(crate) files: String,
 }

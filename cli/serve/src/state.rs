@@ -156,7 +156,7 @@ fn addresses(folder: &Path) -> Vec<SocketAddr> {
 /// that share the directory differ in their id, or in both ports.
 fn is_same(site: &Site, id: u32, before: &[SocketAddr]) -> bool {
     let before = |listener: ListenerId| before.get(usize::from(listener.0));
-    let (Some(links), Some(masters)) = (before(LINKS), before(MASTERS)) else {
+    let (Some(links), Some(clients)) = (before(LINKS), before(MASTERS)) else {
         return id == site.id;
     };
     let is_open = |address: &SocketAddr| address.ip().is_unspecified();
@@ -168,11 +168,11 @@ fn is_same(site: &Site, id: u32, before: &[SocketAddr]) -> bool {
     let host = |one: &SocketAddr, other: &SocketAddr| {
         one.ip() == other.ip() || is_open(one) || is_open(other)
     };
-    match (port(links, &site.links), port(masters, &site.masters)) {
+    match (port(links, &site.links), port(clients, &site.clients)) {
         // Even at another host.
         (true, true) => true,
         (true, false) => host(links, &site.links),
-        (false, true) => host(masters, &site.masters),
+        (false, true) => host(clients, &site.clients),
         (false, false) => false,
     }
 }

@@ -70,10 +70,7 @@ impl FromStr for Identity {
                 // Each id has a single valid spelling.
                 id.filter(|id| id.to_string() == holder).map(Holder::Node)
             }
-            "client" => {
-                let role = Role::ALL.into_iter().find(|role| role.name() == holder);
-                role.map(Holder::Client)
-            }
+            "client" => Role::from_name(holder).map(Holder::Client),
             _ => None,
         };
         match holder {

@@ -255,7 +255,7 @@ pub(crate) fn peers_that_ping_but_never_read_are_dropped(kind: Kind) {
 /// limits, the longest text still reaches watchers and peers that have nothing else queued.
 pub(crate) fn the_longest_text_fits_any_valid_limits(kind: Kind) {
     const TEXT: usize = 1_000_000;
-    let mut options = format!("--max-text {TEXT} --max-high-water 1");
+    let mut options = format!("--max-message {TEXT} --max-high-water 1");
     for name in ["--max-watch", "--max-lag"] {
         let refused = command(binary())
             .args(["serve", "0", "2", "10000", "--host", "127.0.0.1"])
@@ -264,7 +264,10 @@ pub(crate) fn the_longest_text_fits_any_valid_limits(kind: Kind) {
             .unwrap();
         let said = String::from_utf8(refused.stderr).unwrap();
         assert_eq!(refused.status.code(), Some(2), "{said}");
-        assert!(said.contains("--max-text") && said.contains(name), "{said}");
+        assert!(
+            said.contains("--max-message") && said.contains(name),
+            "{said}"
+        );
         let least = said.split("at least ").nth(1).expect(&said);
         let least = least.split([' ', ',']).next().unwrap();
         options += &format!(" {name} {least}");
