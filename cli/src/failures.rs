@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 use crate::output::print_line;
-use chatroom_sim::failure::Failure as Broken;
+use chatroom_sim::failure::Failure as FailedRun;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::shrink::Budget;
 use chatroom_sim::subject::AnySubject;
@@ -37,7 +37,7 @@ pub fn write_error(path: &Path, error: &io::Error) -> Failure {
 /// Saves the plan of a failing seed and prints the failure.
 ///
 /// # Errors
-/// The plan cannot be saved, or the failure does not recur.
+/// The plan cannot be saved, or the seed passes when it runs again.
 pub fn report_failure(
     subject: &dyn AnySubject,
     program: &str,
@@ -45,16 +45,18 @@ pub fn report_failure(
     profile: Profile,
     folder: &Path,
 ) -> Result<ExitCode, Failure> {
-    match Broken::of_seed(
+    match FailedRun::of_seed(
         subject,
         seed,
         profile,
         Budget::default(),
         &replay(program, subject),
     ) {
-        Some(mut broken) => {
-            broken.save(folder).map_err(|e| write_error(folder, &e))?;
-            print_line(&broken)?;
+        Some(mut failed) => {
+            failed
+                .save(folder)
+                .map_err(|error| write_error(folder, &error))?;
+            print_line(&failed)?;
             let options = subject.options();
             print_line(format_args!(
                 "full plan: {program} run{options} --seed {seed} --profile {profile} --save FILE"

@@ -37,9 +37,10 @@ use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use std::fmt::Display;
 use std::process::ExitCode;
 
-/// Runs the whole command line of a protocol: `serve` runs one server with the options of
-/// `chatroom serve`, and with `options` for the protocol (on Unix); `replay` repeats what it recorded; `sim`
-/// simulates the protocol and checks it with `S`.
+/// Runs the whole command line of a program for the protocol `P`. Its command `serve` (Unix only)
+/// runs one server; it accepts the options of `chatroom serve`, and passes `options` to the
+/// protocol. `replay` replays a server's recording. `sim` runs the protocol in the deterministic
+/// simulator, as `S` sets it up and checks it.
 #[must_use]
 pub fn run<S, P>(program: &'static str, options: P::Options) -> ExitCode
 where
@@ -53,9 +54,9 @@ where
     })
 }
 
-/// Like [`run`], but `serve` has only the options of [`Serve`](serve::Serve), and runs the node that
-/// `make` returns for an id, a number of servers and an incarnation. The incarnation differs each
-/// time that a server is started.
+/// Like [`run`], but `serve` has only the options of [`Serve`](serve::Serve), and runs the node
+/// that `make` returns for an id, a number of servers and an incarnation. The incarnation differs
+/// each time that a server is started.
 #[must_use]
 pub fn main<S, P, E>(
     program: &'static str,
@@ -83,7 +84,7 @@ where
     })
 }
 
-/// Returns the program with `sim` and other commands.
+/// Builds the program's command line from `sim` and the subcommands in `others`.
 fn commands<S: Subject + Args + Sync>(
     program: &'static str,
     others: impl IntoIterator<Item = Command>,

@@ -1,4 +1,5 @@
-//! Runs one server of a grid with few options. [`run`](crate::run) has all those of `chatroom serve`.
+//! A minimal `serve` command for a custom protocol. Use [`run`](crate::run) instead to get all
+//! options of `chatroom serve`.
 
 pub use chatroom_serve::process::{
     CRASHED, LIMITS, Runtime, UNFINISHED, abort_on_panic, check_exposure, failure, incarnation,
@@ -26,14 +27,14 @@ pub struct Serve {
     /// The port for clients.
     #[arg(value_name = "PORT")]
     pub port: u16,
-    /// The address of all servers of the grid. One that other machines can reach also requires
-    /// --expose and --insecure.
+    /// The IP address of all servers of the grid. An address that other machines can reach also
+    /// requires --expose and --insecure.
     #[arg(long, default_value = "127.0.0.1")]
     pub host: IpAddr,
     /// The link port of server 0; further servers use the ports after it.
     #[arg(long, default_value_t = 20_000)]
     pub base_port: u16,
-    /// The runtime.
+    /// The runtime of the server. It makes no difference to clients and peers.
     #[arg(long, value_enum, default_value = "std")]
     pub runtime: Runtime,
     /// The directory for stored state.
@@ -42,20 +43,21 @@ pub struct Serve {
     /// The verbosity of the log on standard error.
     #[arg(long, value_enum, default_value = "info")]
     pub log: Verbosity,
-    /// Serve metrics for Prometheus on this address, and `/healthz` and `/readyz`. One that other
+    /// Serve Prometheus metrics, `/healthz` and `/readyz` on this address. An address that other
     /// machines can reach also requires --expose.
     #[arg(long, value_name = "ADDRESS")]
     pub metrics: Option<SocketAddr>,
 }
 
-/// The consent to be reached from other machines, as in `chatroom serve`.
+/// The flags that allow a server to listen on other than loopback addresses, as in `chatroom
+/// serve`.
 #[derive(Clone, Copy, Debug, Default, Args)]
 #[non_exhaustive]
 pub struct Exposure {
-    /// Allow addresses that other machines can reach. The server's own also requires --insecure.
+    /// Allow addresses that other machines can reach. For --host, this also requires --insecure.
     #[arg(long)]
     pub expose: bool,
-    /// Allow such addresses although there is no TLS: anyone who can reach the ports can run all
+    /// Allow such a --host although there is no TLS: anyone who can reach the ports can run all
     /// commands.
     #[arg(long)]
     pub insecure: bool,
@@ -71,8 +73,8 @@ pub(crate) struct ServeCommand {
 }
 
 impl Serve {
-    /// Runs the node that `make` returns for an id, a number of servers and an incarnation, until
-    /// a signal or a crash ends it. Only this machine can reach it.
+    /// Runs a node until a signal or a crash stops it, on loopback addresses only. `make` builds
+    /// the node from the server's id, the number of servers and the [`incarnation`].
     ///
     /// # Errors
     /// If other machines could reach an address, `make` fails, or the system cannot run the server.

@@ -1,8 +1,9 @@
-//! The commands of a simulator: run one seed or many, replay, shrink or trace a plan, and check
-//! that runs are deterministic.
+//! The commands of the deterministic simulator: run one seed or many; replay, shrink or trace a
+//! plan; and check that runs are deterministic. A plan is the schedule of requests and faults for
+//! one run, which is generated from a seed and can be saved as a file.
 //!
-//! [`Commands`] contains all of them, for a [`Subject`] that is a group of options. A program with
-//! further commands uses them individually.
+//! [`Commands`] contains all these commands for one [`Subject`], the system under test. A program
+//! with further commands can use them individually.
 
 use crate::failure::Failure;
 use crate::failures::replay;
@@ -13,7 +14,7 @@ use crate::output::{print, print_error, print_line};
 use crate::output_format::OutputFormat;
 pub use crate::sweep::range;
 use crate::sweep::{Merge, SweepSeeds};
-use chatroom_sim::failure::Failure as Broken;
+use chatroom_sim::failure::Failure as FailedRun;
 use chatroom_sim::generate::Profile;
 use chatroom_sim::observer::Violation;
 use chatroom_sim::plan::{MAX_TEXT, Plan};
@@ -28,33 +29,34 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Run one seed.
+/// Simulate one run, with the requests and faults that a seed generates.
 #[derive(Debug, Args)]
 pub struct Run {
-    /// The seed.
+    /// The random seed. The same seed and options always give the same run.
     #[arg(long)]
     seed: u64,
     /// The faults to inject: calm, crash, members, chaos, bytes or swarm.
     #[arg(long, default_value_t = Profile::Swarm)]
     profile: Profile,
-    /// Save the plan in FILE, to be edited, replayed or traced.
+    /// Save the run's plan (its schedule of requests and faults) in FILE, to be edited, replayed or
+    /// traced.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     #[command(flatten)]
     failures: Failures,
 }
 
-/// Run a saved plan.
+/// Run a saved plan: a schedule of requests and faults.
 #[derive(Debug, Args)]
 pub struct Replay {
-    /// The plan.
+    /// The plan's file, as saved by `run --save` or by a failing run.
     pub plan: PathBuf,
 }
 
-/// Make a failing plan smaller.
+/// Reduce a failing plan to a smaller one that violates the same property.
 #[derive(Debug, Args)]
 pub struct Shrink {
-    /// The plan.
+    /// The plan's file, as saved by `run --save` or by a failing run.
     pub plan: PathBuf,
     /// Write the smaller plan to FILE instead of replacing the old one.
     #[arg(long, value_name = "FILE")]
@@ -67,7 +69,7 @@ pub struct Shrink {
 /// Print every event in the run of a plan.
 #[derive(Debug, Args)]
 pub struct Trace {
-    /// The plan.
+    /// The plan's file, as saved by `run --save` or by a failing run.
     pub plan: PathBuf,
     /// The output format.
     #[arg(long, value_enum, default_value = "text")]
@@ -85,7 +87,7 @@ pub struct CheckDeterminism {
     profile: Profile,
 }
 
-/// A command with the options of its subject.
+/// The arguments `A` of a command, together with the options `S` of the system under test.
 #[derive(Debug, Args)]
 pub struct With<A: Args, S: Args> {
     #[command(flatten)]
@@ -94,19 +96,19 @@ pub struct With<A: Args, S: Args> {
     subject: S,
 }
 
-/// The commands for one subject, which is parsed from options of its own; [`Subject::options`]
-/// returns them as text.
+/// The simulator's commands for the system under test `S`. Its options are parsed from the command
+/// line, and [`Subject::options`] turns them back into text for the commands that reports suggest.
 #[derive(Debug, Subcommand)]
 pub enum Commands<S: Args> {
-    /// Run one seed.
+    /// Simulate one run, with the requests and faults that a seed generates.
     Run(With<Run, S>),
-    /// Run many seeds.
+    /// Simulate one run for each seed in a range, and report the first that violates a property.
     Sweep(With<SweepSeeds, S>),
     /// Merge the reports of a sweep's shards and print the verdict.
     Merge(Merge),
-    /// Run a saved plan.
+    /// Run a saved plan: a schedule of requests and faults.
     Replay(With<Replay, S>),
-    /// Make a failing plan smaller.
+    /// Reduce a failing plan to a smaller one that violates the same property.
     Shrink(With<Shrink, S>),
     /// Print every event in the run of a plan.
     Trace(With<Trace, S>),
@@ -115,7 +117,8 @@ pub enum Commands<S: Args> {
 }
 
 impl<S: Subject + Args + Sync> Commands<S> {
-    /// Runs the parsed command. `program` is the text before the command's name.
+    /// Runs the parsed command. `program` is what the user types before the command's name, such as
+    /// `chatroom sim`, and appears in hints.
     ///
     /// # Errors
     /// If the command cannot be carried out.
@@ -132,7 +135,7 @@ impl<S: Subject + Args + Sync> Commands<S> {
     }
 }
 
-/// Reads a plan and prints the subject's warnings about it.
+/// Reads a plan from a file, and prints any warnings that the system under test has about it.
 ///
 /// # Errors
 /// If the file cannot be read or is not a plan.
@@ -143,9 +146,11 @@ pub fn read_plan(subject: &dyn AnySubject, path: &Path, program: &str) -> Result
     );
     let text = input::read(path, MAX_TEXT)
         .map(input::utf8)
-        .map_err(|e| Failure::denied(format!("cannot read {}: {e}", path.display()), &hint))?;
+        .map_err(|error| {
+            Failure::denied(format!("cannot read {}: {error}", path.display()), &hint)
+        })?;
     let plan = Plan::parse(&text)
-        .map_err(|e| Failure::denied(format!("{}: {e}", path.display()), &hint))?;
+        .map_err(|error| Failure::denied(format!("{}: {error}", path.display()), &hint))?;
     for line in subject.advice(&plan) {
         print_error(format!("warning: {}: {line}\n", path.display()).as_bytes());
     }
@@ -174,20 +179,20 @@ impl Run {
     ) -> Result<ExitCode, Failure> {
         if let Some(path) = &self.save {
             fs::write(path, subject.plan(self.seed, self.profile).to_string())
-                .map_err(|e| write_error(path, &e))?;
+                .map_err(|error| write_error(path, &error))?;
         }
-        let judged = run_seed(subject, self.seed, self.profile);
-        if judged.verdict.violation.is_some() {
+        let checked = run_seed(subject, self.seed, self.profile);
+        if checked.verdict.violation.is_some() {
             let folder = &self.failures.failures;
             return report_failure(subject, program, self.seed, self.profile, folder);
         }
         print_line(format_args!(
             "seed {}: no violation in {} events and {}.{:03} simulated seconds, hash {:016x}",
             self.seed,
-            judged.verdict.events,
-            judged.verdict.simulated / 1_000_000,
-            judged.verdict.simulated / 1000 % 1000,
-            judged.hash
+            checked.verdict.events,
+            checked.verdict.simulated / 1_000_000,
+            checked.verdict.simulated / 1000 % 1000,
+            checked.hash
         ))?;
         Ok(ExitCode::SUCCESS)
     }
@@ -218,11 +223,11 @@ impl Replay {
         plan: &Plan,
     ) -> Result<ExitCode, Failure> {
         let invalid_plan = |error| invalid_plan(&self.plan, program, error);
-        let judged = judge(subject, plan).map_err(invalid_plan)?;
-        if judged.verdict.violation.is_none() {
+        let checked = judge(subject, plan).map_err(invalid_plan)?;
+        if checked.verdict.violation.is_none() {
             print_line(format_args!(
                 "no violation in {} events, hash {:016x}",
-                judged.verdict.events, judged.hash
+                checked.verdict.events, checked.hash
             ))?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -231,10 +236,10 @@ impl Replay {
             runs: 0,
             time: Duration::ZERO,
         };
-        let broken = Broken::of_plan(subject, plan, budget, &replay(program, subject));
-        if let Some(mut broken) = broken.map_err(invalid_plan)? {
-            broken.path = Some(self.plan.clone());
-            print_line(&broken)?;
+        let failed = FailedRun::of_plan(subject, plan, budget, &replay(program, subject));
+        if let Some(mut failed) = failed.map_err(invalid_plan)? {
+            failed.path = Some(self.plan.clone());
+            print_line(&failed)?;
         }
         Ok(ExitCode::FAILURE)
     }
@@ -252,8 +257,9 @@ impl Shrink {
         program: &str,
     ) -> Result<ExitCode, Failure> {
         let plan = read_plan(subject, &self.plan, program)?;
-        let judged = judge(subject, &plan).map_err(|e| invalid_plan(&self.plan, program, e))?;
-        let Some(violation) = judged.verdict.violation else {
+        let checked =
+            judge(subject, &plan).map_err(|error| invalid_plan(&self.plan, program, error))?;
+        let Some(violation) = checked.verdict.violation else {
             return Err(Failure::denied(
                 format!("{} violates no property", self.plan.display()),
                 "only a failing plan can be shrunk",
@@ -266,7 +272,7 @@ impl Shrink {
         let property = violation.property;
         let shrunk = shrink_plan(subject, &plan, property, budget);
         let into = self.into.as_ref().unwrap_or(&self.plan);
-        fs::write(into, shrunk.plan.to_string()).map_err(|e| write_error(into, &e))?;
+        fs::write(into, shrunk.plan.to_string()).map_err(|error| write_error(into, &error))?;
         print_line(format_args!(
             "{}: from {} events on {} servers to {} on {}, in {} runs{}",
             violation.property,
@@ -310,11 +316,13 @@ impl Trace {
         program: &str,
         plan: &Plan,
     ) -> Result<ExitCode, Failure> {
-        let recorded = record(subject, plan).map_err(|e| invalid_plan(&self.plan, program, e))?;
+        let recorded =
+            record(subject, plan).map_err(|error| invalid_plan(&self.plan, program, error))?;
         self.print_run(subject, program, plan, recorded, Vec::new())
     }
 
-    /// Writes a recorded run of the plan, with further notes on it.
+    /// Prints an already recorded run of `plan` in the chosen format. `notes` are labelled remarks
+    /// for the diagram. The exit code is a failure if the run violated a property.
     ///
     /// # Errors
     /// If the output cannot be printed.

@@ -18,18 +18,18 @@ use std::process::ExitCode;
 use std::time::Duration;
 use std::{env, io};
 
-/// The longest file of reports, in bytes.
-const REPORTS: usize = 64 << 20;
+/// The maximum size of a file of reports, in bytes.
+const MAX_REPORT_FILE: usize = 64 << 20;
 
-/// Run many seeds.
+/// Simulate one run for each seed in a range, and report the first that violates a property.
 #[derive(Debug, Args)]
 pub struct SweepSeeds {
     /// The seeds, from A up to but not including B.
     #[arg(long, value_parser = range, value_name = "A..B", default_value = "0..10000")]
     seeds: Range<u64>,
     /// Run part I of N equal parts of the seeds, with I counted from 0. If only N is given, I is
-    /// the index in the Kubernetes Indexed Job, or the number of the task in the Slurm array, modulo
-    /// N.
+    /// the index in the Kubernetes Indexed Job, or the number of the task in the Slurm array,
+    /// modulo N.
     #[arg(long, value_parser = shard, value_name = "I/N")]
     shard: Option<Shard>,
     /// The number of threads.
@@ -56,7 +56,7 @@ pub struct Merge {
     reports: Vec<PathBuf>,
 }
 
-/// One of several equal parts.
+/// Part `index` of `count` equal parts of a sweep's seeds, counted from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Shard {
     index: u64,
@@ -70,14 +70,17 @@ fn shard(text: &str) -> Result<Shard, String> {
 
 /// Parses a shard; without an index, the index is taken from the environment.
 fn shard_in(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Shard, String> {
-    let number = |text: &str| text.parse::<u64>().map_err(|e| format!("{text:?}: {e}"));
+    let number = |text: &str| {
+        text.parse::<u64>()
+            .map_err(|error| format!("{text:?}: {error}"))
+    };
     let (index, count) = match text.split_once('/') {
         Some((index, count)) => (number(index)?, number(count)?),
         None => {
             let count = number(text)?;
             let given = |name: &str| {
                 let value = variable(name)?;
-                Some(number(&value).map_err(|e| format!("the variable {name} is {e}")))
+                Some(number(&value).map_err(|error| format!("the variable {name} is {error}")))
             };
             let index = match given("JOB_COMPLETION_INDEX") {
                 Some(index) => index?,
@@ -86,8 +89,8 @@ fn shard_in(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Sha
                         "expected I/N, as in 3/16: without I, JOB_COMPLETION_INDEX or \
                          SLURM_ARRAY_TASK_ID has to be set",
                     )??;
-                    // N tasks in a row have all shards, whatever the first one's number, and a task
-                    // that is repeated without the others has the same one.
+                    // With the remainder, any N consecutive task ids cover all shards, and a task
+                    // that is rerun alone gets the same shard as before.
                     task.checked_rem(count).unwrap_or(task)
                 }
             };
@@ -127,7 +130,7 @@ struct ShardReport {
     events: u64,
     simulated_us: u64,
     took_ms: u64,
-    /// How often each interesting case occurred.
+    /// How often each coverage case (a situation that the sweep should reach) occurred.
     cases: BTreeMap<String, u64>,
     failure: Option<FailedSeed>,
 }
@@ -141,7 +144,7 @@ struct FailedSeed {
 }
 
 impl ShardReport {
-    /// Prints the amount of work and how often the interesting cases occurred.
+    /// Prints the numbers of seeds and events, the time taken, and the count of each coverage case.
     fn print_summary(&self, of: impl std::fmt::Display, by: &str) -> Result<(), Failure> {
         print_line(format_args!(
             "{} seeds{of}, {} events, {} simulated seconds, in {:.1} s{by}",
@@ -156,7 +159,8 @@ impl ShardReport {
         Ok(())
     }
 
-    /// Returns the verdict for a sweep without a violation.
+    /// Prints the verdict for a sweep without a violation. A sweep of at least
+    /// [`SEEDS_FOR_ALL_CASES`] seeds still fails if a coverage case never occurred.
     fn print_verdict(&self) -> Result<ExitCode, Failure> {
         let missing = self.cases.iter().filter(|(_, count)| **count == 0);
         let missing: Vec<_> = missing.map(|(case, _)| &**case).collect();
@@ -267,12 +271,12 @@ impl SweepSeeds {
 }
 
 /// Parses a line of `sweep --json`.
-fn parse_report(place: &Path, number: usize, line: &str) -> Result<ShardReport, Failure> {
+fn parse_report(path: &Path, number: usize, line: &str) -> Result<ShardReport, Failure> {
     serde_json::from_str(line).map_err(|error| {
         Failure::denied(
             format!(
                 "{}, line {number} is not a sweep report: {error}",
-                place.display()
+                path.display()
             ),
             "`sweep --json` prints one line of JSON",
         )
@@ -286,27 +290,30 @@ impl Merge {
     /// If a report cannot be read, or the reports are from different sweeps.
     pub fn run(&self) -> Result<ExitCode, Failure> {
         let mut reports = Vec::new();
-        let mut read = |place: &Path, text: io::Result<String>| {
-            let text = text.map_err(|e| {
+        let mut read = |path: &Path, text: io::Result<String>| {
+            let text = text.map_err(|error| {
                 Failure::denied(
-                    format!("cannot read {}: {e}", place.display()),
+                    format!("cannot read {}: {error}", path.display()),
                     "give the files that `sweep --json` was printed into",
                 )
             })?;
             for (line, number) in text.lines().zip(1..) {
                 if !line.trim().is_empty() {
-                    reports.push(parse_report(place, number, line)?);
+                    reports.push(parse_report(path, number, line)?);
                 }
             }
             Ok::<_, Failure>(())
         };
         for path in &self.reports {
-            read(path, input::read(path, REPORTS).and_then(input::text))?;
+            read(
+                path,
+                input::read(path, MAX_REPORT_FILE).and_then(input::text),
+            )?;
         }
         if self.reports.is_empty() {
             read(
                 Path::new("standard input"),
-                input::read_all(io::stdin().lock(), REPORTS).and_then(input::text),
+                input::read_all(io::stdin().lock(), MAX_REPORT_FILE).and_then(input::text),
             )?;
         }
         verdict(reports)
@@ -361,22 +368,25 @@ fn verdict(mut reports: Vec<ShardReport>) -> Result<ExitCode, Failure> {
             ));
         }
     }
-    let mut sum = first;
+    let mut total = first;
     for report in &reports[1..] {
-        sum.add(report);
+        total.add(report);
     }
-    sum.print_summary("", &format!(" on {} shards", reports.len()))?;
-    let failures: Vec<_> = reports.iter().filter_map(|r| r.failure.as_ref()).collect();
+    total.print_summary("", &format!(" on {} shards", reports.len()))?;
+    let failures: Vec<_> = reports
+        .iter()
+        .filter_map(|report| report.failure.as_ref())
+        .collect();
     for failure in &failures {
         print_line(format_args!(
             "seed {} violates {}: {}\nreplay: {} --seed {}",
-            failure.seed, failure.property, failure.text, sum.run, failure.seed
+            failure.seed, failure.property, failure.text, total.run, failure.seed
         ))?;
     }
     if !failures.is_empty() {
         return Ok(ExitCode::FAILURE);
     }
-    let missing = missing(&sum.sweep, &reports);
+    let missing = missing(&total.sweep, &reports);
     if !missing.is_empty() {
         let ranges: Vec<_> = missing.iter().map(|range| format!("{range:?}")).collect();
         print_line(format_args!(
@@ -385,7 +395,7 @@ fn verdict(mut reports: Vec<ShardReport>) -> Result<ExitCode, Failure> {
         ))?;
         return Ok(ExitCode::FAILURE);
     }
-    sum.print_verdict()
+    total.print_verdict()
 }
 
 /// Parses a range of seeds, as in `0..10000`.
@@ -396,7 +406,10 @@ pub fn range(text: &str) -> Result<Range<u64>, String> {
     let (from, to) = text
         .split_once("..")
         .ok_or("expected two seeds as in 0..10000")?;
-    let read = |text: &str| text.parse::<u64>().map_err(|e| format!("{text:?}: {e}"));
+    let read = |text: &str| {
+        text.parse::<u64>()
+            .map_err(|error| format!("{text:?}: {error}"))
+    };
     let range = read(from)?..read(to)?;
     if range.is_empty() {
         return Err("the range is empty".to_owned());
@@ -442,7 +455,10 @@ mod tests {
         let repeated = variables(&[("SLURM_ARRAY_TASK_ID", "3"), ("SLURM_ARRAY_TASK_MIN", "3")]);
         assert_eq!(shard_in("16", repeated), Ok(third));
         let last_from_one = variables(&[("SLURM_ARRAY_TASK_ID", "16")]);
-        assert_eq!(shard_in("16", last_from_one).map(|it| it.index), Ok(0));
+        assert_eq!(
+            shard_in("16", last_from_one).map(|shard| shard.index),
+            Ok(0)
+        );
         assert!(shard_in("0", last_from_one).is_err());
         let wrong = variables(&[("JOB_COMPLETION_INDEX", "x")]);
         for (text, expected) in [

@@ -33,7 +33,7 @@ tests:
         alertname: ChatroomNoQuorum
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: a reaches too few servers with a vote to decide anything}
+            exp_annotations: {summary: a cannot reach a quorum of voters}
       - {eval_time: 5m, alertname: ChatroomNotReady, exp_alerts: []}
       - eval_time: 6m
         alertname: ChatroomNotReady
@@ -95,7 +95,7 @@ tests:
         alertname: ChatroomSessionsFlap
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: a keeps losing and restoring its sessions}
+            exp_annotations: {summary: a keeps disconnecting from its peers and reconnecting}
       - eval_time: 2m
         alertname: ChatroomPeerLags
         exp_alerts:

@@ -20,14 +20,14 @@ groups:
         for: 10s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} reaches too few servers with a vote to decide anything"
+          summary: "{{ $labels.instance }} cannot reach a quorum of voters"
       - alert: ChatroomNotReady
         expr: chatroom_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not been ready for five minutes"
-      # The median, since a replica that keeps diverging is well for a moment after each repair.
+      # Uses the median, since a replica that keeps diverging looks healthy for a moment after each repair.
       - alert: ChatroomReplicaLacking
         expr: quantile_over_time(0.5, chatroom_lacking[10m]) > 0
         for: 5m
@@ -44,7 +44,7 @@ groups:
         expr: increase(chatroom_sessions_total[5m]) > 20
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps losing and restoring its sessions"
+          summary: "{{ $labels.instance }} keeps disconnecting from its peers and reconnecting"
       - alert: ChatroomMessagesMissed
         expr: increase(chatroom_missed_messages_total[5m]) > 0
         labels: {severity: critical}

@@ -1,17 +1,18 @@
-//! What a client may do.
+//! Authorization: the roles of clients, and which commands they may send.
 
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
 
-/// The role of a client. Each includes what those before it may do.
+/// The role of a client. Each role includes the permissions of the roles before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Send queries that change nothing.
+    /// May send queries that change nothing.
     Read,
-    /// Also send all other commands, except those that end or change servers.
+    /// The role `write`, formerly `speak`. May send all commands except administrative ones, such
+    /// as those that crash a server or change the membership.
     Speak,
-    /// Send every command.
+    /// May send every command.
     Admin,
 }
 
@@ -19,7 +20,8 @@ impl Role {
     /// All roles, in order of increasing permissions.
     pub const ALL: [Self; 3] = [Self::Read, Self::Speak, Self::Admin];
 
-    /// Parses the name of a role: `read`, `write` or `admin`, or `speak`, the former name of `write`.
+    /// Parses the name of a role: `read`, `write` or `admin`, or `speak`, the former name of
+    /// `write`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -45,17 +47,18 @@ impl Role {
 /// What a client may do, for [`Machine::handle_rights`](crate::Machine::handle_rights).
 #[derive(Clone, Copy, Hash)]
 pub struct Rights {
-    /// The client's role. Each command needs one.
+    /// The client's role. Each command requires a minimum role.
     pub role: Role,
-    /// Returns whether the server's own rules let a role send commands that begin with this word.
+    /// An additional filter that the application sets. Given the role and a command's first word,
+    /// it returns whether the command is allowed.
     pub allows: fn(Role, &[u8]) -> bool,
 }
 
 impl Rights {
-    /// How many characters of a command an error repeats.
+    /// The maximum number of characters of a command that an error quotes.
     const ECHO: usize = 40;
 
-    /// Returns the rights of a role on a server without rules of its own.
+    /// Returns the rights of `role` without an additional filter.
     #[must_use]
     pub const fn of(role: Role) -> Self {
         Self {
@@ -64,7 +67,8 @@ impl Rights {
         }
     }
 
-    /// Returns why the client may not send `command`, which needs the role `needed`; `None` if it may.
+    /// Returns why the client may not send `command`, which needs the role `needed`; `None` if it
+    /// may.
     #[must_use]
     pub fn refusal(&self, needed: Role, command: &[u8]) -> Option<String> {
         let mut words = command.split(u8::is_ascii_whitespace);
@@ -75,9 +79,10 @@ impl Rights {
         let word = String::from_utf8_lossy(word);
         let word: String = word.chars().take(Self::ECHO).collect();
         let reason = format!("{word:?} is not allowed for the role {}", self.role.name());
-        Some(match needed <= self.role {
-            true => reason,
-            false => format!("{reason}: expected {}", needed.name()),
+        Some(if needed <= self.role {
+            reason
+        } else {
+            format!("{reason}: expected {}", needed.name())
         })
     }
 }

@@ -15,12 +15,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// The longest file of keys, certificates or revocations, in bytes.
+/// The maximum size of a key, certificate or revocation list file, in bytes.
 const MAX_FILE: usize = 16 << 20;
 /// The roles that can be given on the command line. `speak` is the former name of `write`.
 const ROLES: [&str; 4] = ["read", "write", "admin", "speak"];
 
-/// Create certificates for a grid that has no authority of its own.
+/// Create TLS certificates for a grid, if you have no certificate authority yet.
 ///
 /// For a grid called `office`, the authority's private key is in office-ca.key. Do not copy it to a
 /// server.
@@ -39,17 +39,17 @@ EXIT STATUS
     2  the command line is wrong")]
 pub(crate) struct Cert {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
-    /// Create the authority: GRID-ca.pem, for every server and client, and GRID-ca.key, to keep
-    /// private.
+enum Action {
+    /// Create the certificate authority: GRID-ca.pem, which every server and client needs, and
+    /// GRID-ca.key, which must stay private.
     Ca {
         #[command(flatten)]
         common: Common,
-        /// The number of days until it expires.
+        /// The number of days until the authority's certificate expires.
         #[arg(long, default_value_t = 3650)]
         days: u32,
     },
@@ -67,14 +67,17 @@ enum What {
     Client {
         #[command(flatten)]
         common: Common,
-        /// What it may send: read (get, scan, alive, watch, status), speak (all but crashes, traces,
-        /// and changes of members or agents) or admin (all).
+        /// The commands that the client may send: read (get, scan, alive, watch, status), write
+        /// (all but crashes, traces, and changes of members or agents) or admin (all).
+        ///
+        /// `speak` is the former name of `write`. It is still the name inside certificates and in
+        /// servers' error replies, so that servers of earlier releases accept the certificate.
         #[arg(value_parser = ROLES)]
         role: String,
         #[command(flatten)]
         issue: Issue,
     },
-    /// Add certificates to GRID-crl.pem, the list of revoked ones, and renew that list.
+    /// Add certificates to the revocation list GRID-crl.pem, and renew that list.
     Revoke {
         #[command(flatten)]
         common: Common,
@@ -101,7 +104,7 @@ struct Issue {
     /// The number of days until the certificate expires.
     #[arg(long, default_value_t = 365)]
     days: u32,
-    /// The trust domain in the certificate.
+    /// The trust domain of the certificate's SPIFFE id. Servers ignore it.
     #[arg(long, default_value = "chatroom")]
     domain: String,
     /// Replace existing files, to renew them. Servers that use them do not have to be restarted.
@@ -119,15 +122,15 @@ fn known_role(name: &str) -> Role {
 
 impl Cert {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
-        match &self.what {
-            What::Ca { common, days } => {
+        match &self.action {
+            Action::Ca { common, days } => {
                 let (_, issued) = Authority::new(&common.grid, *days).map_err(authority_failure)?;
                 common.write("ca", &issued, false)?;
             }
-            What::Node { common, id, issue } => {
+            Action::Node { common, id, issue } => {
                 common.issue(&format!("node-{id}"), Holder::Node(*id), issue)?;
             }
-            What::Client {
+            Action::Client {
                 common,
                 role,
                 issue,
@@ -136,7 +139,7 @@ impl Cert {
                 let holder = Holder::Client(known_role(role));
                 common.issue(&format!("client-{role}"), holder, issue)?;
             }
-            What::Revoke {
+            Action::Revoke {
                 common,
                 certificates,
                 days,
@@ -153,7 +156,7 @@ impl Cert {
                     let revoked = authority.revoke(Some(list.as_bytes()), &[&read(path)?], *days);
                     list = revoked.map_err(|error| file_failure(path, &error))?;
                 }
-                common.put("crl.pem", &list, 0o644, true)?;
+                common.write_atomically("crl.pem", &list, 0o644, true)?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -195,12 +198,18 @@ impl Common {
         if let Some(path) = taken.iter().find(|path| !replace && path.exists()) {
             return Err(write_failure(path, &ErrorKind::AlreadyExists.into()));
         }
-        self.put(&key, &issued.key, 0o600, replace)?;
-        self.put(&certificate, &issued.certificate, 0o644, replace)
+        self.write_atomically(&key, &issued.key, 0o600, replace)?;
+        self.write_atomically(&certificate, &issued.certificate, 0o644, replace)
     }
 
     /// Writes a file atomically: it is complete as soon as it has its name.
-    fn put(&self, name: &str, text: &str, mode: u32, replace: bool) -> Result<(), Failure> {
+    fn write_atomically(
+        &self,
+        name: &str,
+        text: &str,
+        mode: u32,
+        replace: bool,
+    ) -> Result<(), Failure> {
         let path = self.path(name);
         let new = self.path(&format!("{name}.new"));
         let written = || -> io::Result<()> {

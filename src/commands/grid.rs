@@ -1,4 +1,5 @@
-//! `chatroom grid`: the commands for a grid's file, and those that give a running grid the agents of one.
+//! `chatroom grid`: adds `plan` and `apply`, which change the agents of a running grid, to the
+//! commands that work on a grid's file.
 
 use super::connection::{Dialler, Stream, Tls};
 use super::servers::{address, connect_by};
@@ -13,24 +14,25 @@ use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How long servers that have just been started may take to answer.
-const START: Duration = Duration::from_secs(10);
-/// How long a server may take for an answer. It gives up a request earlier.
-const ANSWER: Duration = Duration::from_secs(60);
-/// The pause between two questions.
-const AGAIN: Duration = Duration::from_millis(50);
-/// How long a change may take before it is shown what it waits for.
-const QUIET: Duration = Duration::from_secs(5);
+/// How long a request is retried, for example while the servers are still starting.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for a reply. A server's own timeout for a request is shorter.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause before a retry, and between two polls of a change's progress.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a change runs before `apply` prints what it is waiting for, and the minimum interval
+/// between such reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 const HELP: &str = "\
 EXAMPLE
     chatroom grid plan new.toml
     chatroom grid apply new.toml
-    chatroom grid apply old.toml      takes it back, finished or not
+    chatroom grid apply old.toml      reverts the change, whether or not it has finished
 
 EXIT STATUS
-    0  the steps were printed, or the grid has the agents of the file
-    1  no server answers, or another change came between
+    0  the steps were printed, or the grid's agents now match the file
+    1  no server answers, or another change was applied concurrently
     2  the command line or the file is wrong, or the change is not possible";
 
 #[derive(Debug)]
@@ -41,15 +43,16 @@ pub(crate) enum Grid {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Change {
-    /// Print the steps that would give a running grid the agents of a file.
+    /// Print the steps that `apply` would take, without changing the running grid.
     #[command(after_long_help = HELP)]
     Plan(Target),
-    /// Give a running grid the agents of a file, and wait until it has them.
+    /// Change the agents of a running grid to match a file, and wait until the change is complete.
     ///
-    /// The servers carry the change out, also if this command or any of them ends meanwhile.
+    /// The servers carry out the change, even if this command is interrupted or a server restarts
+    /// meanwhile.
     #[command(after_long_help = HELP)]
     Apply {
-        /// Also delete the agents that the file lacks, with their states.
+        /// Allow deleting the agents that are no longer in the file, together with their data.
         #[arg(long)]
         delete: bool,
         /// Change nothing unless the grid is still at this version, which `plan` has printed.
@@ -62,14 +65,14 @@ pub(crate) enum Change {
 
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// The grid's file, with the agents that it should have.
+    /// The grid's file, with the desired agents.
     file: PathBuf,
-    /// The master ports of the servers, as HOST:PORT, or PORT on this machine, instead of those in
-    /// the file.
+    /// The client addresses of the servers, as HOST:PORT, or PORT on this machine, instead of those
+    /// in the file.
     #[arg(long = "server", value_name = "ADDRESS", value_delimiter = ',', value_parser = address)]
     servers: Vec<SocketAddr>,
-    /// Let an agent that has lost its state with its disks begin again, empty. Shards that are not lost
-    /// keep their state.
+    /// Restart this agent with an empty state, after its state was lost with its disks. Shards that
+    /// were not lost keep their state.
     #[arg(long, value_name = "AGENT", value_delimiter = ',')]
     reset: Vec<String>,
     #[command(flatten)]
@@ -78,12 +81,13 @@ pub(crate) struct Target {
 
 impl FromArgMatches for Grid {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        match matches
+        if matches
             .subcommand_name()
             .is_some_and(Change::has_subcommand)
         {
-            true => Change::from_arg_matches(matches).map(|it| Self::Running(it.into())),
-            false => GridCommand::from_arg_matches(matches).map(Self::File),
+            Change::from_arg_matches(matches).map(|change| Self::Running(change.into()))
+        } else {
+            GridCommand::from_arg_matches(matches).map(Self::File)
         }
     }
 
@@ -136,7 +140,7 @@ impl Change {
         };
         if !delete && steps.iter().any(|step| step.starts_with("delete ")) {
             return Err(Failure::usage(
-                "this would delete agents, which can't be taken back: nothing was changed",
+                "this would delete agents, which cannot be undone: nothing was changed",
                 "use --delete, or keep them in the file",
             ));
         }
@@ -144,38 +148,38 @@ impl Change {
             Some(from) => grid.apply(*from)?,
             None => grid.apply_steps(version, &steps)?,
         };
-        grid.wait_for(applied.ok_or_else(came_between)?)?;
+        grid.wait_for(applied.ok_or_else(concurrent_change)?)?;
         match grid.plan()? {
             (version, steps) if steps.is_empty() => {
                 print_line(format_args!("done: version {version}"))
             }
-            _ => Err(came_between()),
+            _ => Err(concurrent_change()),
         }
     }
 }
 
-fn came_between() -> Failure {
+fn concurrent_change() -> Failure {
     Failure::denied(
-        "another change came between",
+        "another change was applied concurrently",
         "`chatroom grid plan` shows the steps from the grid as it is now",
     )
 }
 
-/// A client of any server of a grid.
+/// A client that sends an operator's requests to any reachable server of a grid.
 struct Operator {
     file: GridFile,
-    /// The lines that ask for resets, until these are applied.
+    /// The request lines for `--reset`. Cleared once the grid has accepted the change.
     resets: String,
     dialler: Dialler,
     servers: Vec<SocketAddr>,
     connection: Option<BufReader<Stream>>,
 }
 
-/// Why there is no answer.
-enum Problem {
+/// Why a request failed.
+enum RequestError {
     /// Another attempt may succeed.
-    Passing(Failure),
-    Lasting(Failure),
+    Transient(Failure),
+    Permanent(Failure),
 }
 
 impl Operator {
@@ -199,92 +203,108 @@ impl Operator {
         })
     }
 
-    /// Sends lines to a server, and returns the parts of its answer.
-    fn ask(&mut self, lines: &str) -> Result<Vec<String>, Problem> {
+    /// Sends request lines to a server, and returns the tab-separated fields of its reply.
+    fn request(&mut self, lines: &str) -> Result<Vec<String>, RequestError> {
         let mut server = match self.connection.take() {
             Some(server) => server,
-            None => self.connect().map_err(Problem::Passing)?,
+            None => self.connect().map_err(RequestError::Transient)?,
         };
-        let answer =
-            exchange(&mut server, lines).map_err(|error| Problem::Passing(lost(&error)))?;
-        let Some(error) = answer.strip_prefix("error ") else {
+        let reply = exchange(&mut server, lines)
+            .map_err(|error| RequestError::Transient(connection_lost(&error)))?;
+        let Some(error) = reply.strip_prefix("error ") else {
             self.connection = Some(server);
-            return Ok(answer.split('\t').map(str::to_owned).collect());
+            return Ok(reply.split('\t').map(str::to_owned).collect());
         };
         let (code, why) = error.split_once(' ').unwrap_or(("", error));
         if ["unavailable", "uncertain"].contains(&code) {
-            let hint = "`chatroom status` shows the servers that are up: a change needs most of those with the table";
-            return Err(Problem::Passing(Failure::denied(why, hint)));
+            let hint = "`chatroom status` shows the servers that are up: a change needs a majority of the servers that hold the grid's metadata";
+            return Err(RequestError::Transient(Failure::denied(why, hint)));
         }
-        let mistakes: Vec<_> = why.split('\t').map(|it| self.file.locate(it)).collect();
+        let mistakes: Vec<_> = why
+            .split('\t')
+            .map(|mistake| self.file.locate(mistake))
+            .collect();
         let hint = "docs/CHANGING.md in Chatroom's source says what can change, and how";
-        Err(Problem::Lasting(Failure::usage(mistakes.join("\n"), hint)))
+        Err(RequestError::Permanent(Failure::usage(
+            mistakes.join("\n"),
+            hint,
+        )))
     }
 
-    /// Connects to a server with agents. Any other would take the lines for its own commands.
+    /// Connects to a server, and checks that it runs agents. A server of another protocol could
+    /// mistake the requests for its own commands.
     fn connect(&mut self) -> Result<BufReader<Stream>, Failure> {
         let (stream, address) = connect_by(&self.dialler, &self.servers)?;
-        // If this one fails, the next one is asked first.
-        let used = self.servers.iter().position(|it| *it == address);
+        // If this server fails, the next attempt begins with the server after it.
+        let used = self.servers.iter().position(|server| *server == address);
         self.servers.rotate_left(used.map_or(0, |at| at + 1));
-        let limited = stream.socket().set_read_timeout(Some(ANSWER));
+        let limited = stream.socket().set_read_timeout(Some(REPLY_TIMEOUT));
         let mut server = BufReader::new(stream);
         let status = limited.and_then(|()| exchange(&mut server, "codes\n"));
         let status = status.and_then(|_| exchange(&mut server, "status\n"));
-        match status.map_err(|error| lost(&error))?.contains(" table=") {
-            true => Ok(server),
-            false => Err(Failure::denied(
+        if status
+            .map_err(|error| connection_lost(&error))?
+            .contains(" table=")
+        {
+            Ok(server)
+        } else {
+            Err(Failure::denied(
                 format!("the server at {address} has no agents"),
                 "docs/COMPOSING.md in Chatroom's source shows how to start one with them",
-            )),
+            ))
         }
     }
 
-    /// Asks something that changes nothing, until a server answers or some time has passed.
-    fn insist(&mut self, lines: &str) -> Result<Vec<String>, Failure> {
-        let end = Instant::now() + START;
+    /// Sends a read-only request, and retries after transient errors for up to [`RETRY_TIMEOUT`].
+    fn request_with_retries(&mut self, lines: &str) -> Result<Vec<String>, Failure> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
-            match self.ask(lines) {
-                Ok(answer) => return Ok(answer),
-                Err(Problem::Passing(_)) if Instant::now() < end => sleep(AGAIN),
-                Err(Problem::Passing(failure) | Problem::Lasting(failure)) => return Err(failure),
+            match self.request(lines) {
+                Ok(reply) => return Ok(reply),
+                Err(RequestError::Transient(_)) if Instant::now() < deadline => {
+                    sleep(RETRY_INTERVAL)
+                }
+                Err(RequestError::Transient(failure) | RequestError::Permanent(failure)) => {
+                    return Err(failure);
+                }
             }
         }
     }
 
-    /// Returns the version of the grid's table, and the steps from there.
+    /// Returns the version of the grid's configuration, and the steps that lead from it to the
+    /// file's agents.
     fn plan(&mut self) -> Result<(u64, Vec<String>), Failure> {
-        let mut answer = self.insist(&(self.file.orders() + &self.resets + "@grid plan\n"))?;
-        let version = numbers(&answer, "plan")
-            .first()
-            .copied()
-            .unwrap_or_default();
-        Ok((version, answer.split_off(1)))
+        let mut reply =
+            self.request_with_retries(&(self.file.orders() + &self.resets + "@grid plan\n"))?;
+        let version = numbers(&reply, "plan").first().copied().unwrap_or_default();
+        Ok((version, reply.split_off(1)))
     }
 
-    /// Begins the change from a version, and returns the next one, or `None` if the table has moved on.
+    /// Starts the change if the grid's configuration is still at version `from`. Returns the new
+    /// version, or `None` if the configuration has changed meanwhile.
     fn apply(&mut self, from: u64) -> Result<Option<u64>, Failure> {
         let orders = self.file.orders() + &self.resets;
-        let answer = self.ask(&format!("{orders}@grid apply {from}\n"));
-        let answer =
-            answer.map_err(|(Problem::Passing(failure) | Problem::Lasting(failure))| failure)?;
-        let applied = numbers(&answer, "applied").first().copied();
+        let reply = self.request(&format!("{orders}@grid apply {from}\n"));
+        let reply = reply.map_err(
+            |(RequestError::Transient(failure) | RequestError::Permanent(failure))| failure,
+        )?;
+        let applied = numbers(&reply, "applied").first().copied();
         if applied.is_some() {
             self.resets.clear();
         }
         Ok(applied)
     }
 
-    /// Like [`apply`](Self::apply), but also from later versions while they need the same steps: the table gets
-    /// a version whenever a chain is repaired.
+    /// Like [`apply`](Self::apply), but retries from newer versions as long as they need the same
+    /// steps. The version also advances without an operator, whenever a replica chain is repaired.
     fn apply_steps(&mut self, mut from: u64, steps: &[String]) -> Result<Option<u64>, Failure> {
-        let end = Instant::now() + START;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             let applied = self.apply(from)?;
-            if applied.is_some() || Instant::now() >= end {
+            if applied.is_some() || Instant::now() >= deadline {
                 return Ok(applied);
             }
-            sleep(AGAIN);
+            sleep(RETRY_INTERVAL);
             let (version, later_steps) = self.plan()?;
             if !actions(&later_steps).eq(actions(steps)) {
                 return Ok(None);
@@ -293,23 +313,23 @@ impl Operator {
         }
     }
 
-    /// Waits until the change that began with a version has ended.
+    /// Waits until the change that began at `version` is complete, and prints what delays it.
     fn wait_for(&mut self, version: u64) -> Result<(), Failure> {
-        let (mut shown, mut quiet_until) = (Vec::new(), Instant::now() + QUIET);
+        let (mut shown, mut quiet_until) = (Vec::new(), Instant::now() + PROGRESS_INTERVAL);
         loop {
-            let mut answer = self.insist("@grid show\n")?;
-            if numbers(&answer, "table")
+            let mut reply = self.request_with_retries("@grid show\n")?;
+            if numbers(&reply, "table")
                 .get(1)
                 .is_some_and(|settled| *settled > version)
             {
                 return Ok(());
             }
-            let waits = answer.split_off(1);
+            let waits = reply.split_off(1);
             if Instant::now() >= quiet_until && waits != shown {
                 waits.iter().try_for_each(print_line)?;
-                (shown, quiet_until) = (waits, Instant::now() + QUIET);
+                (shown, quiet_until) = (waits, Instant::now() + PROGRESS_INTERVAL);
             }
-            sleep(AGAIN);
+            sleep(RETRY_INTERVAL);
         }
     }
 }
@@ -321,21 +341,22 @@ fn actions(steps: &[String]) -> impl Iterator<Item = &str> {
         .filter_map(|step| step.split(':').next()?.split(" with its state").next())
 }
 
-/// Returns the numbers after the first word of an answer, if that is this one.
-fn numbers(answer: &[String], word: &str) -> Vec<u64> {
-    let rest = answer.first().and_then(|it| it.strip_prefix(word));
+/// Returns the numbers that follow `word` in a reply's first field, or none if the field does not
+/// begin with `word`.
+fn numbers(reply: &[String], word: &str) -> Vec<u64> {
+    let rest = reply.first().and_then(|field| field.strip_prefix(word));
     let words = rest.unwrap_or_default().split_whitespace();
-    words.filter_map(|it| it.parse().ok()).collect()
+    words.filter_map(|number| number.parse().ok()).collect()
 }
 
-fn lost(error: &io::Error) -> Failure {
+fn connection_lost(error: &io::Error) -> Failure {
     Failure::denied(
         format!("lost the connection: {error}"),
-        "a change that has begun goes on: run this command again to wait for it",
+        "a change that has started continues: run this command again to wait for it",
     )
 }
 
-/// Sends lines, and returns the next reply, without control characters but tabs.
+/// Sends request lines, and returns the next reply. Removes control characters other than tabs.
 fn exchange(server: &mut BufReader<Stream>, lines: &str) -> io::Result<String> {
     server.get_mut().write_all(lines.as_bytes())?;
     let mut reply = String::new();
@@ -343,6 +364,6 @@ fn exchange(server: &mut BufReader<Stream>, lines: &str) -> io::Result<String> {
     if reply.pop() != Some('\n') {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    reply.retain(|it| it == '\t' || !it.is_control());
+    reply.retain(|character| character == '\t' || !character.is_control());
     Ok(reply)
 }

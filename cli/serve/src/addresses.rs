@@ -7,8 +7,8 @@ use crate::site::{Site, apply_routes};
 use chatroom_tls::NodeNames;
 use std::net::SocketAddr;
 
-/// The lowest port for clients with `ID N PORT`. The ports below are for the links of the largest
-/// grid.
+/// The lowest client port in the form `serve ID N PORT`. Lower ports are reserved for the links of
+/// the largest grid.
 const MIN_CLIENT_PORT: u16 = 10_000;
 
 impl Serve {
@@ -55,9 +55,12 @@ impl Serve {
 
     /// Describes who may connect, and from where.
     pub(crate) fn access(&self, site: &Site) -> String {
-        let reach = |address: SocketAddr| match address.ip().to_canonical().is_loopback() {
-            true => "any local process",
-            false => "any host",
+        let reach = |address: SocketAddr| {
+            if address.ip().to_canonical().is_loopback() {
+                "any local process"
+            } else {
+                "any host"
+            }
         };
         let (links, clients) = (reach(site.links), reach(site.clients));
         match &site.grid {
@@ -89,8 +92,8 @@ impl Serve {
         Ok(site)
     }
 
-    /// Returns the site for `ID N PORT`: all servers share an address and have consecutive link
-    /// ports.
+    /// Returns the addresses for the form `serve ID N PORT`, in which all servers share an IP
+    /// address and have consecutive link ports.
     fn site_on_one_host(&self, id: u32, servers: u32, port: u16) -> Result<Site, Failure> {
         let base = self.options.base_port;
         let links = u32::from(base.get())..u32::from(base.get()) + servers;
@@ -124,7 +127,7 @@ impl Serve {
                 .options
                 .clients
                 .unwrap_or_else(|| SocketAddr::new(self.options.host, port)),
-            files: format!("{}/{base}", self.options.host),
+            state_prefix: format!("{}/{base}", self.options.host),
         })
     }
 
@@ -155,7 +158,7 @@ impl Serve {
                 .options
                 .clients
                 .ok_or_else(|| missing("clients", "on which it accepts clients"))?,
-            files: file.name().to_owned(),
+            state_prefix: file.name().to_owned(),
         })
     }
 }

@@ -8,10 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use toml::Spanned;
 use toml::de::DeValue;
 
-/// The settings of an agent, each with what is expected of it.
+/// The keys of an `[agent.NAME]` table, each with the description of a valid value that errors
+/// show.
 pub(crate) const SETTINGS: [(&str, &str); 10] = [
     ("type", "the name of a type, such as \"kv\""),
-    ("attrs", "names with a text, a number, true or false"),
+    (
+        "attrs",
+        "names, each with a string, a number, true or false",
+    ),
     (
         "routes",
         "names, each with \"AGENT\", \"AGENT.PORT\" or a list of them",
@@ -28,7 +32,7 @@ pub(crate) const SETTINGS: [(&str, &str); 10] = [
     ("durable", "true or false"),
 ];
 
-/// The most mistakes that are reported at once.
+/// The maximum number of mistakes that one error lists.
 const MAX_MISTAKES: usize = 20;
 
 /// All agents, in the order of the file.
@@ -37,12 +41,14 @@ pub(crate) struct AgentTables {
     agents: Vec<AgentSpec>,
     /// The zone of each server, by id.
     zones: Vec<String>,
-    /// The lines of the agents and of their settings, as [`Mistake`](chatroom_agents::Mistake) names them.
+    /// The line number of each setting, by agent and setting as a
+    /// [`Mistake`](chatroom_agents::Mistake) names them. An empty setting stands for the table's
+    /// header.
     lines: BTreeMap<(String, String), usize>,
 }
 
 impl AgentTables {
-    /// Reads the tables, for servers in these zones.
+    /// Reads the `[agent.NAME]` tables. `zones` holds the zone of each server, by id.
     pub(crate) fn read(
         source: &Source<'_>,
         tables: &Spanned<DeValue<'_>>,
@@ -110,12 +116,13 @@ impl AgentTables {
                 return Err(source.invalid_value(&setting, value, format!("expected {expected}")));
             }
         }
-        match agent.kind.is_empty() {
-            false => Ok(agent),
-            true => Err(source.at(
+        if agent.kind.is_empty() {
+            Err(source.at(
                 line,
                 format!("{name} has no `type`: expected a line such as type = \"kv\""),
-            )),
+            ))
+        } else {
+            Ok(agent)
         }
     }
 
@@ -123,7 +130,7 @@ impl AgentTables {
         self.agents.is_empty()
     }
 
-    /// Returns whether both have the same agents, wherever these are in the file.
+    /// Returns whether both files define the same agents in the same zones, ignoring line numbers.
     pub(crate) fn equals(&self, other: &Self) -> bool {
         let has_agents = !(self.is_empty() && other.is_empty());
         self.agents == other.agents && (self.zones == other.zones || !has_agents)
@@ -139,14 +146,15 @@ impl AgentTables {
         }
     }
 
-    /// Returns the agents, which have these types.
+    /// Validates the agents against the program's agent `types`, and returns their composition.
     ///
     /// # Errors
-    /// All mistakes, each with the file and its line.
+    /// Lists up to [`MAX_MISTAKES`] mistakes, each with `path` and its line number.
     pub(crate) fn compose(&self, path: &str, types: &[AgentType]) -> Result<Composition, String> {
         let composition = self.unchecked(types);
         let mistakes = composition.mistakes(self.zones.len() as u32);
-        let mut mistakes: Vec<_> = { mistakes.iter() }
+        let mut mistakes: Vec<_> = mistakes
+            .iter()
             .map(|mistake| (self.line_of(&mistake.agent, &mistake.setting), mistake))
             .collect();
         if mistakes.is_empty() {
@@ -160,43 +168,47 @@ impl AgentTables {
         if let Some(more) = mistakes
             .len()
             .checked_sub(MAX_MISTAKES)
-            .filter(|it| *it > 0)
+            .filter(|more| *more > 0)
         {
             lines.push(format!("and {more} more mistakes"));
         }
         Err(lines.join("\n"))
     }
 
-    /// Returns the line of a mistake that a server has described, if it names an agent.
+    /// Returns the line to which a server's error message refers, if the message begins with
+    /// `agent.NAME: `.
     pub(crate) fn locate(&self, mistake: &str) -> Option<usize> {
         let (agent, rest) = mistake.strip_prefix("agent.")?.split_once(": ")?;
         Some(self.line_of(agent, rest.split([' ', ':']).next()?))
     }
 
-    /// Returns the line of a mistake: that of the setting, else that of what should contain it.
+    /// Returns the line of an agent's setting, such as `routes.stock`. If the file lacks the
+    /// setting, returns the line of the enclosing key (`routes`), or else that of the agent's
+    /// header.
     fn line_of(&self, agent: &str, whole: &str) -> usize {
         let outer = whole.split('.').next().unwrap_or_default();
-        let names = [whole, outer, ""].map(|it| (agent.to_owned(), it.to_owned()));
+        let names = [whole, outer, ""].map(|setting| (agent.to_owned(), setting.to_owned()));
         let line = names.iter().find_map(|name| self.lines.get(name));
         line.copied().unwrap_or(1)
     }
 }
 
-/// Applies a setting, such as `voters` or `routes.stock`. Returns `None` if its value is of the wrong kind.
+/// Applies a setting, such as `voters` or `routes.stock`. Returns `None` if its value is of the
+/// wrong kind.
 fn set(agent: &mut AgentSpec, zones: &[String], setting: &str, value: &DeValue<'_>) -> Option<()> {
     match setting.split_once('.') {
         Some(("attrs", name)) => {
             agent.attributes.insert(name.to_owned(), scalar(value)?);
         }
         Some(("routes", name)) => {
-            agent.routes.insert(name.to_owned(), texts(value)?);
+            agent.routes.insert(name.to_owned(), strings(value)?);
         }
         Some(_) => return None,
         None => match setting {
             "type" => agent.kind = value.as_str()?.to_owned(),
             "voters" => agent.voters = number(value)?,
             "shards" => agent.shards = Some(number(value)?),
-            "without" => agent.without = texts(value)?.into_iter().collect(),
+            "without" => agent.without = strings(value)?.into_iter().collect(),
             "durable" => agent.durable = value.as_bool()?,
             "by" => {
                 agent.by_chain = match value.as_str()? {
@@ -217,14 +229,14 @@ fn set(agent: &mut AgentSpec, zones: &[String], setting: &str, value: &DeValue<'
                     agent.servers.extend(servers(zones, value)?);
                 }
             }
-            // These have names.
+            // `attrs` and `routes` must be tables, whose entries are handled above.
             _ => return None,
         },
     }
     Some(())
 }
 
-/// Returns the servers with this id, or in this zone.
+/// Returns the servers that one item of `servers` selects: an id, or the name of a zone.
 fn servers(zones: &[String], value: &DeValue<'_>) -> Option<BTreeSet<u32>> {
     let Some(zone) = value.as_str() else {
         return Some([number(value)?].into());
@@ -239,7 +251,7 @@ fn number(value: &DeValue<'_>) -> Option<u32> {
     text.parse().ok()
 }
 
-/// Returns the values in a list, or the only one.
+/// Returns the items of an array. Any other value counts as an array of one item.
 fn items<'a, 'v>(value: &'a DeValue<'v>) -> Vec<&'a DeValue<'v>> {
     match value {
         DeValue::Array(items) => items.iter().map(Spanned::get_ref).collect(),
@@ -252,7 +264,7 @@ fn items<'a, 'v>(value: &'a DeValue<'v>) -> Vec<&'a DeValue<'v>> {
     }
 }
 
-fn texts(value: &DeValue<'_>) -> Option<Vec<String>> {
-    let texts = items(value).into_iter().map(DeValue::as_str);
-    texts.map(|text| text.map(str::to_owned)).collect()
+fn strings(value: &DeValue<'_>) -> Option<Vec<String>> {
+    let strings = items(value).into_iter().map(DeValue::as_str);
+    strings.map(|text| text.map(str::to_owned)).collect()
 }

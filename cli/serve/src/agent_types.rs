@@ -7,18 +7,20 @@ use chatroom_commit::Commit;
 use chatroom_core::MAX_NAME;
 use std::sync::OnceLock;
 
-static OWN_TYPES: OnceLock<Vec<AgentType>> = OnceLock::new();
+static CUSTOM_TYPES: OnceLock<Vec<AgentType>> = OnceLock::new();
 
-/// Lets all commands of this program know further types. Only the first call counts.
+/// Registers custom agent types for all commands of this program. Calls after the first are
+/// ignored.
 pub fn register(types: impl IntoIterator<Item = AgentType>) {
-    let _ = OWN_TYPES.set(types.into_iter().collect());
+    let _ = CUSTOM_TYPES.set(types.into_iter().collect());
 }
 
-/// Returns the types that this program knows: the [registered](register) ones, [those of agents](chatroom_agents::types), and the group agents
-/// `fifo`, the chat, and `commit`, the playlist of three-phase commit.
+/// Returns all agent types that this program knows: the [registered](register) ones, the
+/// [built-in](chatroom_agents::types) ones, and two group agents, each of which is a whole
+/// protocol: `fifo` (the chat) and `commit` (a playlist under three-phase commit).
 #[must_use]
 pub fn types() -> Vec<AgentType> {
-    let own = OWN_TYPES.get().into_iter().flatten().copied();
+    let own = CUSTOM_TYPES.get().into_iter().flatten().copied();
     own.chain(built_in()).collect()
 }
 
@@ -30,12 +32,13 @@ fn built_in() -> impl Iterator<Item = AgentType> {
     chatroom_agents::types().into_iter().chain(groups)
 }
 
-/// Returns how many of a program's types are its own. They precede the built-in ones.
-pub(crate) fn count_own(types: &[AgentType]) -> usize {
+/// Returns the number of custom types in `types`, where they precede the built-in ones.
+pub(crate) fn count_custom(types: &[AgentType]) -> usize {
     types.len().saturating_sub(built_in().count())
 }
 
-/// Returns the types for the replay of a recording, which survives panics as its server did.
+/// Wraps the types so that an agent's panic is caught. A replay needs this to behave like the
+/// recorded server.
 pub(crate) fn guarded(types: &[AgentType]) -> Vec<AgentType> {
     types
         .iter()

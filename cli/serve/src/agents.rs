@@ -1,4 +1,5 @@
-//! The command line of a program with own agents.
+//! The command line of a program that defines custom agents: state machines that the servers
+//! replicate, and that exchange messages.
 
 pub use crate::agent_types::{register, types};
 
@@ -18,9 +19,9 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Runs the command line of a server that knows these types of agents, besides those of
-/// [`types`]: `serve` runs one server of a grid whose file has the agents, `grid` checks that
-/// file, and `replay` repeats what a server recorded.
+/// Runs the command line of a program with these custom agent types in addition to those of
+/// [`types`]. Its command `serve` runs one server with the agents in the grid's file, `grid` checks
+/// that file, and `replay` replays a server's recording.
 ///
 /// ```no_run
 /// use chatroom_agents::{Agent, AgentType, Turn};
@@ -63,10 +64,11 @@ pub fn command(program: &'static str) -> Command {
     program.arg_required_else_help(true).subcommands(commands())
 }
 
-/// Replays recordings of servers that had the agents of a grid's file, and this `--zone`.
+/// Replays the recordings in `files`. `grid` must define the agents that the recorded servers ran,
+/// and `zone` is their `--zone` option, if they had one.
 ///
 /// # Errors
-/// The file has a mistake, or nothing can be printed.
+/// The grid's file is unreadable or invalid, or writing to standard output fails.
 pub fn replay_agents(
     files: &[PathBuf],
     grid: &Path,
@@ -95,7 +97,9 @@ pub fn commands() -> Vec<Command> {
         .collect()
 }
 
-/// Runs the command of `program` with its options that was `given`: one of [`commands`].
+/// Runs one of [`commands`]. `given` is the subcommand's name and its parsed arguments. `program`
+/// builds the whole command line, which `serve` parses again with the defaults from the grid's
+/// file.
 ///
 /// # Errors
 /// The options conflict, the grid's file has a mistake, or the system denied a resource.

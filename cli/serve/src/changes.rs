@@ -1,20 +1,20 @@
 //! Detects changes of files.
 
-use reports::Reports;
+use notifications::Notifications;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-/// The interval between checks where the system does not report changes, and the delay after a
-/// report.
+/// The polling interval where inotify is not available. It is also the delay between a notification
+/// and the check of the files.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Which file a path leads to, the time of its last change and its length. `None` if it cannot be
-/// read.
+/// Identifies the contents of a file by device, inode, ctime (seconds and nanoseconds) and length.
+/// `None` if the file's metadata cannot be read.
 ///
-/// The time is that of its inode. The other one, of its contents, is copied or set by `cp -p`, `tar`,
-/// `rsync` and `touch`, so a new file may have the time of the old one.
+/// The mtime would not do: `cp -p`, `tar`, `rsync` and `touch` copy or set it, so a new file may
+/// have the mtime of the old one.
 pub(crate) type Version = Option<(u64, u64, i64, i64, u64)>;
 
 pub(crate) fn version(path: &Path) -> Version {
@@ -28,7 +28,7 @@ pub(crate) fn version(path: &Path) -> Version {
     ))
 }
 
-/// Files, and the versions that are known.
+/// A set of watched files, with the version that each had at the last check.
 #[derive(Debug)]
 pub(crate) struct Watched {
     paths: Vec<PathBuf>,
@@ -50,71 +50,74 @@ impl Watched {
 
     /// Waits until a file has changed. Calls `meanwhile` at first, and then at least every 5 s.
     pub(crate) fn wait(&mut self, mut meanwhile: impl FnMut()) {
-        // Reports start before the next check, so that no change is missed.
-        let mut reports = Reports::new(&self.paths);
+        // Subscribe before the next check, so that no change is missed.
+        let mut notifications = Notifications::new(&self.paths);
         while !self.have_changed() {
             meanwhile();
-            let is_quiet = reports.as_ref().is_ok_and(|reports| !reports.wait());
+            let is_quiet = notifications
+                .as_ref()
+                .is_ok_and(|notifications| !notifications.wait());
             if !is_quiet {
                 thread::sleep(CHECK_INTERVAL);
-                reports = Reports::new(&self.paths);
+                notifications = Notifications::new(&self.paths);
             }
         }
     }
 }
 
 #[cfg(target_os = "linux")]
-mod reports {
+mod notifications {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
     use std::os::fd::OwnedFd;
     use std::path::{self, PathBuf};
     use std::{io, slice};
 
-    /// The maximum time to wait for a report. Changes by other hosts are not reported, nor those of
-    /// links in folders that contain neither the path nor the file.
+    /// The maximum time to wait for a notification before checking anyway. inotify misses changes
+    /// made by other hosts, and changes of symbolic links in folders that contain neither the path
+    /// nor its target.
     const LIMIT: Timespec = Timespec {
         tv_sec: 5,
         tv_nsec: 0,
     };
 
-    /// The system's reports on the folders of some files.
+    /// An inotify subscription to the folders that contain the watched files.
     #[derive(Debug)]
-    pub(super) struct Reports(OwnedFd);
+    pub(super) struct Notifications(OwnedFd);
 
-    impl Reports {
+    impl Notifications {
         /// # Errors
         /// A file does not exist, or the system's limits are reached.
         pub(super) fn new(paths: &[PathBuf]) -> io::Result<Self> {
-            let reports = inotify::init(CreateFlags::CLOEXEC)?;
+            let notifications = inotify::init(CreateFlags::CLOEXEC)?;
             let changes = WatchFlags::CLOSE_WRITE | WatchFlags::CREATE | WatchFlags::MOVE;
             for path in paths {
                 // If a file is a link, either its folder or that of its target changes.
                 for file in [path::absolute(path)?, path.canonicalize()?] {
                     if let Some(folder) = file.parent() {
-                        inotify::add_watch(&reports, folder, changes)?;
+                        inotify::add_watch(&notifications, folder, changes)?;
                     }
                 }
             }
-            Ok(Self(reports))
+            Ok(Self(notifications))
         }
 
-        /// Waits for the first report. Returns whether there was one within [`LIMIT`].
+        /// Waits for a notification. Returns whether one arrived within [`LIMIT`].
         pub(super) fn wait(&self) -> bool {
-            let mut reports = PollFd::new(&self.0, PollFlags::IN);
-            poll(slice::from_mut(&mut reports), Some(&LIMIT)) != Ok(0)
+            let mut notifications = PollFd::new(&self.0, PollFlags::IN);
+            poll(slice::from_mut(&mut notifications), Some(&LIMIT)) != Ok(0)
         }
     }
 }
 
 #[cfg(not(target_os = "linux"))]
-mod reports {
+mod notifications {
     use std::io;
     use std::path::PathBuf;
 
-    pub(super) struct Reports;
+    pub(super) struct Notifications;
 
-    impl Reports {
+    impl Notifications {
         pub(super) fn new(_: &[PathBuf]) -> io::Result<Self> {
             Err(io::ErrorKind::Unsupported.into())
         }
@@ -144,9 +147,9 @@ mod tests {
             });
             watched.wait(|| {});
         });
-        let took = begin.elapsed();
-        assert!(took >= 2 * CHECK_INTERVAL, "{took:?}");
-        assert!(took < 10 * CHECK_INTERVAL, "{took:?}");
+        let elapsed = begin.elapsed();
+        assert!(elapsed >= 2 * CHECK_INTERVAL, "{elapsed:?}");
+        assert!(elapsed < 10 * CHECK_INTERVAL, "{elapsed:?}");
     }
 
     #[test]

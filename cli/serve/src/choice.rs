@@ -3,10 +3,11 @@
 use crate::order::Order;
 use clap::ValueEnum;
 
-/// Passes the table of all protocols to the macro `$user`, which takes the columns that it needs. So a
-/// server does not depend on the simulator, although both have their column:
+/// Passes the table of all protocols to the macro `$user`, which expands only the columns that it
+/// needs. This lets servers and the simulator share one table without the server depending on the
+/// simulator. The columns are:
 ///
-/// 1. the name for `--protocol`, with further options if needed; the text above describes it there;
+/// 1. the name for `--protocol`, with further options if needed (the doc comment is its help);
 /// 2. the type;
 /// 3. the options of `chatroom serve` that not all protocols have;
 /// 4. the function in protocols.rs that runs a server;
@@ -22,7 +23,8 @@ macro_rules! protocols {
             /// Atomic commit: a playlist that all servers change together.
             Commit: "commit", Commit, ["commit", "pipeline", "vote", "framing", "state"], commit, commit;
 
-            /// The chat room of the Paxos lab, with one order on all servers. Also called paxos-lab.
+            /// The chat room of the Paxos lab, with one order on all servers. Also called
+            /// paxos-lab.
             #[value(alias = "paxos-lab")]
             Paxos: "paxos", Paxos<ChatRoom>, ["framing", "durability", "members", "state"],
                 replicated::<ChatRoom>, chat_room;
@@ -31,7 +33,8 @@ macro_rules! protocols {
             Kv: "kv", Paxos<Sessions<KeyValue>>, ["durability", "members", "state"],
                 replicated::<Sessions<KeyValue>>, replicated::<Store>;
 
-            /// The agents in the grid's file, the default if it has any.
+            /// The agents (replicated services) that the grid's file defines. The default if it
+            /// defines any.
             Agents: "agents", Agents, ["durability", "record", "state", "zone", "suspend-agent", "accept-replay"],
                 agents, agents;
 
@@ -59,7 +62,8 @@ macro_rules! choice {
             /// All protocols.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// Returns the value of `--protocol` that selects it, with further options if needed.
+            /// Returns the value of `--protocol` that selects this protocol, followed by any other
+            /// option that it needs, as in `chat --order total`.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -67,7 +71,8 @@ macro_rules! choice {
                 }
             }
 
-            /// Returns the options of `chatroom serve` that it has, but not all others.
+            /// Returns the protocol-specific options of `chatroom serve` that this protocol
+            /// accepts.
             pub(crate) const fn options(self) -> &'static [&'static str] {
                 match self {
                     $(Self::$variant => &$options,)*
@@ -79,24 +84,25 @@ macro_rules! choice {
 protocols!(choice);
 
 impl Choice {
-    /// The name of [`Kv`](Self::Kv) in `chatroom-up`.
+    /// An alias of [`Kv`](Self::Kv), under the name that `chatroom-up` released.
     #[doc(hidden)]
     #[allow(non_upper_case_globals, reason = "it was a variant")]
     pub const KeyValue: Self = Self::Kv;
 
-    /// Returns whether its servers have files, and so the option `--state`.
+    /// Returns whether this protocol keeps state on disk, and so accepts `--state`.
     #[must_use]
     pub fn stores(self) -> bool {
         self.options().contains(&"state")
     }
 
-    /// Returns whether its clients use the commands of the chat.
+    /// Returns whether clients of this protocol use the chat's commands.
     #[must_use]
     pub const fn is_chat(self) -> bool {
         matches!(self, Self::Chat | Self::Ordered)
     }
 
-    /// Returns the protocol for a chat with this message order.
+    /// Applies `--order`: returns [`Ordered`](Self::Ordered) for the chat in total order, and
+    /// otherwise `self`.
     #[must_use]
     pub const fn in_order(self, order: Order) -> Self {
         match (self, order) {

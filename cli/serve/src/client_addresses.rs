@@ -17,12 +17,12 @@ pub struct ClientAddresses {
     pub name: String,
     /// The protocol of its servers.
     pub protocol: Choice,
-    /// Where each server accepts commands, by id: an error is a loopback address that leads to it only
-    /// on its own machine.
+    /// The client address of each server, by id. `Err` holds the loopback address of a remote
+    /// server, which only clients on that server's machine can use.
     pub servers: Vec<Result<Remote, SocketAddr>>,
     /// The files of the servers' certificates, if the grid uses TLS.
     pub tls: Option<Files>,
-    /// The servers that DNS names in certificates identify.
+    /// Maps DNS names in certificates to server ids.
     pub node_names: NodeNames,
     file: GridFile,
 }
@@ -31,8 +31,8 @@ impl ClientAddresses {
     /// Reads the file of a grid.
     ///
     /// # Errors
-    /// The file cannot be read or is invalid, a server accepts no commands, or replies are framed by
-    /// length.
+    /// The file is unreadable or invalid, a server has no `clients` address, or the file sets
+    /// `framing = "length"`, which the clients do not support.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let file = GridFile::read(path)?;
         let remotes = file.remotes()?;
@@ -83,8 +83,8 @@ impl ClientAddresses {
     }
 }
 
-/// Returns where clients reach each server in a file, by id and separated by commas: `-` for a server
-/// that only its own machine can reach.
+/// Returns where clients reach each server in a file, by id and separated by commas: `-` for a
+/// server that only its own machine can reach.
 ///
 /// # Errors
 /// A server has no address that can be dialled.
@@ -97,8 +97,9 @@ pub(crate) fn list(file: &GridFile) -> Result<String, Failure> {
     Ok(shown.collect::<Vec<_>>().join(","))
 }
 
-/// Returns the address at which clients reach a server that accepts commands on `masters` and that
-/// other servers dial at `remote`.
+/// Returns the address at which clients reach a server that listens for them on `clients` and that
+/// its peers dial at `remote`. Returns `None` if a remote server listens only on a loopback
+/// address.
 fn client_address(clients: SocketAddr, remote: &Remote) -> Option<Remote> {
     let port = clients.port();
     let is_here = match remote {

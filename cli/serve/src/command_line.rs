@@ -1,4 +1,5 @@
-//! Reads the options of a server: from the command line, then the environment, then the grid's file.
+//! Reads the options of a server: from the command line, then the environment, then the grid's
+//! file.
 
 use crate::failure::Failure;
 use crate::output;
@@ -14,9 +15,12 @@ use std::process::ExitCode;
 pub fn without_empty_variables(program: Command) -> Command {
     let is_empty = |name: &OsStr| env::var_os(name).is_some_and(|value| value.is_empty());
     program.mut_subcommands(|command| {
-        command.mut_args(|arg| match arg.get_env().is_some_and(is_empty) {
-            true => arg.env(None),
-            false => arg,
+        command.mut_args(|arg| {
+            if arg.get_env().is_some_and(is_empty) {
+                arg.env(None)
+            } else {
+                arg
+            }
         })
     })
 }
@@ -29,8 +33,8 @@ pub fn run(program: impl Fn() -> Command) -> Result<ExitCode, Failure> {
     read(program, |given, in_file| check_options(given, in_file))?.run()
 }
 
-/// Reads the options of the subcommand `serve` of `program`, and ends the process if they are invalid.
-/// `check` gets them with the names of those that the grid's file sets.
+/// Parses the subcommand `serve` of `program`, and exits the process if parsing fails. `check`
+/// validates the parsed options; its second argument tells whether the grid's file sets an option.
 pub(crate) fn read(
     program: impl Fn() -> Command,
     check: impl Fn(&ArgMatches, &dyn Fn(&str) -> bool) -> Result<(), Failure>,

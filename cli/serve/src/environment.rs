@@ -28,13 +28,13 @@ const TOOLS: [&str; 17] = [
     "CHATROOM_TLS_GRID",
 ];
 
-/// Returns whether any variable has our prefix.
+/// Returns whether any environment variable begins with `CHATROOM_`.
 pub(crate) fn has_variables() -> bool {
     env::vars_os().any(|(name, _)| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
 }
 
-/// Rejects a variable that has our prefix but is unknown, or whose value is in quotation marks. An
-/// empty variable counts as unset.
+/// Rejects a `CHATROOM_` variable that is unknown, whose value is in quotation marks, or that
+/// contradicts the same variable under its former name. An empty variable counts as unset.
 ///
 /// # Errors
 /// Names the variable, and the closest name among the options of `command` and its subcommands.
@@ -50,8 +50,9 @@ pub fn check_environment(command: &Command) -> Result<(), Failure> {
             known.extend(both);
         }
     }
-    let given = env::vars_os()
-        .filter(|(name, value)| !value.is_empty() && !is_of_service(&name.to_string_lossy()));
+    let given = env::vars_os().filter(|(name, value)| {
+        !value.is_empty() && !is_set_by_kubernetes(&name.to_string_lossy())
+    });
     let mut names: Vec<_> = given
         .map(|(name, _)| name.to_string_lossy().into_owned())
         .collect();
@@ -63,8 +64,10 @@ pub fn check_environment(command: &Command) -> Result<(), Failure> {
     });
     if let Some(name) = quoted {
         return Err(Failure::usage(
-            format!("the value of {name} is in quotation marks, which would belong to it"),
-            "remove them: `docker run --env-file`, for example, does not",
+            format!(
+                "the value of {name} is in quotation marks, which would become part of the value"
+            ),
+            "remove the quotation marks: some tools, such as `docker run --env-file`, pass them on",
         ));
     }
     match names.iter().find(|name| is_unknown(name, &known)) {
@@ -100,7 +103,7 @@ fn check_agreement(alias: &Alias) -> Result<(), Failure> {
 
 /// Returns whether Kubernetes sets this variable in all pods if there is a Service called
 /// `chatroom` or `chatroom-…`.
-fn is_of_service(name: &str) -> bool {
+fn is_set_by_kubernetes(name: &str) -> bool {
     let of_port = |(_, rest): (&str, &str)| {
         let number = rest.trim_start_matches(|c: char| c.is_ascii_digit());
         rest.len() > number.len() && number.starts_with('_')
@@ -195,7 +198,11 @@ mod tests {
             ("PORTS", false),
             ("PORT_BASE", false),
         ] {
-            assert_eq!(is_of_service(&format!("{PREFIX}{rest}")), is_set, "{rest}");
+            assert_eq!(
+                is_set_by_kubernetes(&format!("{PREFIX}{rest}")),
+                is_set,
+                "{rest}"
+            );
         }
     }
 

@@ -13,7 +13,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// An invalid command line.
+    /// Creates the error for an invalid command line or configuration, with exit status 2.
     pub fn usage(message: impl fmt::Display, hint: impl fmt::Display) -> Self {
         Self {
             message: message.to_string(),
@@ -22,7 +22,7 @@ impl Failure {
         }
     }
 
-    /// A valid command that could not be carried out.
+    /// Creates the error for a valid command that could not be carried out, with exit status 1.
     pub fn denied(message: impl fmt::Display, hint: impl fmt::Display) -> Self {
         Self {
             status: 1,
@@ -30,7 +30,8 @@ impl Failure {
         }
     }
 
-    /// Stored files that do not fit the command.
+    /// Creates the error for stored state that is corrupt or does not match the options, with exit
+    /// status 5.
     pub fn refused(message: impl fmt::Display, hint: impl fmt::Display) -> Self {
         Self {
             status: 5,

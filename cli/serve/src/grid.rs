@@ -1,15 +1,15 @@
 //! The grid as configured at a server's start, and warnings about peers that never came up.
 //!
-//! A peer that is not up 10 s after the start gets one warning that says who should dial whom. From
-//! the 17th on, they share a line.
+//! A peer that is not up 10 s after the start gets one warning that says who should dial whom. If
+//! more than 16 peers are missing, the remaining ones share one warning.
 
 use chatroom_driver::Remote;
 use chatroom_machine::{Duration, Instant};
 use std::net::SocketAddr;
 use tracing::{info, warn};
 
-/// How long after its start a server warns about peers that have not come up. The contract gives a
-/// grid three seconds, but people who start servers by hand take longer.
+/// How long after its start a server warns about peers that have not come up. A grid must connect
+/// within three seconds, but people who start servers by hand take longer.
 const WARN_AFTER: Duration = Duration::from_millis(10_000);
 /// The number of missing peers that get a line each; the rest share one.
 const MAX_WARNINGS: usize = 16;
@@ -18,7 +18,7 @@ const MAX_WARNINGS: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct StartConfig {
     pub(crate) server: u32,
-    /// The address on which it accepts links.
+    /// The address on which the server accepts links from its peers.
     pub(crate) links: SocketAddr,
     /// The address at which each server is dialled, by id.
     pub(crate) remotes: Vec<Remote>,

@@ -32,7 +32,7 @@ EXIT STATUS
     2  the file or the command line is wrong")]
 pub struct GridCommand {
     #[command(subcommand)]
-    what: What,
+    action: Action,
     /// The types of agents that the program knows.
     #[arg(skip = crate::agent_types::types())]
     pub(crate) types: Vec<AgentType>,
@@ -41,17 +41,19 @@ pub struct GridCommand {
     simulator: Option<(Simulator, Replayer)>,
 }
 
-/// Simulates the agents in a grid's file for some time: its path, the agents, and the number of servers.
+/// The function behind `grid check --simulate`. Its arguments are the path of the grid's file, the
+/// agents with the number of servers, and how long to run.
 pub type Simulator = fn(&Path, (Composition, u32), Duration) -> Result<ExitCode, Failure>;
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Action {
     /// Check a file, and report mistakes with their lines.
     Check {
         /// The file.
         file: PathBuf,
-        /// Then simulate its agents for this time, such as 60s, while servers, disks and links fail,
-        /// and compare everything that clients and agents receive with what the agents' code says.
+        /// Also simulate the file's agents for this long, such as 60s, while servers, disks and
+        /// links fail. Everything that clients and agents receive is checked against a reference
+        /// run of the agents' code.
         #[arg(long, value_name = "TIME", value_parser = duration)]
         simulate: Option<Duration>,
     },
@@ -69,16 +71,18 @@ enum What {
 /// Options that all servers of a grid should have with the same value.
 const SHARED: [&str; 5] = ["times", "heartbeat", "suspicion", "commit", "members"];
 
-/// Warns of each shared option in which `own` of server `id` differs from `first` of server 0. That is no
-/// error, because servers start with such a file, and times are changed on one server after the other.
+/// Warns about each [`SHARED`] option that differs between server `id` (`own`) and server 0
+/// (`first`). This is not an error, because servers do start with such a file, and timeouts are
+/// changed one server at a time.
 fn warn_of_differences(file: &GridFile, id: u32, own: &ArgMatches, first: &ArgMatches) {
     for option in SHARED {
         let value = |matches: &ArgMatches| {
             let values = matches.get_raw(option).into_iter().flatten();
             let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
-            match values.is_empty() {
-                true => format!("no --{option}"),
-                false => format!("--{option} {}", values.join(",")),
+            if values.is_empty() {
+                format!("no --{option}")
+            } else {
+                format!("--{option} {}", values.join(","))
             }
         };
         let (own, first) = (value(own), value(first));
@@ -106,7 +110,7 @@ impl GridCommand {
         self.simulator.ok_or_else(|| {
             Failure::usage(
                 "this program has no simulator",
-                "one with own agents gets it by calling chatroom::main_with",
+                "a program with custom agents gets one by calling chatroom::main_with",
             )
         })
     }
@@ -116,17 +120,17 @@ impl GridCommand {
     /// # Errors
     /// The file cannot be read or is invalid, or standard output is closed.
     pub fn run(&self) -> Result<ExitCode, Failure> {
-        match &self.what {
-            What::Check {
+        match &self.action {
+            Action::Check {
                 file: path,
                 simulate,
             } => {
                 let file = GridFile::read(path)?;
                 let (first, first_options) = self.check(&file, 0)?;
-                // Most servers differ in their addresses alone.
-                let mut checked = BTreeSet::from([file.shape(0)]);
+                // Most servers differ only in their addresses, so one check covers them all.
+                let mut checked = BTreeSet::from([file.check_key(0)]);
                 for id in 1..file.servers() {
-                    if !checked.insert(file.shape(id)) {
+                    if !checked.insert(file.check_key(id)) {
                         continue;
                     }
                     let (chosen, options) = self.check(&file, id)?;
@@ -161,12 +165,12 @@ impl GridCommand {
                     return simulator(path, (others, servers), *time);
                 }
             }
-            What::WhatIf(given) => {
+            Action::WhatIf(given) => {
                 let ((_, replayer), file) = (self.simulator()?, GridFile::read(&given.file)?);
                 return replayer(given, (file.agents(&self.types)?, file.servers()));
             }
-            What::Example { servers } => output::print(grid_file::example(*servers).as_bytes())?,
-            What::Types => {
+            Action::Example { servers } => output::print(grid_file::example(*servers).as_bytes())?,
+            Action::Types => {
                 for kind in &self.types {
                     output::print_line(describe(kind))?;
                 }
@@ -175,8 +179,8 @@ impl GridCommand {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Checks that server `id` could run with the options in the file alone. Returns its protocol and
-    /// these options.
+    /// Checks that server `id` could run with the options in the file alone. Returns its protocol
+    /// and these options.
     fn check(&self, file: &GridFile, id: u32) -> Result<(Choice, ArgMatches), Failure> {
         let (mut serve, matches) = Serve::from_file(file, id)?;
         serve.types.clone_from(&self.types);
@@ -189,7 +193,7 @@ impl GridCommand {
     }
 }
 
-/// Describes a type of agents in a few lines.
+/// Describes an agent type for `grid types`: its routes, attributes and messages.
 fn describe(kind: &AgentType) -> String {
     let parts = [
         ("routes", kind.routes),

@@ -27,7 +27,8 @@ use std::path::Path;
 use std::sync::Arc;
 use toml::de::{DeTable, DeValue};
 
-/// Options that cannot be set in the file: they select a grid and a server, or are meant for one start.
+/// Options that cannot be set in the file, because they select the grid and the server, or are
+/// meant for a single start.
 const NOT_IN_FILE: [&str; 8] = [
     "grid",
     "id",
@@ -42,7 +43,7 @@ const NOT_IN_FILE: [&str; 8] = [
 const TOP_KEYS: [&str; 3] = ["name", "server", "agent"];
 const SERVER_KEYS: [&str; 4] = ["id", "address", "tls-name", "zone"];
 
-/// The longest file, in bytes: a kilobyte for each server of the largest grid, four times over.
+/// The maximum size of the file, in bytes: 4 KiB for each server of the largest grid.
 const MAX_FILE: usize = 4 << 20;
 
 /// The contents of a grid's file. Clones share them.
@@ -62,12 +63,12 @@ struct Server {
     line: usize,
     address: Option<Remote>,
     tls_name: Option<DnsName<'static>>,
-    /// Its failure domain, or an empty text.
+    /// The server's failure domain; empty if the file sets none.
     zone: String,
     options: Vec<FileOption>,
 }
 
-/// An option with its values.
+/// An option that the file sets, under its current long name.
 #[derive(Clone, Debug)]
 struct FileOption {
     option: String,
@@ -78,7 +79,7 @@ struct FileOption {
 /// Parses the name of a grid.
 ///
 /// # Errors
-/// What was expected.
+/// The name is invalid. The error describes a valid one.
 pub fn parse_grid_name(text: &str) -> Result<String, &'static str> {
     let is_known = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if (1..=MAX_NAME).contains(&text.len()) && !text.starts_with('.') && text.chars().all(is_known)
@@ -114,22 +115,22 @@ impl GridFile {
             command,
             checks_each: false,
         };
-        let mut file = Self::of(&source)?;
+        let mut file = Self::from_source(&source)?;
         if !source.accepts(&file) {
             source.checks_each = true;
-            file = Self::of(&source)?;
+            file = Self::from_source(&source)?;
         }
         file.check_addresses()?;
         file.check_tls_names()?;
         Ok(file)
     }
 
-    fn of(source: &Source<'_>) -> Result<Self, Failure> {
-        let table = DeTable::parse(source.text).map_err(|e| {
-            let span = e.span().unwrap_or_default();
+    fn from_source(source: &Source<'_>) -> Result<Self, Failure> {
+        let table = DeTable::parse(source.text).map_err(|error| {
+            let span = error.span().unwrap_or_default();
             let line = source.text.lines().nth(source.line(&span) - 1);
             let odd = input::odd_character(line.unwrap_or_default());
-            source.error(&span, format!("{}{odd}", e.message()))
+            source.error(&span, format!("{}{odd}", error.message()))
         })?;
         let table = table.get_ref();
 
@@ -200,12 +201,13 @@ impl GridFile {
         !self.agents.is_empty()
     }
 
-    /// Returns whether the agents are those of another file, in the same zones.
+    /// Returns whether `other` defines the same agents, and puts the servers in the same zones.
     pub(crate) fn has_agents_of(&self, other: &Self) -> bool {
         self.agents.equals(&other.agents)
     }
 
-    /// Returns the agents of a program that knows these types, but for group agents.
+    /// Validates the file's agents against the program's agent `types`, and returns them. Group
+    /// agents, which run as protocols of their own, are left out.
     ///
     /// # Errors
     /// Names all mistakes in the agents' tables, with their lines.
@@ -220,13 +222,16 @@ impl GridFile {
         composition.map_err(|mistakes| Failure::usage(mistakes, hint))
     }
 
-    /// Returns the lines that ask a running grid for its agents. Only its servers know their types.
+    /// Returns the request lines that describe this file's agents to a running grid, for `grid
+    /// plan` and `grid apply`. The agents are not validated here, because only the servers know
+    /// their types.
     #[must_use]
     pub fn orders(&self) -> String {
         self.agents.unchecked(&[]).to_orders()
     }
 
-    /// Returns a mistake that a server has found in these [orders](Self::orders), with its line.
+    /// Prefixes a server's error about the [requested agents](Self::orders) with this file's path
+    /// and the line to which the error refers, if the error names an agent.
     #[must_use]
     pub fn locate(&self, mistake: &str) -> String {
         match self.agents.locate(mistake) {
@@ -261,7 +266,11 @@ impl GridFile {
         }
         let words = failure.message().split(' ');
         let mut named = words.filter_map(|word| word.strip_prefix("--"));
-        let line = named.find_map(|name| self.options_for(id).filter(|g| g.option == name).last());
+        let line = named.find_map(|name| {
+            self.options_for(id)
+                .filter(|given| given.option == name)
+                .last()
+        });
         match line {
             Some(FileOption { line, .. }) => failure.at(format_args!("{}:{line}", self.path)),
             None => failure.at(self.location(id)),
@@ -275,8 +284,8 @@ impl GridFile {
         self.options_for(id).any(|given| given.option == option)
     }
 
-    /// Makes the file's options for server `id` the defaults of `serve`. If the file has agents, they are
-    /// the default protocol.
+    /// Makes the file's options for server `id` the defaults of `serve`. If the file has agents,
+    /// they are the default protocol.
     #[must_use]
     pub fn set_defaults(&self, id: u32, mut serve: Command) -> Command {
         if self.has_agents() {
@@ -300,10 +309,13 @@ impl GridFile {
     /// # Errors
     /// A server has no address that can be dialled.
     pub(crate) fn remotes(&self) -> Result<Vec<Remote>, Failure> {
-        self.servers.iter().map(|s| self.remote(s)).collect()
+        self.servers
+            .iter()
+            .map(|server| self.remote(server))
+            .collect()
     }
 
-    /// Returns the servers that DNS names in certificates identify.
+    /// Returns the mapping from DNS names in certificates (`tls-name`) to server ids.
     #[must_use]
     pub fn node_names(&self) -> NodeNames {
         let named = self.servers.iter().filter_map(|server| {
@@ -351,9 +363,11 @@ impl GridFile {
         given.last()?.values.first()
     }
 
-    /// Returns what the check of server `id` depends on: its options, and of each address whether it is
-    /// a loopback address, whether it has a port, and which is the first that equals it.
-    pub(crate) fn shape(&self, id: u32) -> Vec<(&str, String)> {
+    /// Returns a key that is equal for servers that `grid check` would treat alike. It consists of
+    /// the server's options, with each address reduced to what the check uses: which of the
+    /// server's other addresses it equals, whether it is a loopback address, and whether its port
+    /// is nonzero.
+    pub(crate) fn check_key(&self, id: u32) -> Vec<(&str, String)> {
         let given = self.options_for(id).flat_map(|given| {
             let values = given.values.iter();
             values.map(|value| (given.option.as_str(), value, value.parse().ok()))
@@ -459,14 +473,15 @@ impl Source<'_> {
         options.find(|arg| arg.get_long() == Some(option) && !NOT_IN_FILE.contains(&option))
     }
 
-    /// Returns whether the command line accepts all values in a file at once. Some valid files fail
-    /// this test, and are then validated value by value.
+    /// Validates all values in the file with a single run of the command-line parser, which is
+    /// fast. Some valid files fail this test, so after `false` the caller validates value by value.
     fn accepts(&self, file: &GridFile) -> bool {
         let many = self.command.clone().mut_args(|arg| {
             let is_value = arg.get_long().is_some() && arg.get_action().takes_values();
-            match is_value {
-                true => arg.action(ArgAction::Append),
-                false => arg,
+            if is_value {
+                arg.action(ArgAction::Append)
+            } else {
+                arg
             }
         });
         let own = file.servers.iter().flat_map(|server| &server.options);
@@ -580,10 +595,11 @@ fn expected(error: &clap::Error) -> String {
             format!("expected {valid}")
         }
         (ErrorKind::ValueValidation, Some(source)) => {
-            let said = source.to_string();
-            match said.contains("invalid digit") {
-                true => "expected a whole number".to_owned(),
-                false => said,
+            let message = source.to_string();
+            if message.contains("invalid digit") {
+                "expected a whole number".to_owned()
+            } else {
+                message
             }
         }
         _ => "expected a single value".to_owned(),
@@ -798,9 +814,9 @@ mod tests {
         };
         let server = with(json!({
             "id": { "type": "integer", "minimum": 0, "maximum": MAX_SERVERS - 1 },
-            "address": { "type": "string", "description": "The address at which its peers dial it" },
-            "tls-name": { "type": "string", "description": "The DNS name that identifies it in a certificate without a SPIFFE id" },
-            "zone": { "type": "string", "description": "Its failure domain: replicas of an agent are in different ones" },
+            "address": { "type": "string", "description": "The address at which peers dial this server" },
+            "tls-name": { "type": "string", "description": "The DNS name that identifies this server in a certificate without a SPIFFE id" },
+            "zone": { "type": "string", "description": "The server's failure domain. The replicas of an agent are placed in different zones" },
         }));
         let agent = SETTINGS.iter().map(|(name, expected)| {
             let kind = match *name {

@@ -1,4 +1,4 @@
-//! Likely causes of closed connections that a healthy grid does not show.
+//! Log hints that name the likely misconfiguration when connections close for unusual reasons.
 
 use chatroom_core::{CloseReason, Times};
 use chatroom_machine::Duration;
@@ -33,8 +33,8 @@ pub(crate) const fn threshold(reason: CloseReason, session: bool) -> Option<u64>
     }
 }
 
-/// Returns the reason with which a reason is counted: both ways in which a peer ends its session have
-/// one hint.
+/// Returns the reason under which `reason` is counted. A broken connection and an orderly close by
+/// the peer share one counter, because they have the same hint.
 pub(crate) const fn counted_as(reason: CloseReason) -> CloseReason {
     if matches!(reason, CloseReason::Broken) {
         return CloseReason::Finished;

@@ -1,4 +1,4 @@
-//! Reads the files that people give to a command, whose sizes are limited.
+//! Reads user-supplied files, with a size limit and in the encodings that editors produce.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -8,7 +8,8 @@ use std::time::Duration;
 /// Reads a file of at most `most` bytes.
 ///
 /// # Errors
-/// It cannot be read, or is longer. The length of a regular file is checked before it is read.
+/// The file cannot be read, or exceeds the limit. The length of a regular file is checked before it
+/// is read.
 pub fn read(path: &Path, most: usize) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();
@@ -18,24 +19,25 @@ pub fn read(path: &Path, most: usize) -> io::Result<Vec<u8>> {
     read_all(file, most)
 }
 
-/// Reads at most `most` bytes to the end of `input`.
+/// Reads `input` to its end, which must come within `most` bytes.
 ///
 /// # Errors
-/// It cannot be read, or is longer.
+/// Reading fails, or the input exceeds the limit.
 pub fn read_all(input: impl Read, most: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     input.take(most as u64 + 1).read_to_end(&mut bytes)?;
-    match bytes.len() > most {
-        true => Err(too_long(format_args!("more than {most}"), most)),
-        false => Ok(bytes),
+    if bytes.len() > most {
+        Err(too_long(format_args!("more than {most}"), most))
+    } else {
+        Ok(bytes)
     }
 }
 
-/// Converts a text from UTF-16, in which Windows saves some, to UTF-8, and removes a byte order mark. Other
-/// bytes stay as they are.
+/// Converts UTF-16, which some Windows programs write, to UTF-8, and removes a byte order mark. Any
+/// other input is returned unchanged.
 #[must_use]
 pub fn utf8(mut bytes: Vec<u8>) -> Vec<u8> {
-    // Without a mark, every second byte of plain characters is zero.
+    // Without a byte order mark, UTF-16 shows in the zero byte of its first ASCII character.
     let (mark, unit): (_, fn([u8; 2]) -> u16) = match bytes[..] {
         [0xef, 0xbb, 0xbf, ..] => {
             bytes.drain(..3);
@@ -55,7 +57,7 @@ pub fn utf8(mut bytes: Vec<u8>) -> Vec<u8> {
 /// Converts the contents of a file to text.
 ///
 /// # Errors
-/// They are neither UTF-8 nor UTF-16.
+/// The contents are neither UTF-8 nor UTF-16. The error names the first invalid line.
 pub fn text(bytes: Vec<u8>) -> io::Result<String> {
     String::from_utf8(utf8(bytes)).map_err(|error| {
         let line = error.as_bytes()[..error.utf8_error().valid_up_to()]
@@ -66,12 +68,18 @@ pub fn text(bytes: Vec<u8>) -> io::Result<String> {
     })
 }
 
-/// Names the first character of a line that is not ASCII, in parentheses after a blank, for an error.
-/// Many look like another one: blanks of web pages, quotes of text processors, other alphabets.
+/// Returns a suffix for an error message that names the line's first non-ASCII character, as in `
+/// (the line contains U+201C)`, or an empty string. Such characters often look like ASCII: no-break
+/// spaces, typographic quotes, letters of other alphabets.
 #[must_use]
 pub fn odd_character(line: &str) -> String {
-    let odd = line.chars().find(|it| !it.is_ascii()).map(u32::from);
-    odd.map_or_else(String::new, |it| format!(" (the line contains U+{it:04X})"))
+    let odd = line
+        .chars()
+        .find(|character| !character.is_ascii())
+        .map(u32::from);
+    odd.map_or_else(String::new, |code| {
+        format!(" (the line contains U+{code:04X})")
+    })
 }
 
 fn too_long(found: std::fmt::Arguments<'_>, most: usize) -> io::Error {
@@ -103,7 +111,7 @@ mod tests {
         let file = File::create(&path).unwrap();
         file.set_len(5).unwrap();
         assert_eq!(read(&path, 5).unwrap(), [0; 5]);
-        // A hole, which would not fit into memory.
+        // A sparse file that would not fit into memory.
         file.set_len(1 << 42).unwrap();
         let error = read(&path, 5).unwrap_err().to_string();
         std::fs::remove_file(path).unwrap();

@@ -37,7 +37,7 @@ impl io::Write for Journal {
     }
 }
 
-/// Formats an event as an entry: each of its fields becomes one of the journal's.
+/// Formats an event as a journal entry, with one journal field for each field of the event.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EntryFormat;
 

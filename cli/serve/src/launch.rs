@@ -29,8 +29,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 impl Serve {
-    /// Runs the node that `make` returns for an id, a number of servers and an incarnation, until it
-    /// ends. It keeps its files in `state`. Options for limits and times have no effect.
+    /// Runs a custom node until a signal or a crash stops it. `make` builds the node from the
+    /// server's id, the number of servers and the [incarnation](process::incarnation()). `state` is
+    /// the directory for the node's files. The options for limits and timeouts have no effect.
     ///
     /// # Errors
     /// The options conflict, `make` fails, or the system denied a resource.
@@ -47,8 +48,8 @@ impl Serve {
         self.run_wrapped(state, make, NodeWrapper::boxed)
     }
 
-    /// Does the same as [`run_node`](Self::run_node), and shows `tap` each event of the protocol before the
-    /// server sends or stores anything that follows from it.
+    /// Like [`run_node`](Self::run_node), but calls `tap` with each event of the protocol before
+    /// the server sends or stores anything that follows from that event.
     ///
     /// # Errors
     /// As `run_node`.
@@ -80,7 +81,8 @@ impl Serve {
         self.launch(server, site, state, None, Times::default(), Vec::new())
     }
 
-    /// Runs a server with these files. `fixed` is why the number of servers cannot change, if it cannot.
+    /// Runs `server` with the state directory `state` until it stops. `fixed` is the reason why a
+    /// reload cannot change the number of servers, or `None` if it can.
     pub(crate) fn launch(
         &self,
         server: AnyServer<'_>,
@@ -138,7 +140,8 @@ impl Serve {
             runtime: self.options.runtime.name(),
             access: self.access(&site),
             non_default,
-            // In the lab's chain, N only bounds the ids of the replicas to come.
+            // In the chain replication lab, N is only an upper bound for the ids of future
+            // replicas.
             expects_all: self.options.protocol != Choice::Chain || self.file.is_some(),
         };
         let reporter = Reporter::new(server_info, grid, metrics);
@@ -164,7 +167,8 @@ impl Serve {
     }
 
     /// Checks that the system allows the threads that the server needs with all peers and one
-    /// master connected. `stores` is whether it has files.
+    /// client connected. `stores` is whether the server keeps state on disk, which takes another
+    /// thread.
     fn check_threads(&self, servers: u32, stores: bool) -> Result<(), Failure> {
         let log = usize::from(self.options.log != Verbosity::Off);
         let scrapers = self.options.metrics.map_or(0, |_| metrics::THREADS);

@@ -1,7 +1,10 @@
-//! One server of a grid as a process, with its options, grid file, log and metrics: `chatroom serve`, or a
-//! server of anybody's own [protocol](chatroom_core::Protocol). For one called `Counter` with the options
-//! `()`, the `main` of a whole program is `chatroom_serve::main::<Counter>("counter", ())`. A program with
-//! own [agents](chatroom_agents::Agent) calls [`agents::main`].
+//! Runs one server of a grid (a cluster whose servers are all connected to each other) as a
+//! process, with its options, configuration file, log and metrics.
+//!
+//! This crate implements `chatroom serve`, and runs a custom [protocol](chatroom_core::Protocol) in
+//! the same way. For a protocol `Counter` whose options are `()`, the program's whole `main` is
+//! `chatroom_serve::main::<Counter>("counter", ())`. A program with custom
+//! [agents](chatroom_agents::Agent) calls [`agents::main`] instead.
 //!
 //! This crate does not depend on the simulator. It reaches protocols through a `dyn` trait, so it
 //! is compiled once.

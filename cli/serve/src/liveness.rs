@@ -1,12 +1,12 @@
 //! Tells other threads whether a server's event loop hangs.
 //!
-//! An idle server may sleep for ever, so silence proves nothing. Instead the loop publishes when it is
-//! next due: at once while it handles an event, otherwise at its next timeout. It hangs if that moment is
-//! long past, whether it is stuck in the protocol, the driver or the runtime. This costs one store per
-//! call, and no wake-up.
+//! An idle server may sleep for ever, so silence proves nothing. Instead the loop publishes when it
+//! is next due: at once while it handles an event, otherwise at its next timeout. It hangs if that
+//! moment is long past, whether it is stuck in the protocol, the driver or the runtime. This costs
+//! one store per call, and no wake-up.
 //!
-//! Recovery at the start has no deadline, since its length depends on the data. During recovery only a
-//! single call into an agent can hang, which the [watchdog](crate::watchdog) reports.
+//! Recovery at the start has no deadline, since its length depends on the data. During recovery
+//! only a single call into an agent can hang, which the [watchdog](crate::watchdog) reports.
 
 use crate::supervisor::Call;
 use chatroom_driver::Clock;
@@ -18,8 +18,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// How long the loop may be overdue before it counts as hung, with the default suspicion timeout. Its peers
-/// have long given up on the server by then.
+/// How long the loop may be overdue before it counts as hung, with the default suspicion timeout.
+/// Its peers have long given up on the server by then.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_millis(5000);
 const NEVER: Instant = Instant::from_micros(u64::MAX);
 
@@ -70,7 +70,8 @@ pub(crate) struct Liveness {
     pub(crate) timeout: Duration,
     /// When the loop is next due, in microseconds on the driver's clock.
     due: AtomicU64,
-    /// The driver's time at the start, and a clock that has run since. Set once the start is over.
+    /// The driver's time at the start, and a clock that has run since. Unset until recovery has
+    /// finished.
     started: OnceLock<(Instant, Clock)>,
     hung_call: Mutex<Option<Call>>,
 }

@@ -15,7 +15,8 @@ const BUFFERED_LINES: usize = 1024;
 pub enum Verbosity {
     /// Nothing.
     Off,
-    /// Hangs, and recordings that ended before their server. Fatal errors are printed at every level.
+    /// Hangs, and recordings that ended before their server. Fatal errors are printed at every
+    /// level.
     Error,
     /// Conditions that an operator should look into.
     Warn,

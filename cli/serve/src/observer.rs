@@ -47,8 +47,8 @@ struct Kind {
 
 /// Logs the events of one server, and updates its metrics if there are any.
 ///
-/// Repeated events are suppressed and counted, so no peer, master or stranger can cause more than a
-/// few log lines per second.
+/// Repeated events are suppressed and counted, so no peer, client or unidentified connection can
+/// cause more than a few log lines per second.
 #[derive(Debug)]
 pub(crate) struct Reporter {
     server: u32,
@@ -60,7 +60,7 @@ pub(crate) struct Reporter {
     reasons: WindowCounter<(CloseReason, Option<u32>)>,
     /// The conditions that have been reported and still hold.
     warnings: Vec<Warning>,
-    /// The refused connections that have been reported.
+    /// The node's count of refused connections at the last inspection.
     refused: u64,
     /// The time of the last call.
     now: Instant,
@@ -96,7 +96,7 @@ impl Reporter {
             Level::Info | Level::Warn => {
                 let count = self
                     .kinds
-                    .count(self.now, kind, |e| log_suppressed(server, &e));
+                    .count(self.now, kind, |window| log_suppressed(server, &window));
                 count <= BURST
             }
         }
@@ -104,10 +104,15 @@ impl Reporter {
 
     /// Logs the conditions that have begun or ended since the last call.
     fn report_warnings(&mut self, warnings: Vec<Warning>) {
-        let begun = warnings.iter().filter(|it| !self.warnings.contains(it));
-        let ended = self.warnings.iter().filter(|it| !warnings.contains(it));
-        let begun = begun.map(|it| (Level::Warn, it.to_string()));
-        let ended = ended.map(|it| (Level::Info, format!("over: {it}")));
+        let begun = warnings
+            .iter()
+            .filter(|warning| !self.warnings.contains(warning));
+        let ended = self
+            .warnings
+            .iter()
+            .filter(|warning| !warnings.contains(warning));
+        let begun = begun.map(|warning| (Level::Warn, warning.to_string()));
+        let ended = ended.map(|warning| (Level::Info, format!("over: {warning}")));
         let changes: Vec<_> = begun.chain(ended).collect();
         self.warnings = warnings;
         let server = self.server;
@@ -136,7 +141,7 @@ impl Reporter {
     }
 }
 
-/// Logs the counts that are still open when the server ends.
+/// Logs the counts of suppressed events that are still pending when the server exits.
 impl Drop for Reporter {
     fn drop(&mut self) {
         let server = self.server;

@@ -43,7 +43,7 @@ pub(crate) struct ServeOptions {
         value_parser = expecting::<u32>("a number from 1 to 1024")
     )]
     pub(crate) servers: Option<u32>,
-    /// The port for masters, at least 10000.
+    /// The port for clients, at least 10000.
     #[arg(
         id = "master_port",
         value_name = "PORT",
@@ -66,7 +66,8 @@ pub(crate) struct ServeOptions {
         help_heading = "Grid"
     )]
     pub(crate) grid: Option<PathBuf>,
-    /// Reload that file whenever it changes, not only on SIGHUP. It is checked once a second.
+    /// Reload the grid's file whenever it changes, not only on SIGHUP. The file is checked once a
+    /// second.
     #[arg(
         long,
         env = "CHATROOM_WATCH_GRID",
@@ -102,7 +103,7 @@ pub(crate) struct ServeOptions {
         value_parser = expecting::<SocketAddr>("an address with a port, such as 127.0.0.1:3000 or [::1]:3000")
     )]
     pub(crate) listen: Option<SocketAddr>,
-    /// The address on which this server accepts masters.
+    /// The address on which this server accepts clients.
     #[arg(
         id = "masters",
         long = "clients",
@@ -130,10 +131,11 @@ pub(crate) struct ServeOptions {
     /// The protocol to run, the same on all servers of a grid.
     #[arg(long, env = "CHATROOM_PROTOCOL", value_enum, default_value = "chat")]
     pub(crate) protocol: Choice,
-    /// This server's failure domain, unless the grid's file has one (--protocol agents only).
+    /// This server's failure domain, unless the grid's file sets its `zone` (--protocol agents
+    /// only).
     ///
-    /// For surroundings that decide where a server runs, such as Kubernetes. If one server has this
-    /// option, all need it.
+    /// Use this where a scheduler, such as Kubernetes, decides where a server runs. If one server
+    /// has this option, all need it.
     #[arg(long, env = "CHATROOM_ZONE", value_name = "NAME", value_parser = crate::agent_types::zone)]
     pub(crate) zone: Option<String>,
     /// The order in which servers deliver messages (--protocol chat only).
@@ -172,7 +174,7 @@ pub(crate) struct ServeOptions {
         default_value = "command"
     )]
     pub(crate) vote: VoteBy,
-    /// How replies to masters are delimited (--protocol chat, commit, paxos and chain).
+    /// How replies to clients are delimited (--protocol chat, commit, paxos and chain).
     #[arg(
         long,
         env = "CHATROOM_FRAMING",
@@ -193,8 +195,8 @@ pub(crate) struct ServeOptions {
         value_parser = expecting::<u32>("ids of servers, such as 0,1,2")
     )]
     pub(crate) members: Vec<u32>,
-    /// Where data must be stored before it is acknowledged (--protocol paxos and kv, and --order
-    /// total).
+    /// Where data must be stored before it is acknowledged (--protocol paxos, kv and agents, and
+    /// --order total).
     #[arg(
         long,
         env = "CHATROOM_DURABILITY",
@@ -203,20 +205,22 @@ pub(crate) struct ServeOptions {
         default_value = "disk"
     )]
     pub(crate) durability: Durability,
-    /// The directory for persistent state (--protocol commit, paxos and kv, --order total, and agents).
+    /// The directory for persistent state (--protocol commit, paxos and kv, --order total, and
+    /// agents).
     ///
-    /// Each server uses its own folder there, HOST/BASE-PROTOCOL-ID, or GRID-PROTOCOL-ID with
-    /// --grid. It does not start with a new folder if another one probably has its data, because its id
-    /// and a port are the same. Only the server's user may read its files. An installed program has no
-    /// default; one that runs from cargo's folder `target` uses `state` in that folder.
+    /// Each server uses its own folder in DIR: HOST/BASE-PROTOCOL-ID, or GRID-PROTOCOL-ID with
+    /// --grid. If that folder is missing, but another one was written by a server with the same id
+    /// and port, the server refuses to start, so that renaming a grid does not lose its data. Only
+    /// the server's user may read the files. An installed program has no default; a program that
+    /// runs from cargo's `target` folder uses `target/state`.
     #[arg(long, env = "CHATROOM_STATE", value_name = "DIR")]
     pub(crate) state: Option<PathBuf>,
     /// The runtime of the server. It makes no difference to clients and peers.
     #[arg(long, env = "CHATROOM_RUNTIME", value_enum, default_value = "std")]
     pub(crate) runtime: Runtime,
-    /// The address of all servers of the grid, for links and masters.
+    /// The IP address on which all servers of the grid accept links and clients, without --grid.
     ///
-    /// All of them run on one machine. An address that is not a loopback address also requires
+    /// All servers then run on one machine. An address that is not a loopback address also requires
     /// --expose.
     #[arg(
         long,
@@ -228,10 +232,10 @@ pub(crate) struct ServeOptions {
     pub(crate) host: IpAddr,
     /// Allow addresses that other machines can reach.
     ///
-    /// Without TLS, they also require --insecure.
+    /// Without TLS, such addresses for links and clients also require --insecure.
     #[arg(long, env = "CHATROOM_EXPOSE", value_parser = Switch)]
     pub(crate) expose: bool,
-    /// Allow such addresses without TLS.
+    /// Allow the addresses of --expose without TLS.
     ///
     /// Nothing is encrypted or authenticated then: anyone who can reach the ports can read every
     /// message, broadcast in any server's name, and crash the server.
@@ -310,7 +314,7 @@ fn expecting<T: FromStr>(what: &'static str) -> impl Fn(&str) -> Result<T, Strin
 }
 
 impl ServeOptions {
-    /// Returns the options without their environment variables.
+    /// Returns a parser for these options that ignores environment variables.
     pub(crate) fn command() -> clap::Command {
         Self::augment_args(clap::Command::new("serve")).mut_args(|arg| arg.env(None))
     }

@@ -5,8 +5,8 @@ use clap::ValueEnum;
 /// An order of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Order {
-    /// The messages of each server in the order in which it sent them.
+    /// Each server's messages are delivered in the order in which it sent them.
     Fifo,
-    /// All messages in the same order on all servers. Needs a majority to be up.
+    /// All servers deliver all messages in the same order. Needs a majority to be up.
     Total,
 }

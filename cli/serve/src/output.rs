@@ -17,8 +17,8 @@ use std::process;
 pub fn print(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Err(e) if e.kind() != ErrorKind::BrokenPipe => Err(Failure::denied(
-            format!("cannot print: {e}"),
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(Failure::denied(
+            format!("cannot print: {error}"),
             "check the free space where standard output is written",
         )),
         _ => Ok(()),
@@ -30,7 +30,7 @@ pub fn print_line(line: impl fmt::Display) -> Result<(), Failure> {
     print(format!("{line}\n").as_bytes())
 }
 
-/// Prints the help or the error that parsing the command line ended with, and ends the process.
+/// Prints the help text or the error that parsing the command line produced, and exits the process.
 pub fn exit_with(error: &clap::Error) -> ! {
     let text = error.to_string();
     // A terminal gets colours.

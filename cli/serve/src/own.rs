@@ -1,4 +1,5 @@
-//! The command line of a program for anybody's own protocol, whose server has all that `chatroom serve` has.
+//! The command line of a program that runs a custom protocol, with the features of `chatroom
+//! serve`.
 
 #[cfg(unix)]
 use crate::command_line;
@@ -9,7 +10,7 @@ use crate::output;
 #[cfg(unix)]
 use crate::process;
 #[cfg(unix)]
-use crate::protocols::is_of_protocol;
+use crate::protocols::is_protocol_option;
 use crate::replay::replay;
 #[cfg(unix)]
 use crate::serve::Serve;
@@ -22,8 +23,8 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Runs the whole command line of a program: `serve` runs one server of a grid with the protocol `P` and
-/// these options, `replay` repeats what it recorded.
+/// Runs the whole command line of a program. Its command `serve` runs one server of a grid with the
+/// protocol `P` and these `options`, and `replay` replays a server's recording.
 #[must_use]
 pub fn main<P>(program: &'static str, options: P::Options) -> ExitCode
 where
@@ -41,8 +42,8 @@ where
     run::<P>(command, given, options).unwrap_or_else(|failure| failure.report())
 }
 
-/// Returns the commands `serve`, with the options of `chatroom serve` except those that belong to its
-/// protocols, and `replay`.
+/// Returns the subcommands `serve` and `replay`. `serve` has the options of `chatroom serve`,
+/// except those that are specific to the built-in protocols.
 #[must_use]
 pub fn commands<P: Protocol>() -> Vec<Command> {
     let files = Arg::new("FILE").required(true).num_args(1..);
@@ -55,7 +56,9 @@ pub fn commands<P: Protocol>() -> Vec<Command> {
     ]
 }
 
-/// Runs the command of `program` with its options that was `given`: one of [`commands`].
+/// Runs one of [`commands`]. `given` is the subcommand's name and its parsed arguments. `program`
+/// builds the whole command line, which `serve` parses again with the defaults from the grid's
+/// file.
 ///
 /// # Errors
 /// The options conflict, or the system denied a resource.
@@ -97,9 +100,12 @@ pub(crate) fn serve<P: Protocol>() -> Command {
         .mut_arg("master_port", |port| port.help("The port for clients"))
         .mut_arg("base_port", |port| port.default_value("20000"))
         .mut_arg("log", |level| level.default_value("info"));
-    serve.mut_args(|arg| match is_foreign::<P>(arg.get_id().as_str()) {
-        true => arg.hide(true),
-        false => arg,
+    serve.mut_args(|arg| {
+        if is_foreign::<P>(arg.get_id().as_str()) {
+            arg.hide(true)
+        } else {
+            arg
+        }
     })
 }
 
@@ -127,6 +133,6 @@ fn is_foreign<P: Protocol>(option: &str) -> bool {
         "state" => P::VOLUMES.is_empty(),
         "record" => false,
         "suspend-agent" | "accept-replay" => P::WORD != chatroom_agents::Agents::WORD,
-        _ => is_of_protocol(option),
+        _ => is_protocol_option(option),
     }
 }

@@ -15,7 +15,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub const CRASHED: u8 = 3;
 /// The exit status after a shutdown that timed out before everything was sent.
 pub const UNFINISHED: u8 = 4;
-/// The hint for a request that the system denied.
+/// The hint for an error in which the operating system denied a thread or a file descriptor.
 pub const LIMITS: &str = "check the limits on processes and descriptors (ulimit -a)";
 
 /// The runtime of a server.
@@ -37,7 +37,7 @@ impl Runtime {
         }
     }
 
-    /// Runs a machine until it ends.
+    /// Runs a state machine on this runtime until it shuts down or crashes.
     ///
     /// # Errors
     /// Any error of the driver.
@@ -75,7 +75,8 @@ thread_local! {
     static IS_GUARDED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A [`Guard`](chatroom_agents::Guard).
+/// Runs `call` and catches its panic, which then does not abort the process. Returns whether `call`
+/// returned normally. This is a [`Guard`](chatroom_agents::Guard).
 pub(crate) fn guard(call: &mut dyn FnMut()) -> bool {
     let was_guarded = IS_GUARDED.replace(true);
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(call));
@@ -88,7 +89,8 @@ pub(crate) fn guard(call: &mut dyn FnMut()) -> bool {
 /// # Errors
 /// If the system denies the sockets or the signal handlers.
 pub fn stop() -> Result<Stop, Failure> {
-    signals::stop().map_err(|e| Failure::denied(format!("cannot catch signals: {e}"), LIMITS))
+    signals::stop()
+        .map_err(|error| Failure::denied(format!("cannot catch signals: {error}"), LIMITS))
 }
 
 /// Returns a [`Stop`] that SIGINT and SIGTERM trigger, and a socket that receives one byte per
@@ -98,7 +100,7 @@ pub fn stop() -> Result<Stop, Failure> {
 /// If the system denies the sockets or the signal handlers.
 pub fn stop_and_hangups() -> Result<(Stop, UnixStream), Failure> {
     signals::stop_and_hangups()
-        .map_err(|e| Failure::denied(format!("cannot catch signals: {e}"), LIMITS))
+        .map_err(|error| Failure::denied(format!("cannot catch signals: {error}"), LIMITS))
 }
 
 /// Converts an error of the driver into a message for the user.
@@ -119,7 +121,7 @@ pub fn failure(error: &Error) -> Failure {
         }
         _ if error.is_of_contents() => Failure::refused(
             error,
-            "each start ends in this way until the options or the files are right; move files away \
+            "every start will fail until the options or the files are corrected; move files away \
              instead of deleting them",
         ),
         Error::Storage { .. } => Failure::denied(
@@ -130,8 +132,8 @@ pub fn failure(error: &Error) -> Failure {
     }
 }
 
-/// Returns a number that is unique among all incarnations of a server: the time in nanoseconds since
-/// 1970. Never 0.
+/// Returns a number that distinguishes this start of a server from all its other starts: the time
+/// in nanoseconds since 1970. Never 0.
 #[must_use]
 pub fn incarnation() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -142,7 +144,7 @@ pub fn incarnation() -> u64 {
 /// Rejects an address that other machines can reach, unless the user consents.
 ///
 /// # Errors
-/// The refusal, with `hint`: what the user can do.
+/// `address` is not a loopback address and `consents` is false. The error carries `hint`.
 pub fn check_exposure(address: IpAddr, consents: bool, hint: &str) -> Result<(), Failure> {
     if address.to_canonical().is_loopback() || consents {
         return Ok(());

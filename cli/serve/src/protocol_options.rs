@@ -5,18 +5,18 @@ use clap::ValueEnum;
 /// How a server of `--protocol commit` votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum VoteBy {
-    /// YES, unless a master sent `vote NO` before.
+    /// Vote YES, unless a client has sent `vote NO` before.
     Command,
-    /// Also NO if a URL is longer than the server's id plus 5.
+    /// Like `command`, but also vote NO if a song's URL is longer than the server's id plus 5.
     Length,
 }
 
-/// How replies to a master are delimited.
+/// How replies to a client are delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Frame {
-    /// Each ends in a newline.
+    /// Each reply ends in a newline.
     Lines,
-    /// Each begins with its length and a hyphen, as in `10-ack commit`.
+    /// Each reply begins with its length and a hyphen, as in `10-ack commit`.
     Length,
 }
 

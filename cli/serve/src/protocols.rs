@@ -23,13 +23,14 @@ use clap::{ArgMatches, Args, ValueEnum};
 use std::process::ExitCode;
 
 impl Serve {
-    /// Runs the server until it ends.
+    /// Runs the server until a signal or a crash stops it.
     ///
     /// # Errors
     /// The options conflict, or the system denied a resource.
     pub fn run(self) -> Result<ExitCode, Failure> {
         process::abort_on_panic();
-        // To list the options takes a quarter of a start.
+        // Building the list of options takes a quarter of the start-up time, so skip it if
+        // possible.
         if has_variables() {
             check_environment(&Self::augment_args(clap::Command::new("serve")))?;
         }
@@ -44,14 +45,15 @@ impl Serve {
 macro_rules! servers {
     ($($(#[$about:meta])* $variant:ident: $name:literal, $type:ty, $options:expr, $server:expr, $simulation:expr;)*) => {
         impl Choice {
-            /// Runs a server with this protocol, or with `only_check` finds out whether it could run.
+            /// Runs a server with this protocol. With `only_check`, only validates its
+            /// configuration.
             pub(crate) fn run(self, serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
                 match self {
                     $(Self::$variant => $server(serve, only_check),)*
                 }
             }
 
-            /// Returns the first word of its messages between servers.
+            /// Returns the word with which this protocol's messages between servers begin.
             #[must_use]
             pub const fn word(self) -> &'static str {
                 match self {
@@ -59,8 +61,8 @@ macro_rules! servers {
                 }
             }
 
-            /// Returns the role that a client needs for a line, which a server may also refuse for
-            /// other reasons.
+            /// Returns the role that a client needs to send the command `line`. An invalid command
+            /// needs only [`Role::Read`]; the server rejects it anyway.
             #[must_use]
             pub fn needed_role(self, line: &str) -> Role {
                 match self {
@@ -85,8 +87,8 @@ fn special_options() -> impl Iterator<Item = &'static str> {
         .copied()
 }
 
-/// Returns whether an option chooses a protocol or belongs only to some.
-pub(crate) fn is_of_protocol(option: &str) -> bool {
+/// Returns whether `option` is `--protocol` or a protocol-specific option.
+pub(crate) fn is_protocol_option(option: &str) -> bool {
     option == "protocol" || special_options().any(|special| special == option)
 }
 
@@ -129,7 +131,7 @@ fn chat(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
     if serve.options.framing == Frame::Length {
         if serve.options.record.is_some() {
             return Err(Failure::usage(
-                "--record conflicts with --framing length, since a replay answers in lines",
+                "--record conflicts with --framing length, since a replay uses --framing lines",
                 "remove one of the two",
             ));
         }
@@ -151,7 +153,8 @@ fn commit(serve: &Serve, only_check: bool) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Returns one of the commit protocols, which share their options and folders.
+/// Returns the service for the commit protocol `P`. All commit protocols have the same options and
+/// use the same state directory.
 fn commit_by<P: Protocol<Options = Options>>(serve: &Serve) -> Service<P> {
     let options = Options {
         vote: match serve.options.vote {
@@ -212,9 +215,10 @@ where
             Frame::Lines => chatroom_paxos::Framing::Lines,
             Frame::Length => chatroom_paxos::Framing::Length,
         },
-        initial_quorum: match serve.options.members.is_empty() {
-            true => S::INITIAL_QUORUM,
-            false => InitialQuorum::All,
+        initial_quorum: if serve.options.members.is_empty() {
+            S::INITIAL_QUORUM
+        } else {
+            InitialQuorum::All
         },
         members: serve.options.members.clone(),
         ..Default::default()
@@ -242,8 +246,8 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
             "use --grid with a file that has some, as in docs/COMPOSING.md in Chatroom's source",
         ));
     };
-    let has_own_types = crate::agent_types::count_own(&serve.types) > 0;
-    let calls = has_own_types.then(|| *serve.calls.get_or_init(|| Box::leak(Box::default())));
+    let has_custom_types = crate::agent_types::count_custom(&serve.types) > 0;
+    let calls = has_custom_types.then(|| *serve.calls.get_or_init(|| Box::leak(Box::default())));
     let mut composition =
         file.all_agents(&serve.options.recovery.supervise(&serve.types, calls))?;
     serve.options.recovery.check(&composition)?;
@@ -271,7 +275,7 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
     if serve.options.record.is_some() {
         return Err(Failure::usage(
             "--record: a server with group agents can't be recorded",
-            "leave the option out, or those agents",
+            "remove --record, or remove the group agents",
         ));
     }
     let service = Service::<Services> {

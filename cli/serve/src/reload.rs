@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{io, thread};
 
-/// The stack size of the thread that reads the file, in bytes. Without optimization, describing the
-/// options takes more than half a megabyte.
+/// The stack size of the thread that reads the file, in bytes. In an unoptimised build,
+/// constructing the command-line parser takes more than half a megabyte.
 const STACK: usize = 2 << 20;
 
 /// The interval between checks of the file with `--watch-grid`.
@@ -29,12 +29,13 @@ struct GridState {
     routes: Option<Vec<Route>>,
     remotes: Vec<Remote>,
     credentials: Option<OwnCredentials>,
-    /// The file with which the server started, whose agents it has.
+    /// The file as it was when the server started, to detect edits of its agents.
     started_with: Option<GridFile>,
 }
 
-/// Waits until a byte arrives from `hangups`, or the file has another `known` version if `hangups`
-/// has a timeout. Returns whether either happened: otherwise the server ends.
+/// Waits for a reason to reload: a byte from `hangups` (a SIGHUP), or a version of the file other
+/// than `known`, which is checked whenever the read from `hangups` times out. Returns `false` if
+/// `hangups` was closed or has failed.
 fn wait(mut hangups: &UnixStream, path: &Path, known: &mut Version) -> bool {
     loop {
         // Signals that arrive together cause one reload.
@@ -59,8 +60,8 @@ fn wait(mut hangups: &UnixStream, path: &Path, known: &mut Version) -> bool {
 }
 
 /// Starts a thread that reloads the grid's file and updates `remotes` and `credentials` at each
-/// SIGHUP, for which it reads a byte from `hangups`. `fixed` is the reason why the number of servers cannot
-/// change, if there is one.
+/// SIGHUP, for which it reads a byte from `hangups`. `fixed` is the reason why the number of
+/// servers cannot change, if there is one.
 pub(crate) fn follow(
     serve: &Serve,
     site: &Site,
@@ -81,7 +82,7 @@ pub(crate) fn follow(
         credentials,
         started_with: serve.file.clone(),
     };
-    // A socket accepts any timeout but zero.
+    // This fails only for a timeout of zero.
     let _ = hangups.set_read_timeout(serve.options.watch_grid.then_some(CHECK_INTERVAL));
     let mut known = version(&state.path);
     let reads = move || {
@@ -91,7 +92,10 @@ pub(crate) fn follow(
                 Ok(Reloaded::Unchanged(reason)) => {
                     tracing::warn!(server, "{reason}: the grid is unchanged")
                 }
-                Ok(Reloaded::Changed(summary, has_other_agents)) => {
+                Ok(Reloaded::Changed {
+                    summary,
+                    has_other_agents,
+                }) => {
                     remotes.replace(state.remotes.iter().cloned());
                     tracing::info!(server, "{summary}");
                     if has_other_agents {
@@ -118,18 +122,21 @@ pub(crate) fn follow(
     Ok(())
 }
 
-/// The effect of a valid file.
+/// The result of reloading a valid file.
 enum Reloaded {
     /// The grid stays unchanged, for this reason.
     Unchanged(String),
-    /// The grid now matches the file, but for its agents if they are others now. The text describes the
-    /// changes.
-    Changed(String, bool),
+    /// The server has adopted the file's addresses, as `summary` describes. A reload never changes
+    /// agents; `has_other_agents` tells whether the file's agents were edited since the start.
+    Changed {
+        summary: String,
+        has_other_agents: bool,
+    },
 }
 
 impl GridState {
-    /// Reloads the file and adopts its addresses and DNS names. `fixed` is the reason why the number
-    /// of servers cannot change, if there is one.
+    /// Reloads the file and adopts its addresses and DNS names. `fixed` is the reason why the
+    /// number of servers cannot change, if there is one.
     fn reload(&mut self, fixed: Option<&str>) -> Result<Reloaded, Failure> {
         let (path, id) = (self.path.display(), self.id);
         let file = GridFile::read(&self.path)?;
@@ -169,6 +176,9 @@ impl GridState {
         }
         let before = self.started_with.as_ref();
         let has_other_agents = before.is_some_and(|before| !file.has_agents_of(before));
-        Ok(Reloaded::Changed(summary, has_other_agents))
+        Ok(Reloaded::Changed {
+            summary,
+            has_other_agents,
+        })
     }
 }

@@ -1,20 +1,21 @@
-//! Replays recordings on new servers.
+//! Replays a recording: feeds the recorded inputs to a fresh node, and compares its outputs.
 
 use crate::failure::Failure;
 use crate::output::print_line;
 use crate::settings;
 use chatroom_chat::Options;
 use chatroom_core::{Node, Protocol};
-use chatroom_record::{Failure as Broken, ReplayReport};
+use chatroom_record::{Failure as ReplayFailure, ReplayReport};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Replays recordings of servers that run the protocol `P`, and prints for each the first output that
-/// differs, if there is one. `options` returns those of `P`, given those of the chat in a recording.
+/// Replays recordings of servers that ran the protocol `P`. For each, prints a summary or the first
+/// output that differs. A recording's header contains only the chat's options, so `options` maps
+/// these to the options of `P`.
 ///
 /// # Errors
-/// Nothing can be printed.
+/// Writing to standard output fails.
 pub fn replay<P: Protocol>(
     files: &[PathBuf],
     options: impl Fn(Options) -> P::Options,
@@ -37,7 +38,8 @@ pub fn replay<P: Protocol>(
     Ok(status)
 }
 
-/// Returns the report of a replay or a difference, or why the file can't be replayed.
+/// Replays one recording. The inner error describes the first output that differs, and the outer
+/// error says why the file cannot be replayed.
 fn replay_one<P: Protocol>(
     path: &Path,
     options: impl Fn(Options) -> P::Options,
@@ -47,20 +49,23 @@ fn replay_one<P: Protocol>(
     let mut unknown = Vec::new();
     let replayed = chatroom_record::replay(file, |header| {
         if settings::has_agents(header) && P::WORD != "agents" {
-            return Err("its server had agents, whose file --grid must name".into());
+            return Err(
+                "the recorded server ran agents: give their grid's file with --grid".into(),
+            );
         }
         let (config, version) = settings::parse_with(header, &options)?;
         recorded_by = version;
         unknown = settings::unknown(header);
         let server = Node::<P>::new(config).map_err(|error| error.to_string())?;
-        Ok(match recorded_by == settings::WITHOUT_LIMITS {
-            true => server.without_limits(),
-            false => server,
+        Ok(if recorded_by == settings::WITHOUT_LIMITS {
+            server.without_limits()
+        } else {
+            server
         })
     });
     let mut what = match replayed {
         Ok(report) => return Ok(Ok(report)),
-        Err(Broken::Differs(difference)) => difference.to_string(),
+        Err(ReplayFailure::Differs(difference)) => difference.to_string(),
         Err(error) => return Err(error.to_string()),
     };
     if recorded_by != settings::VERSION {

@@ -11,13 +11,14 @@ use std::sync::OnceLock;
 
 /// Run one server of a grid.
 ///
+/// A grid is a cluster in which every server has a connection, called a link, to every other one.
 /// Server ID of N accepts links from servers with higher ids on port BASE + ID, dials those with
-/// lower ids, and accepts commands from masters on PORT: `get`, `alive`, `broadcast TEXT`, `crash`
-/// and `watch`, one per line. On SIGINT, SIGTERM or SIGHUP it sends everything that it has
-/// accepted, then exits. Under `nohup`, SIGHUP stays ignored.
+/// lower ids, and accepts commands from clients on PORT, one per line. The chat's commands are
+/// `get`, `alive`, `broadcast TEXT`, `crash` and `watch`. On SIGINT, SIGTERM or SIGHUP the server
+/// sends all messages that it has accepted, then exits. Under `nohup`, SIGHUP stays ignored.
 ///
-/// With --grid, SIGHUP reloads the file instead: servers that were added, removed or moved are
-/// updated, and all other sessions continue.
+/// With --grid, SIGHUP reloads the file instead. The server then follows peers that were added,
+/// removed or moved, and keeps its links to all others.
 ///
 /// Every option can also be set by the environment variable shown with it. An empty variable counts
 /// as unset; an unknown one that begins with CHATROOM_ is an error. An option without a value is
@@ -45,18 +46,18 @@ EXIT STATUS
     1  a port is in use, or a resource is not available
     2  the command line is wrong
     3  a client sent `crash`
-    4  shut down by a signal before everything accepted had arrived, or while it hung
-    5  the server cannot run with what its files (--state) contain")]
+    4  shut down by a signal before all accepted messages were delivered, or while hung
+    5  the stored state (--state) is damaged, or does not match the options or the program")]
 pub struct Serve {
     #[command(flatten)]
     pub(crate) options: ServeOptions,
     /// The contents of the grid's file.
     #[arg(skip)]
     pub(crate) file: Option<GridFile>,
-    /// The types of the agents that the file may have.
+    /// The agent types that the grid's file may use.
     #[arg(skip = crate::agent_types::types())]
     pub(crate) types: Vec<AgentType>,
-    /// The calls into own agents, if the server may run any.
+    /// Tracks calls into custom agents for the watchdog. Unset if the server runs no custom types.
     #[arg(skip)]
     pub(crate) calls: OnceLock<&'static Calls>,
     /// Whether the routes come from the command line or the environment, not from the file.
@@ -135,7 +136,8 @@ impl Serve {
         Ok(Some((file, id)))
     }
 
-    /// Uses the grid of `file`, whose options were the defaults when `given` was parsed.
+    /// Attaches the grid's file to this server. `given` must have been parsed with the file's
+    /// options as defaults: see [`GridFile::set_defaults`].
     pub fn use_grid(&mut self, file: GridFile, given: &ArgMatches) {
         self.file = Some(file);
         self.has_own_routes = matches!(

@@ -19,11 +19,11 @@ use std::process::ExitCode;
 /// How a server runs a protocol.
 pub(crate) struct Service<P: Protocol> {
     pub(crate) options: P::Options,
-    /// Those of the options that differ from their defaults, as on the command line.
+    /// The protocol's options that differ from their defaults, in command-line form, for the log.
     pub(crate) non_default: Vec<String>,
-    /// The protocol's name in those of its folders, if it stores anything.
+    /// The protocol's part of the state directory's name; `None` if the protocol stores nothing.
     pub(crate) folder: Option<&'static str>,
-    /// Why the number of servers cannot change while they run, if it cannot.
+    /// Why the number of servers cannot change at run time; `None` if it can.
     pub(crate) fixed: Option<&'static str>,
 }
 
@@ -34,14 +34,15 @@ impl<P: Protocol> Service<P> {
             options,
             non_default: Vec::new(),
             folder: (!P::VOLUMES.is_empty()).then_some(P::WORD),
-            fixed: is_fixed.then_some("its protocol needs the number that it started with"),
+            fixed: is_fixed
+                .then_some("its protocol needs the number of servers that it started with"),
         }
     }
 }
 
 impl Serve {
-    /// Runs a server until it ends. With `only_check` it only finds out whether it could run, as far
-    /// as this can be known on another machine.
+    /// Runs `service` until the server stops. With `only_check`, only validates the configuration,
+    /// without the checks that need the server's own machine.
     pub(crate) fn serve<P: Protocol>(
         &self,
         service: Service<P>,
@@ -55,7 +56,7 @@ impl Serve {
         {
             return Err(Failure::usage(
                 "the grid's file has agents, which only --protocol agents runs",
-                "remove them, or the option",
+                "remove the agents from the file, or use --protocol agents",
             ));
         }
         let site = self.site()?;
@@ -85,7 +86,7 @@ impl Serve {
         };
         match state.as_ref().zip(service.folder) {
             Some((folder, Agents::WORD)) => state::check_groups(folder, P::WORD != Agents::WORD)?,
-            // Without --state the files are what a lab's script left.
+            // Without --state, the files are leftovers of a lab's script, which need no protection.
             Some((folder, "commit")) if self.options.state.is_some() => {
                 state::check_algorithm(folder, self.options.commit)?;
             }
@@ -122,9 +123,9 @@ fn record<P: Protocol>(
                 tracing::error!(%error, "recording stopped");
             })
         })
-        .map_err(|e| {
+        .map_err(|error| {
             Failure::denied(
-                format!("cannot record in {}: {e}", path.display()),
+                format!("cannot record in {}: {error}", path.display()),
                 "give a file that does not exist, in an existing directory",
             )
         })

@@ -1,4 +1,4 @@
-//! The limits and times of a server, as options and in the header of a recording.
+//! The limits and timeouts of a server, as options and in the header of a recording.
 
 use crate::aliases::{ArgExt, former_name};
 use crate::failure::Failure;
@@ -13,13 +13,14 @@ use std::str::FromStr;
 /// [`WITHOUT_LIMITS`].
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+limits");
 
-/// The release whose servers announced no limits to their peers, which a replay must repeat.
+/// The version of the release whose servers did not announce their limits to peers. A replay of its
+/// recordings must leave out that announcement too.
 pub const WITHOUT_LIMITS: &str = "0.1.0";
 
-/// The upper bound of every time, in milliseconds, as in the core.
+/// The maximum of every timeout and interval, in milliseconds. The core has the same bound.
 const HOUR: u64 = 3_600_000;
 
-/// The defaults for the times.
+/// A set of defaults for the timeouts and intervals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Preset {
     /// For a local network: a failed server is detected within a second.
@@ -37,7 +38,7 @@ impl Preset {
     }
 }
 
-/// Returns the help for a time, with its defaults in milliseconds.
+/// Returns the help text of a timeout or interval, followed by its defaults in milliseconds.
 fn time_help(help: &str, time: impl Fn(&Times) -> Duration) -> String {
     let [lan, wan] =
         [Preset::Lan, Preset::Wan].map(|preset| time(&preset.times()).as_micros() / 1000);
@@ -50,7 +51,7 @@ macro_rules! settings {
         chat { $($option:ident: $option_kind:ty, $option_long:literal, $option_env:literal, $option_help:literal;)* }
         times { $($time:ident, $time_long:literal, $time_env:literal, $time_help:literal;)* }
     ) => {
-        /// The limits and times of a server that can be configured.
+        /// The configurable limits and timeouts of a server.
         #[derive(Debug, Args)]
         pub(crate) struct Settings {
             $(
@@ -70,7 +71,8 @@ macro_rules! settings {
                 )]
                 $option: $option_kind,
             )*
-            /// The preset for the times below, the same on all servers of a grid.
+            /// The defaults for all timeouts and intervals. Use the same value on all servers of a
+            /// grid.
             #[arg(
                 id = "times", long = "times", env = "CHATROOM_TIMES", value_name = "NETWORK",
                 help_heading = "Times", value_enum, default_value = "lan"
@@ -131,8 +133,8 @@ macro_rules! settings {
         /// Returns the header of a recording, from which a replay rebuilds the server: the
         /// program's name and version, then one `NAME VALUE` per line, with times in microseconds.
         ///
-        /// Version 0.1.0 accepts exactly these lines, in this order. So a setting that it does not know
-        /// belongs at the end, and only if it differs from its default.
+        /// Version 0.1.0 accepts exactly these lines, in this order. So a setting that it does not
+        /// know belongs at the end, and only if it differs from its default.
         #[must_use]
         pub fn header(config: &Config) -> String {
             header_of(config, &config.protocol)
@@ -162,7 +164,8 @@ macro_rules! settings {
             parse_with(header, |chat| chat)
         }
 
-        /// Does the same for a server of another protocol, whose options `of` returns.
+        /// Like [`parse`], for any protocol. `of` maps the chat's options in the header to the
+        /// options of that protocol.
         pub(crate) fn parse_with<O: Default>(
             header: &[u8],
             of: impl FnOnce(Options) -> O,
@@ -178,7 +181,7 @@ macro_rules! settings {
             set(text, "seed", &mut config.seed)?;
             set(text, "incarnation", &mut config.incarnation)?;
             set(text, "observe", &mut config.observe)?;
-            // Its name in recordings of version 2.
+            // Recordings of format version 2 use this name for `max-unidentified`.
             set(text, "max-nameless", &mut config.limits.unidentified)?;
             $(set(text, former_name($long), &mut config.limits.$limit)?;)*
             $(set(text, $option_long, &mut chat.$option)?;)*
@@ -204,7 +207,8 @@ macro_rules! settings {
 }
 
 impl Settings {
-    /// Checks what the core cannot compare.
+    /// Checks that the largest message fits into the chat's log. The core cannot check this,
+    /// because the log's size is an option of the chat.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         if self.log >= self.text as u64 {
             return Ok(());
@@ -214,7 +218,7 @@ impl Settings {
                 "--max-log {} is less than --max-message {}",
                 self.log, self.text
             ),
-            "a text of the maximum length must fit into an empty log",
+            "a message of the maximum length must fit into an empty log",
         ))
     }
 }
@@ -250,25 +254,25 @@ fn set<T: FromStr>(text: &str, name: &str, field: &mut T) -> Result<(), String> 
 settings! {
     limits {
         text: usize, "max-message", "CHATROOM_MAX_MESSAGE",
-            "Bytes of one text. A longer one from a master is answered with an error.";
+            "Maximum message size in bytes. Larger requests from clients are rejected with an error.";
         unidentified: usize, "max-unidentified", "CHATROOM_MAX_UNIDENTIFIED",
-            "Connections at each port that have not identified themselves or sent a valid command. At the limit, new ones wait until one of them can be closed.";
+            "Maximum number of connections at each port that have not yet identified themselves or sent a valid command. At the limit, new connections wait until one of these can be closed.";
         masters: usize, "max-clients", "CHATROOM_MAX_CLIENTS",
-            "Masters that have sent a valid command. At the limit, a new one replaces a master that was idle for 10 s, or is refused.";
+            "Maximum number of connected clients, counted from their first valid command. At the limit, a new client replaces one that has been idle for 10 s, or is refused.";
         accepts: u32, "max-accepts", "CHATROOM_MAX_ACCEPTS",
-            "Connections accepted per second at each port, not counting those that identify themselves or disconnect. Further ones wait.";
+            "Maximum number of connections accepted per second at each port, not counting those that identify themselves or disconnect. Further connections wait.";
         high_water: usize, "max-high-water", "CHATROOM_MAX_HIGH_WATER",
-            "Bytes that a peer may lag behind before broadcasting masters have to wait for it.";
+            "Backpressure threshold in bytes. While more than this is queued for a peer, clients that broadcast have to wait.";
         lag: usize, "max-lag", "CHATROOM_MAX_LAG",
-            "Bytes that a peer may lag behind. One that falls further behind is disconnected, and may reconnect.";
+            "Maximum number of bytes queued for a peer. A peer that falls further behind is disconnected, and may reconnect.";
         replies: usize, "max-replies", "CHATROOM_MAX_REPLIES",
-            "Bytes of unsent replies at which the server stops reading from a master.";
+            "Number of bytes of unsent replies to a client at which the server stops reading its requests.";
         watch: usize, "max-watch", "CHATROOM_MAX_WATCH",
-            "Bytes of unsent events for a master that watches. One that falls further behind is disconnected.";
+            "Maximum number of bytes of unsent events for a watching client. A client that falls further behind is disconnected.";
     }
     chat {
         log: u64, "max-log", "CHATROOM_MAX_LOG",
-            "Bytes of the log. At the limit, a broadcast is answered with an error; a peer's message that does not fit is dropped, and the gap is announced.";
+            "Maximum size of the chat's log in bytes. When it is full, broadcasts are rejected with an error; a peer's message that does not fit is dropped, and the gap is announced.";
     }
     times {
         heartbeat, "heartbeat", "CHATROOM_HEARTBEAT",

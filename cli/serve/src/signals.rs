@@ -1,5 +1,5 @@
-//! Handles SIGINT, SIGTERM and SIGHUP as requests to stop, or SIGHUP as a request to reload, and
-//! disarms SIGXFSZ.
+//! Handles SIGINT, SIGTERM and SIGHUP as requests to stop, or SIGHUP as a request to reload. Also
+//! keeps SIGXFSZ from killing the process.
 
 use chatroom_driver::{Stop, Stopper};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};

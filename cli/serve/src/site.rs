@@ -44,7 +44,7 @@ pub(crate) fn apply_routes(remotes: &mut [Remote], routes: &[Route]) -> Result<(
     Ok(())
 }
 
-/// The place of one server in its grid.
+/// One server's id and listening addresses, and the addresses of its peers.
 #[derive(Clone, Debug)]
 pub(crate) struct Site {
     pub(crate) id: u32,
@@ -53,14 +53,15 @@ pub(crate) struct Site {
     /// The address at which each server is dialled, by id. This server's own entry is where its
     /// peers dial it.
     pub(crate) remotes: Vec<Remote>,
-    /// The servers that DNS names in certificates identify.
+    /// Maps DNS names in certificates to server ids.
     pub(crate) node_names: NodeNames,
     /// The address on which this server accepts links.
     pub(crate) links: SocketAddr,
-    /// The address on which it accepts masters.
+    /// The address on which this server accepts clients.
     pub(crate) clients: SocketAddr,
-    /// The prefix of its state directory, which differs between the grids on one machine.
-    pub(crate) files: String,
+    /// The prefix of the name of this server's state directory: `HOST/BASE` or the grid's name. It
+    /// keeps the grids on one machine apart.
+    pub(crate) state_prefix: String,
 }
 
 impl Site {

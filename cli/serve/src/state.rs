@@ -1,4 +1,5 @@
-//! The directory for a server's files, and the search for data that it stored under another name.
+//! Chooses a server's state directory, and keeps the server from starting empty when its data is
+//! stored under another name.
 
 use crate::commit_by::CommitBy;
 use crate::failure::Failure;
@@ -16,16 +17,17 @@ use std::path::{Path, PathBuf};
 /// The default for DIR is `state` in the `target` directory in which cargo built the program.
 ///
 /// # Errors
-/// There is no DIR, or the server would start without data although DIR has some that is probably
-/// its own: its grid, address or port had another name then.
+/// There is no DIR, or DIR is itself the folder of one server. Or the server would start empty
+/// although another folder in DIR probably holds its data, from before a change of the grid's name,
+/// the address or the port.
 pub(crate) fn directory(
     state: Option<&Path>,
     site: &Site,
     protocol: &str,
 ) -> Result<PathBuf, Failure> {
-    let name = |all: &Path| all.join(format!("{}-{protocol}-{}", site.files, site.id));
+    let name = |all: &Path| all.join(format!("{}-{protocol}-{}", site.state_prefix, site.id));
     let Some(all) = state else {
-        // The labs' scripts use that one, and remove what they left there.
+        // The default directory needs no checks: it is for the labs' scripts, which clean it up.
         return default_state_directory()
             .map(|all| name(&all))
             .ok_or_else(|| {
@@ -48,7 +50,7 @@ pub(crate) fn directory(
             "give the directory that contains the folders of all servers",
         ));
     }
-    match stored_before(all, site, protocol) {
+    match find_former_folder(all, site, protocol) {
         None => Ok(own),
         Some(other) => Err(Failure::refused(
             format!(
@@ -67,47 +69,52 @@ pub(crate) fn directory(
     }
 }
 
-/// Checks that a server of agents has stored nothing with group agents if it has none now, or the other way
-/// round: its log has another name and format then, and it would begin without its data.
+/// Rejects a state directory that was written with group agents (agents that are whole protocols)
+/// if the grid now has none, and vice versa. The log's name and format differ between the two
+/// cases, so the server would start without its data.
 pub(crate) fn check_groups(folder: &Path, has_groups: bool) -> Result<(), Failure> {
-    let (log, how) = match has_groups {
-        true => (
+    let (log, how) = if has_groups {
+        (
             "agents-",
             "without group agents, and the grid's file has one",
-        ),
-        false => (
+        )
+    } else {
+        (
             "services-",
             "with group agents, and the grid's file has none",
-        ),
+        )
     };
-    match has_file(folder, log) {
-        false => Ok(()),
-        true => Err(Failure::refused(
+    if has_file(folder, log) {
+        Err(Failure::refused(
             format!("{} was written {how}", folder.display()),
-            "undo that change of the file: a grid has group agents from its first start, or never",
-        )),
+            "undo that change of the file: whether a grid has group agents is fixed at its first start",
+        ))
+    } else {
+        Ok(())
     }
 }
 
-/// Checks that a server of atomic commit has stored nothing with the other algorithm, whose log it would not
-/// read. A folder with both logs is from a release that did not check this.
+/// Rejects a state directory that was written with another `--commit` algorithm, whose log the
+/// server would ignore. A directory with both logs is accepted, because it comes from a release
+/// without this check.
 pub(crate) fn check_algorithm(folder: &Path, by: CommitBy) -> Result<(), Failure> {
     let [own, other, then] = match by {
         CommitBy::ThreePhases => ["dt-log-", "outcomes-", "paxos or 2pc"],
         CommitBy::TwoPhases | CommitBy::Paxos => ["outcomes-", "dt-log-", "3pc"],
     };
-    match has_file(folder, other) && !has_file(folder, own) {
-        false => Ok(()),
-        true => Err(Failure::refused(
+    if has_file(folder, other) && !has_file(folder, own) {
+        Err(Failure::refused(
             format!("{} was written with --commit {then}", folder.display()),
             "start the server as before, or remove that folder to begin with an empty playlist",
-        )),
+        ))
+    } else {
+        Ok(())
     }
 }
 
 fn has_file(folder: &Path, prefix: &str) -> bool {
     let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
-    files.any(|it| it.file_name().to_string_lossy().starts_with(prefix))
+    files.any(|file| file.file_name().to_string_lossy().starts_with(prefix))
 }
 
 /// Returns `target/state` if the program lies in a `target` directory.
@@ -118,8 +125,9 @@ pub fn default_state_directory() -> Option<PathBuf> {
     Some(target.join("state"))
 }
 
-/// Returns the folder in `all`, or in one of its folders, that probably has this server's data.
-fn stored_before(all: &Path, site: &Site, protocol: &str) -> Option<PathBuf> {
+/// Searches two levels of the directory `all` for an unused folder that probably holds this
+/// server's data.
+fn find_former_folder(all: &Path, site: &Site, protocol: &str) -> Option<PathBuf> {
     let folders = folders(all);
     let below = folders.iter().flat_map(|folder| self::folders(folder));
     let mut found: Vec<_> = folders.iter().cloned().chain(below).collect();
@@ -138,38 +146,38 @@ fn folders(within: &Path) -> Vec<PathBuf> {
     paths.filter(|path| path.is_dir()).collect()
 }
 
-/// Returns the id of the server whose folder has this name.
+/// Parses the server id from a folder name that ends in `-PROTOCOL-ID`.
 fn id_of(folder: &Path, protocol: &str) -> Option<u32> {
     let (name, id) = folder.file_name()?.to_str()?.rsplit_once('-')?;
     let named = name.strip_suffix(protocol)?.ends_with('-');
     id.parse().ok().filter(|_| named)
 }
 
-/// Returns the addresses on which the server listened that used a folder last. Earlier releases did
-/// not write them down.
+/// Returns the listening addresses of the server that last used `folder`. The list is empty if an
+/// earlier release wrote the folder, since those did not store addresses.
 fn addresses(folder: &Path) -> Vec<SocketAddr> {
     let text = fs::read_to_string(folder.join("addresses")).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// Returns whether `site` is probably the server that had this id and these addresses. Other servers
-/// that share the directory differ in their id, or in both ports.
+/// Returns whether `site` is probably the server that had this id and these addresses. Other
+/// servers that share the directory differ in their id, or in both ports.
 fn is_same(site: &Site, id: u32, before: &[SocketAddr]) -> bool {
     let before = |listener: ListenerId| before.get(usize::from(listener.0));
     let (Some(links), Some(clients)) = (before(LINKS), before(MASTERS)) else {
         return id == site.id;
     };
-    let is_open = |address: &SocketAddr| address.ip().is_unspecified();
+    let is_wildcard = |address: &SocketAddr| address.ip().is_unspecified();
     if id != site.id {
-        // Containers listen on the same open address.
-        return *links == site.links && links.port() != 0 && !is_open(links);
+        // A wildcard address proves nothing, because servers in different containers share it.
+        return *links == site.links && links.port() != 0 && !is_wildcard(links);
     }
     let port = |one: &SocketAddr, other: &SocketAddr| one.port() == other.port() && one.port() != 0;
     let host = |one: &SocketAddr, other: &SocketAddr| {
-        one.ip() == other.ip() || is_open(one) || is_open(other)
+        one.ip() == other.ip() || is_wildcard(one) || is_wildcard(other)
     };
     match (port(links, &site.links), port(clients, &site.clients)) {
-        // Even at another host.
+        // With the same id and ports, it is the same server even if its IP address has changed.
         (true, true) => true,
         (true, false) => host(links, &site.links),
         (false, true) => host(clients, &site.clients),
@@ -181,7 +189,7 @@ fn is_same(site: &Site, id: u32, before: &[SocketAddr]) -> bool {
 fn has_log(folder: &Path) -> bool {
     let mut entries = match fs::read_dir(folder) {
         Ok(entries) => entries,
-        // A server that starts at the same time may have created it since.
+        // The folder may exist by now, if another server that is starting has just created it.
         Err(error) => return error.kind() != ErrorKind::NotFound && folder.exists(),
     };
     entries.any(|entry| {

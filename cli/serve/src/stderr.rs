@@ -2,16 +2,16 @@
 
 use std::io::{self, Write};
 
-/// How many bytes a pipe takes at once if it takes any.
-const PIECE: usize = 512;
+/// The number of bytes that a writable pipe accepts without blocking: POSIX's minimum `PIPE_BUF`.
+const CHUNK: usize = 512;
 
 /// Writes `bytes` to standard error and ignores errors.
 pub fn print_error(bytes: &[u8]) {
     let _ = io::stderr().write_all(bytes);
 }
 
-/// Replaces the contents of PEM files. People pass them in place of a file's name, and errors quote
-/// the argument, which may be a private key.
+/// Redacts PEM blocks in `text`. Users sometimes pass a file's contents instead of its name, and
+/// errors quote the argument, which may be a private key.
 pub(crate) fn without_keys(text: &str) -> String {
     let (mut kept, mut rest) = (String::new(), text);
     while let Some((before, key)) = rest.split_once("-----BEGIN ") {
@@ -25,32 +25,32 @@ pub(crate) fn without_keys(text: &str) -> String {
     kept + rest
 }
 
-/// Writes the last words of a program to standard error, unless that is a pipe that nobody reads: the
-/// program would never end.
+/// Writes a program's final error to standard error, with PEM blocks redacted. Gives up if standard
+/// error is a full pipe that nobody reads, because the program would otherwise never exit.
 pub(crate) fn print_last_error(text: &str) {
-    for piece in without_keys(text).as_bytes().chunks(PIECE) {
-        if !takes_errors() {
+    for chunk in without_keys(text).as_bytes().chunks(CHUNK) {
+        if !is_writable() {
             return;
         }
-        print_error(piece);
+        print_error(chunk);
     }
 }
 
-/// Waits at most two seconds until standard error takes a [`PIECE`].
+/// Waits up to two seconds for standard error to accept a [`CHUNK`]. Returns `false` on a timeout.
 #[cfg(unix)]
-fn takes_errors() -> bool {
+fn is_writable() -> bool {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     let limit = Timespec {
         tv_sec: 2,
         tv_nsec: 0,
     };
     let stderr = io::stderr();
-    // If there is nothing to wait for, the write reports why.
+    // If the poll itself fails, let the caller try the write.
     poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], Some(&limit)) != Ok(0)
 }
 
 #[cfg(not(unix))]
-const fn takes_errors() -> bool {
+const fn is_writable() -> bool {
     true
 }
 

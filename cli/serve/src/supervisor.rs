@@ -14,8 +14,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub(crate) struct Recovery {
     /// Run none of this agent's code, because it hangs (--protocol agents only).
     ///
-    /// The server keeps the agent's data, answers its clients with an error, and runs all other agents.
-    /// The agent can then be fixed or deleted. May be repeated.
+    /// The server keeps the agent's data, answers its clients with an error, and runs all other
+    /// agents. The agent can then be fixed or deleted. May be repeated.
     #[arg(
         id = "suspend-agent",
         long = "suspend-agent",
@@ -25,8 +25,8 @@ pub(crate) struct Recovery {
         help_heading = "Recovery"
     )]
     suspended: Vec<String>,
-    /// Start although this program computes other results from this agent's stored log than were
-    /// answered (--protocol agents only).
+    /// Start even if replaying this agent's stored log gives other results than the agent
+    /// originally produced (--protocol agents only).
     ///
     /// The agent's state may then contradict replies and messages that it has already sent. May be
     /// repeated.
@@ -48,7 +48,8 @@ impl Recovery {
         suspended.chain(self.accepted.iter().map(|name| ("--accept-replay", name)))
     }
 
-    /// Rejects names that would have no effect, so that a typo does not look like a failed recovery.
+    /// Rejects names that would have no effect, so that a typo does not look like a failed
+    /// recovery.
     pub(crate) fn check(&self, composition: &Composition) -> Result<(), Failure> {
         for (option, name) in self.given() {
             let agents = composition.clone().without_groups().agents;
@@ -73,19 +74,20 @@ impl Recovery {
         Ok(())
     }
 
-    /// Returns the types as a server runs them. Calls into the program's own types are recorded in `calls`.
+    /// Wraps the agent types so that their panics are caught and the recovery options apply. Calls
+    /// into custom types are also recorded in `calls`, for the watchdog.
     pub(crate) fn supervise(
         &self,
         types: &[AgentType],
         calls: Option<&'static Calls>,
     ) -> Vec<AgentType> {
-        // Types are `Copy`, so their supervisor lives as long as the process.
+        // `AgentType` is `Copy`, so it needs a `'static` reference to its supervisor.
         let leak = |calls| -> &'static dyn Supervisor {
             let recovery = self.clone();
             Box::leak(Box::new(ProcessSupervisor { recovery, calls }))
         };
         let (recording, plain) = (leak(calls), leak(None));
-        let (own, built_in) = types.split_at(agent_types::count_own(types));
+        let (own, built_in) = types.split_at(agent_types::count_custom(types));
         let own = own.iter().map(|kind| kind.supervised(recording));
         own.chain(built_in.iter().map(|kind| kind.supervised(plain)))
             .collect()
@@ -117,16 +119,17 @@ impl Supervisor for ProcessSupervisor {
 /// One call into an agent's code.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Call {
-    /// Tells one long call from many short ones.
+    /// A sequence number, which lets the watchdog tell one long call from many short ones.
     number: u64,
     pub(crate) agent: String,
     pub(crate) function: &'static str,
-    /// The agent whose message it concerns, if the call is made for another agent.
+    /// The agent that is sending a message to `agent`, if this call is nested in a call into that
+    /// sender.
     pub(crate) sender: Option<String>,
 }
 
-/// The latest call of a server into an agent's code, for the watchdog to sample. Recording one takes an
-/// uncontended lock, but no clock reading or system call.
+/// The latest call of a server into an agent's code, for the watchdog to sample. Recording one
+/// takes an uncontended lock, but no clock reading or system call.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     latest: Mutex<Call>,
@@ -138,7 +141,7 @@ impl Calls {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `code`, which must not unwind.
+    /// Runs `code`, and marks `function` of `agent` as running meanwhile. `code` must not unwind.
     pub(crate) fn record<T>(
         &self,
         agent: &str,

@@ -1,4 +1,4 @@
-//! Options that are on or off, as environment variables.
+//! Parses boolean flags from environment variables.
 
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;

@@ -1,4 +1,4 @@
-//! A server whose events are seen before they have any effect elsewhere.
+//! Lets a callback observe a protocol's events before clients or peers can see their effects.
 
 use crate::server::NodeWrapper;
 use chatroom_core::{Node, NodeEvent, Protocol};
@@ -7,11 +7,12 @@ use std::collections::VecDeque;
 
 type Tap<E> = Box<dyn FnMut(&E) + Send>;
 
-/// Shows each event of a node's protocol to a function, and sends nothing while events are left.
+/// A node that passes each event of its protocol to `tap`, and defers all sends until no event is
+/// pending.
 pub(crate) struct Tapped<P: Protocol> {
     node: Node<P>,
     tap: Tap<P::Event>,
-    /// The connections with something to send: at most all that the node has.
+    /// The connections whose sends are deferred. Bounded by the node's number of connections.
     sends: VecDeque<Conn>,
 }
 

@@ -17,13 +17,13 @@ const STACK: usize = 256 << 10;
 /// grid would pay at once. If the limit is above this number but below what the server needs,
 /// connections are refused later.
 const MAX_PROBED: usize = 8;
-/// If at least so many more threads are allowed, nothing is probed.
+/// If the system's limits allow at least this many more threads, the probe is skipped.
 const AMPLE: u64 = 4_096;
 /// How long to wait for the system to remove threads that have ended.
-const PATIENCE: Duration = Duration::from_millis(200);
+const REAP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Checks that `count` threads can run at once. Unless the system's limits leave room for
-/// [`AMPLE`], spawns that many, but at most [`MAX_PROBED`], and ends them.
+/// Checks that `count` more threads can run at once. Unless the system's limits leave room for
+/// [`AMPLE`] threads, spawns `count` threads, but at most [`MAX_PROBED`], and joins them.
 ///
 /// # Errors
 /// The number of threads that could be spawned, and the system's error.
@@ -34,25 +34,26 @@ pub(crate) fn check(count: usize) -> Result<(), (usize, io::Error)> {
     probe(count.min(MAX_PROBED))
 }
 
-/// Returns how many more threads the limits allow at least. Returns `None` if the system does not
-/// tell.
+/// Returns a lower bound for the number of further threads that the system's limits allow, or
+/// `None` if the limits cannot be read.
 fn free_threads() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let free = free_in_groups(&groups, Path::new("/sys/fs/cgroup"))?;
-    let Some(most) = getrlimit(Resource::Nproc).current else {
+    let Some(limit) = getrlimit(Resource::Nproc).current else {
         return Some(free);
     };
-    // The number after the slash is that of all threads of the system. The user has no more.
+    // The number after the slash counts all threads of the system, so it is an upper bound for
+    // those of this user.
     let loads = fs::read_to_string("/proc/loadavg").ok()?;
     let threads: u64 = loads.split([' ', '/']).nth(4)?.parse().ok()?;
-    Some(free.min(most.saturating_sub(threads)))
+    Some(free.min(limit.saturating_sub(threads)))
 }
 
 /// Returns how many more threads this process's control group and those above it allow, or
 /// `u64::MAX` if none has a limit. `groups` is the text of `/proc/self/cgroup`. Returns `None` if
 /// the system does not tell.
 fn free_in_groups(groups: &str, mount: &Path) -> Option<u64> {
-    // Version 1 has a hierarchy for each controller, version 2 one without a name.
+    // cgroup v1 has a hierarchy for each controller; v2 has a single one with an empty name.
     let (root, group) = groups.lines().find_map(|line| {
         let (controller, group) = line.split_once(':')?.1.split_once(':')?;
         let root = match controller {
@@ -62,8 +63,8 @@ fn free_in_groups(groups: &str, mount: &Path) -> Option<u64> {
         };
         Some((root, group))
     })?;
-    // Only the root has none of these files. In a container the topmost visible group has them, and
-    // those above it may have lower limits.
+    // Only the true root group lacks `pids.max` and `cgroup.events`. In a container the topmost
+    // visible group has them, and invisible groups above it may have lower limits.
     let has = |file: &str| root.join(file).exists();
     if !has("cgroup.procs") || has("pids.max") || has("cgroup.events") {
         return None;
@@ -77,7 +78,7 @@ fn free_in_groups(groups: &str, mount: &Path) -> Option<u64> {
             let text = fs::read_to_string(group.join(file)).ok()?;
             text.trim_end().parse().ok()
         };
-        // "max" is no number.
+        // A group without a limit has "max" in `pids.max`, which fails to parse and is skipped.
         Some(number("pids.max")?.saturating_sub(number("pids.current")?))
     });
     Some(free.min().unwrap_or(u64::MAX))
@@ -87,28 +88,28 @@ fn probe(count: usize) -> Result<(), (usize, io::Error)> {
     let before = thread_count();
     // Locked while spawning, so that no thread ends before all have started.
     let gate = RwLock::new(());
-    let made = thread::scope(|scope| {
+    let spawned = thread::scope(|scope| {
         let closed = gate.write();
         let mut threads = Vec::with_capacity(count);
-        let made = (0..count).try_for_each(|made| {
-            let one = Builder::new().stack_size(STACK);
-            let one = one.spawn_scoped(scope, || drop(gate.read()));
-            threads.push(one.map_err(|cause| (made, cause))?);
+        let spawned = (0..count).try_for_each(|spawned| {
+            let thread = Builder::new().stack_size(STACK);
+            let thread = thread.spawn_scoped(scope, || drop(gate.read()));
+            threads.push(thread.map_err(|cause| (spawned, cause))?);
             Ok(())
         });
         drop(closed);
-        for one in threads {
+        for thread in threads {
             // The thread only drops a guard, so it cannot panic.
-            let _ = one.join();
+            let _ = thread.join();
         }
-        made
+        spawned
     });
     // The system removes a joined thread with a short delay.
     let begin = Instant::now();
-    while thread_count() > before && begin.elapsed() < PATIENCE {
+    while thread_count() > before && begin.elapsed() < REAP_TIMEOUT {
         thread::yield_now();
     }
-    made
+    spawned
 }
 
 /// Returns the number of threads in this process, or 0 if the system does not report it.

@@ -30,8 +30,8 @@ const WINDOW: Duration = Duration::from_millis(10_000);
 const HINT: &str = "`chatroom cert` creates these files, and `tls-name` in the grid's file allows certificates with \
                     DNS names; see docs/OPERATIONS.md in Chatroom's source";
 
-/// With the first three options, every connection is encrypted and requires a certificate of the
-/// grid.
+/// The TLS options. With a certificate, a key and an authority, every connection is encrypted and
+/// requires a certificate of the grid.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "TLS")]
 pub(crate) struct Tls {
@@ -43,7 +43,7 @@ pub(crate) struct Tls {
         value_name = "FILE"
     )]
     tls_cert: Option<PathBuf>,
-    /// The private key of that certificate, in PEM.
+    /// The private key of the server's certificate, in PEM.
     #[arg(
         long,
         env = "CHATROOM_TLS_KEY",
@@ -53,8 +53,9 @@ pub(crate) struct Tls {
     tls_key: Option<PathBuf>,
     /// The trusted certificate authorities, in PEM.
     ///
-    /// Changes of these files apply to new connections at once; existing connections that are no
-    /// longer valid are closed within a second, or 6 seconds if another host changed the files.
+    /// The server reloads all TLS files when they change. Changes apply to new connections at once.
+    /// Existing connections that are no longer valid are closed within a second, or within 6
+    /// seconds if another host changed the files.
     #[arg(long, env = "CHATROOM_TLS_CA", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
     /// Certificate revocation lists, in PEM. A certificate in any of them is refused.
@@ -115,7 +116,8 @@ impl Tls {
             grid: grid.clone(),
             holder: Holder::Node(site.id),
         };
-        // Every peer would refuse another one.
+        // Fail now if the certificate does not identify this server, since every peer would refuse
+        // it.
         credentials.verify(&files, &own).map_err(unusable)?;
         watch_credentials(files.clone(), credentials.clone(), own.clone())?;
         let rules = Rules {
@@ -166,8 +168,8 @@ pub(crate) struct OwnCredentials {
 }
 
 impl OwnCredentials {
-    /// Replaces the servers that DNS names identify. Warns if this server's certificate no longer
-    /// identifies it.
+    /// Replaces the mapping from DNS names to server ids. Warns if this server's certificate no
+    /// longer identifies it.
     pub(crate) fn set_nodes(&self, nodes: NodeNames) {
         self.credentials.set_nodes(nodes);
         if let Err(cause) = self.credentials.verify(&self.files, &self.own) {
@@ -250,8 +252,8 @@ pub fn watch_credentials(
     let paths = paths.into_iter().chain(&files.revoked);
     let mut watched = Watched::new(paths.cloned().collect());
     let watches = move || {
-        // The error of the last attempt, which is repeated: `chown` may make a file readable
-        // without changing its time or size.
+        // The error of the last reload. A failed reload is retried even without a visible change,
+        // since `chown` may make a file readable without changing its time or size.
         let mut failed = None;
         let mut warned = None;
         loop {

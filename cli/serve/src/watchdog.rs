@@ -1,6 +1,8 @@
-//! A thread that names a hung agent in the log, and ends a hung server that was asked to stop.
+//! A thread that names a hung agent in the log, and exits the process if a hung server is asked to
+//! stop.
 //!
-//! It samples only in programs with own agents. In all others it sleeps until the request to stop.
+//! The thread checks for hangs periodically only in programs with custom agents. In all others it
+//! sleeps until the server is asked to stop.
 
 use crate::failure::Failure;
 use crate::liveness::{Hang, Liveness};
@@ -18,8 +20,9 @@ use std::time::Duration;
 pub(crate) const THREADS: usize = 1;
 /// The stack size of the thread: enough to format a log line.
 const STACK: usize = 256 << 10;
-/// The number of samples within the hang timeout. A call hangs if all of them find it running. Counting
-/// samples instead of time blames no agent for a pause of the whole process.
+/// The number of samples within the hang timeout. A call hangs if that many samples in a row find
+/// it running. Samples are counted instead of time, so that a pause of the whole process is not
+/// blamed on an agent.
 const SAMPLES: u32 = 5;
 
 /// Disarms the watchdog when dropped: the process may go on after its server has returned.
@@ -27,7 +30,8 @@ pub(crate) struct WatchdogGuard {
     _armed: Sender<()>,
 }
 
-/// Starts the watchdog of server `server`. `calls` is `None` if it runs no own agents.
+/// Starts the watchdog of the server with the id `server`. `calls` is `None` if the server runs no
+/// custom agents.
 pub(crate) fn start(
     server: u32,
     liveness: Arc<Liveness>,
@@ -56,7 +60,7 @@ struct Watchdog<'a> {
     calls: Option<&'a Calls>,
     /// The call that the latest sample found running.
     running: Option<Call>,
-    /// How many samples in a row found it.
+    /// How many samples in a row have found the call in `running`.
     sightings: u32,
     /// The hang that was logged and has not ended.
     reported: Option<Hang>,
@@ -126,7 +130,7 @@ impl<'a> Watchdog<'a> {
     }
 }
 
-/// Ends the process. This is as safe as a crash: nothing is acknowledged before it is durable.
+/// Exits the process. This is as safe as a crash: nothing is acknowledged before it is durable.
 fn exit(reason: &str, hint: &str) -> ! {
     let _ = Failure::denied(
         format!("stopped without a graceful shutdown: {reason}"),

@@ -6,11 +6,12 @@ use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Replay what clients sent in recordings to the agents of another file, and list the replies that differ.
+/// Replay recorded client requests against the agents in FILE, and list the replies that differ
+/// from the recorded ones.
 ///
-/// A simulated grid with the agents of FILE begins without any state, and gets all messages in their
-/// recorded order: once without faults, and once for each fault. That begins before the message in the
-/// middle and lasts three seconds. Clients of a server that is down use the next one.
+/// A simulated grid with the agents in FILE starts empty, and receives all requests in their
+/// recorded order: once without faults, and once for each fault. A fault begins halfway through the
+/// requests and lasts three seconds. Clients of a server that is down use the next server.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -19,7 +20,7 @@ EXAMPLE
 
 EXIT STATUS
     0  no reply differs
-    1  a reply differs, or a file is no recording of a server with agents
+    1  a reply differs, or a file is not a recording of a server with agents
     2  the file or the command line is wrong")]
 #[non_exhaustive]
 pub struct WhatIf {
@@ -36,23 +37,24 @@ pub struct WhatIf {
         default_value = "crash,cut,power"
     )]
     pub faults: Vec<FaultKind>,
-    /// How many replies to list for each run.
+    /// The maximum number of differing replies to list for each run.
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub show: usize,
 }
 
-/// What goes wrong in the runs of [`WhatIf`].
+/// A kind of fault that `grid what-if` injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum FaultKind {
-    /// Nothing.
+    /// Inject no fault.
     None,
-    /// Each server is killed, in a run of its own.
+    /// Kill one server. There is one run for each server.
     Crash,
-    /// Each server is cut off from the others, in a run of its own.
+    /// Partition one server from the others. There is one run for each server.
     Cut,
     /// All servers lose power at once.
     Power,
 }
 
-/// Carries out [`WhatIf`] for the agents in its file, and the number of servers.
+/// The function behind `grid what-if`. Its arguments are the command's options, and the agents of
+/// the grid's file with the number of servers.
 pub type Replayer = fn(&WhatIf, (Composition, u32)) -> Result<ExitCode, Failure>;

@@ -106,16 +106,16 @@ mod tests {
         assert_eq!(windows.count(at(7), "b", none), 1);
         assert_eq!(windows.count(at(10_004), "a", none), 3);
         let mut ended = Vec::new();
-        let again = windows.count(at(10_005), "a", |e| ended.push(e));
+        let again = windows.count(at(10_005), "a", |window| ended.push(window));
         let first = ClosedWindow {
             key: Some("a"),
             count: 3,
             length: LENGTH,
         };
         assert_eq!((again, ended), (1, vec![first]));
-        // WindowCounter also end without a further event of their key.
+        // A window also ends without a further event of its key.
         let mut ended = Vec::new();
-        windows.end(at(60_000), |e| ended.push((e.key, e.count)));
+        windows.end(at(60_000), |window| ended.push((window.key, window.count)));
         assert_eq!(ended, [(Some("b"), 1), (Some("a"), 1)]);
         windows.end(at(90_000), none);
     }
@@ -126,7 +126,7 @@ mod tests {
         windows.count(at(0), "a", none);
         windows.count(at(4_000), "b", none);
         let mut ended = Vec::new();
-        windows.end_all(at(6_000), |e| ended.push((e.key, e.length)));
+        windows.end_all(at(6_000), |window| ended.push((window.key, window.length)));
         let (six, two) = (Duration::from_millis(6_000), Duration::from_millis(2_000));
         assert_eq!(ended, [(Some("a"), six), (Some("b"), two)]);
         windows.end_all(at(6_000), none);
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(windows.count(at(3), 2, none), 2);
         assert_eq!((windows.counts.len(), windows.begins.len()), (4, 4));
         let mut ended = Vec::new();
-        windows.end(at(20_000), |e| ended.push((e.key, e.count)));
+        windows.end(at(20_000), |window| ended.push((window.key, window.count)));
         let all = [(Some(0), 1), (Some(1), 1), (Some(2), 2), (None, 997)];
         assert_eq!(ended, all);
         assert!(windows.counts.is_empty() && windows.begins.is_empty());

@@ -10,7 +10,7 @@ use chatroom_machine::{
 use chatroom_paxos::{ChatRoom, KeyValue, OrderedChat, Paxos, Sessions};
 use chatroom_serve::Choice;
 
-/// A server of its own, with a client that has a role.
+/// A server without peers, and one client that has a role.
 struct Server<P: Protocol> {
     node: Checked<Node<P>>,
     client: Conn,
@@ -173,7 +173,7 @@ fn services_of_one_node() {
     }
 }
 
-/// A word may be a frame within a frame.
+/// A command cannot bypass the role check by nesting one frame in another.
 #[test]
 fn frames() {
     for (frames, refused) in [
@@ -195,7 +195,8 @@ fn frames() {
     }
 }
 
-/// Neither blanks nor zeros in a frame's length, nor frames for a protocol without any, hide a command.
+/// Neither blanks nor zeros in a frame's length, nor frames for a protocol without any, hide a
+/// command.
 #[test]
 fn padding_hides_no_command() {
     fn check<P: Protocol>(input: &str) {
@@ -217,7 +218,7 @@ fn padding_hides_no_command() {
     check::<Chat>("10-get\ncrash\n");
 }
 
-/// A program that admits clients can have rules of its own.
+/// An application can forbid further commands with its own filter.
 #[test]
 fn own_rules_restrict_further() {
     let rights = Rights {
@@ -234,11 +235,13 @@ fn own_rules_restrict_further() {
     assert_eq!(server.halted, Some(Halt::Crash), "nobody knows its role");
 }
 
-/// Programs that relay the lines of others can ask before they send one.
+/// A program that relays commands can look up the role that each one needs.
 #[test]
 fn white_space_does_not_hide_a_command() {
     // Any line may be a message to an agent.
-    let others = Choice::ALL.iter().filter(|it| **it != Choice::Agents);
+    let others = Choice::ALL
+        .iter()
+        .filter(|choice| **choice != Choice::Agents);
     for protocol in others {
         for line in ["crash", " crash\n", "\t\x0bcrash \r"] {
             assert_eq!(protocol.needed_role(line), Role::Admin, "{line:?}");

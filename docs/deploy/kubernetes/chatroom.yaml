@@ -20,7 +20,7 @@ metadata:
 spec:
   serviceName: chatroom
   replicas: 3
-  # A server is ready only once it is up with others, so none may wait for the one before it.
+  # A server is ready only once it is connected to its peers, so the pods must start together.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: chatroom}
@@ -58,7 +58,7 @@ spec:
             timeoutSeconds: 10
           livenessProbe:
             exec: {command: [/chatroom, health, --live, "127.0.0.1:9100"]}
-            # A restart empties a chat's log, so it is for a process that hangs, not for a busy node.
+            # A restart empties a chat's log, so the probe must tolerate a node that is merely busy.
             timeoutSeconds: 10
             failureThreshold: 6
           resources:

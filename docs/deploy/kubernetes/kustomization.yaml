@@ -2,7 +2,7 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [chatroom.yaml]
-# Servers reload grid.toml when it changes, so its pods must not be replaced.
+# Servers reload grid.toml when it changes, so an edit should not replace the pods.
 generatorOptions: {disableNameSuffixHash: true}
 configMapGenerator:
   - name: chatroom

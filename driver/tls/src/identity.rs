@@ -1,4 +1,5 @@
-//! The identity in a certificate.
+//! Parses certificates and revocation lists, and determines which server or client a certificate
+//! identifies.
 
 use chatroom_machine::Role;
 use rustls::pki_types::DnsName;
@@ -27,7 +28,8 @@ pub struct Identity {
 pub enum Holder {
     /// The server with this id: `node/ID`.
     Node(u32),
-    /// A client with this role: `client/ROLE`.
+    /// A client with this role: `client/ROLE`. The role `write` is parsed from `write` or `speak`,
+    /// and always written as `speak`, the only name that released servers know.
     Client(Role),
 }
 
@@ -41,7 +43,7 @@ impl fmt::Display for Identity {
     }
 }
 
-/// A text is not the SPIFFE id of a grid's node or client.
+/// The error for a string that is not the SPIFFE id of a grid's node or client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParseIdentityError;
 
@@ -83,12 +85,12 @@ impl FromStr for Identity {
     }
 }
 
-/// Returns whether this is a trust domain: an authority without user and port.
+/// Returns whether `text` is a SPIFFE trust domain: a URI authority without user and port.
 fn is_domain(text: &str) -> bool {
     !text.is_empty() && !text.contains([':', '@', '?', '#'])
 }
 
-/// The nodes of a grid that DNS names identify, in certificates without a SPIFFE id.
+/// Maps DNS names to the nodes of a grid, to identify certificates that have no SPIFFE id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeNames {
     /// The grid's name.
@@ -97,18 +99,21 @@ pub struct NodeNames {
     pub ids: HashMap<DnsName<'static>, u32>,
 }
 
-/// Why a certificate identifies neither a node nor a client, as a verb phrase.
+/// Why a certificate identifies neither a node nor a client. It is displayed as the rest of a
+/// sentence that begins with "the certificate".
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Unidentified {
-    /// It has no SPIFFE id of a grid, and no node has one of its DNS names, of which this is the
-    /// first. `None` if it has no valid DNS name, or a SPIFFE id of another kind.
+    /// The certificate has no SPIFFE id of a grid, and none of its DNS names belongs to a node.
+    /// Holds its first DNS name, or `None` if it has no valid DNS name or has an unrelated SPIFFE
+    /// id.
     Unknown(Option<String>),
-    /// It has the DNS names of these two nodes.
+    /// The certificate has the DNS names of these two nodes.
     Ambiguous(u32, u32),
-    /// It has a SPIFFE id, and another URI.
+    /// The certificate has another URI besides its SPIFFE id, which SPIFFE forbids.
     SeveralUris,
-    /// It has a SPIFFE id, but its key may sign certificates or revocation lists.
+    /// The certificate has a SPIFFE id, but its key may sign certificates or revocation lists,
+    /// which SPIFFE forbids.
     MaySign,
 }
 
@@ -160,7 +165,7 @@ pub(crate) struct Read {
     pub(crate) not_after: SystemTime,
 }
 
-/// The names in a certificate that can identify its holder, and whether they may.
+/// A certificate's subject alternative names, and the key usage that SPIFFE restricts.
 #[derive(Default)]
 struct AlternativeNames {
     /// The identity in the first URI that has one.
@@ -316,7 +321,8 @@ fn time(reader: BERReader<'_, '_>) -> ASN1Result<SystemTime> {
 }
 
 impl AlternativeNames {
-    /// Adds the names in an extension, if this is a subject alternative name, or the key's usage.
+    /// Parses one extension. Records subject alternative names and the key usage, and skips all
+    /// others.
     fn read(&mut self, extension: BERReader<'_, '_>) -> ASN1Result<()> {
         let (id, value) = extension.read_sequence(|parts| {
             let id = parts.next().read_oid()?;
@@ -426,9 +432,10 @@ mod tests {
         ] {
             let names = alternatives.iter().map(|name| {
                 let text = (*name).try_into().unwrap();
-                match name.contains(':') {
-                    true => SanType::URI(text),
-                    false => SanType::DnsName(text),
+                if name.contains(':') {
+                    SanType::URI(text)
+                } else {
+                    SanType::DnsName(text)
                 }
             });
             // The common name identifies nobody.

@@ -88,7 +88,11 @@ fn mistakes_have_lines() {
 fn agents_have_the_order_of_the_file() {
     let file = GridFile::parse("grid.toml", &(example(3) + &SHOP.replace(", \"east\"", "")));
     let composition = file.unwrap().agents(&chatroom_agents::types()).unwrap();
-    let names: Vec<_> = composition.agents.iter().map(|it| &*it.name).collect();
+    let names: Vec<_> = composition
+        .agents
+        .iter()
+        .map(|agent| &*agent.name)
+        .collect();
     assert_eq!(names, ["stock", "locks"]);
 }
 
@@ -112,6 +116,6 @@ fn a_thousand_agents_are_checked_at_once() {
     let file = GridFile::parse("grid.toml", &text).unwrap();
     let composition = file.agents(&chatroom_agents::types()).unwrap();
     assert_eq!(composition.agents.len(), 1_000);
-    // A program without optimisation takes several times as long as the others.
+    // The limit is generous, because an unoptimised build is several times slower.
     assert!(begun.elapsed().as_millis() < 1_000, "{:?}", begun.elapsed());
 }

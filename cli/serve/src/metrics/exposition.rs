@@ -56,9 +56,10 @@ impl Format {
                 _ => {}
             }
         }
-        match open.1 > plain.1 {
-            true => Self::OpenMetrics,
-            false => Self::Plain,
+        if open.1 > plain.1 {
+            Self::OpenMetrics
+        } else {
+            Self::Plain
         }
     }
 

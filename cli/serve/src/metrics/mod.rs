@@ -27,8 +27,9 @@ use std::fmt;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The upper bounds of the histogram's buckets for silences, in seconds: dense around the suspicion
-/// timeout of 0.9 s and the limit of 1 s for detecting a silent peer.
+/// The bucket bounds, in seconds, of the histogram of how long peers were silent when they were
+/// suspected. They are dense around the default suspicion timeout of 0.9 s and the limit of 1 s for
+/// detecting a silent peer.
 const BOUNDS: [f64; 14] = [
     0.1, 0.25, 0.5, 0.75, 0.9, 0.91, 0.925, 0.95, 1.0, 1.1, 1.5, 2.5, 5.0, 60.0,
 ];
@@ -47,11 +48,11 @@ pub struct Measurement {
     sessions: Vec<Session>,
     /// Why the server is not ready; `None` if it is.
     unready: Option<String>,
-    /// The number of texts in the log, and their size in bytes.
+    /// The number of messages in the log, and their total size in bytes.
     pub log: (u64, u64),
-    /// The metrics that only the protocol has.
+    /// The protocol-specific gauges.
     pub protocol: Vec<ProtocolGauge>,
-    /// Those that have a value for each part of the protocol.
+    /// The protocol-specific gauges that have one value per named part, such as an agent.
     pub named: Vec<NamedGauge>,
 }
 
@@ -85,7 +86,7 @@ struct Numbers {
     latest: Measurement,
     ready: Ready,
     liveness: Option<Arc<Liveness>>,
-    /// The number of silences in each bucket. The last is for those above every bound.
+    /// The number of suspicions in each bucket of [`BOUNDS`], plus one bucket for longer silences.
     silences: [u64; BOUNDS.len() + 1],
     silence: Duration,
 }
@@ -180,7 +181,8 @@ impl Metrics {
         self.numbers().readiness()
     }
 
-    /// Counts a peer that was suspected, if the event says so.
+    /// If `event` reports that a peer went down for being silent, adds the length of its silence to
+    /// the histogram. Ignores all other events.
     pub fn record<E>(&self, event: &NodeEvent<E>) {
         if let NodeEvent::Down {
             reason: CloseReason::Silent,
@@ -236,9 +238,9 @@ impl Metrics {
             scrape::serve(listener, endpoints)?;
             Ok(at)
         });
-        bound.map_err(|e| {
+        bound.map_err(|error| {
             Failure::denied(
-                format!("cannot serve metrics at {at}: {e}"),
+                format!("cannot serve metrics at {at}: {error}"),
                 "use a different free port for the metrics of each server",
             )
         })
@@ -281,7 +283,7 @@ impl Collector for Metrics {
         for (name, help, value) in [
             (
                 "broadcasts",
-                "Broadcasts accepted from masters",
+                "Broadcasts accepted from clients",
                 counters.broadcasts,
             ),
             (
@@ -303,7 +305,7 @@ impl Collector for Metrics {
             ),
             (
                 "errors",
-                "Requests of masters answered with an error",
+                "Requests of clients answered with an error",
                 counters.errors,
             ),
             (
@@ -340,8 +342,8 @@ impl Collector for Metrics {
                 "Links that have not identified themselves",
                 gauges.unidentified as u64,
             ),
-            ("masters", "Connected masters", gauges.masters as u64),
-            ("log_texts", "Texts in the log", log_texts),
+            ("masters", "Connected clients", gauges.masters as u64),
+            ("log_texts", "Messages in the log", log_texts),
             ("log_bytes", "Bytes in the log", log_bytes),
             (
                 "lag_bytes",
@@ -350,7 +352,7 @@ impl Collector for Metrics {
             ),
             (
                 "owed_bytes",
-                "Bytes queued for masters",
+                "Bytes queued for clients",
                 gauges.queued_bytes,
             ),
         ] {

@@ -1,5 +1,5 @@
-//! A minimal HTTP server for metrics and health checks: one thread, which waits for no client, with a
-//! bound on every resource.
+//! A minimal HTTP server for metrics and health checks. It runs on one thread with non-blocking
+//! sockets, and limits the number of connections and the size and duration of a request.
 
 use super::exposition::Format;
 use prometheus_client::registry::Registry;
@@ -32,8 +32,8 @@ pub(super) struct Endpoints {
 /// A client, which sends one request.
 struct Connection {
     socket: TcpStream,
-    /// When it is closed, whatever has happened.
-    until: Instant,
+    /// The deadline at which the connection is closed, even if the response is incomplete.
+    deadline: Instant,
     /// The request, as far as it has arrived.
     head: Vec<u8>,
     /// The rest of the response. Empty until the request is complete.
@@ -53,11 +53,11 @@ pub(super) fn serve(listener: TcpListener, endpoints: Endpoints) -> io::Result<(
             wait(&listener, &connections);
             let now = Instant::now();
             // An error affects only this client.
-            connections.retain_mut(|each: &mut Connection| {
-                now < each.until && each.advance(&endpoints).unwrap_or(false)
+            connections.retain_mut(|connection: &mut Connection| {
+                now < connection.deadline && connection.advance(&endpoints).unwrap_or(false)
             });
             for mut new in (0..MAX_CONNECTIONS).map_while(|_| accept(&listener)) {
-                // Its request has usually arrived with it.
+                // The request has usually arrived by the time that the connection is accepted.
                 if new.advance(&endpoints).unwrap_or(false) {
                     if connections.len() >= MAX_CONNECTIONS {
                         connections.remove(0);
@@ -72,26 +72,26 @@ pub(super) fn serve(listener: TcpListener, endpoints: Endpoints) -> io::Result<(
 
 /// Waits until a socket is ready or a connection has no time left.
 fn wait(listener: &TcpListener, connections: &[Connection]) {
-    let waits = connections.iter().map(|each| {
-        let writes = !each.response.is_empty();
+    let waits = connections.iter().map(|connection| {
+        let writes = !connection.response.is_empty();
         let flag = if writes {
             PollFlags::OUT
         } else {
             PollFlags::IN
         };
-        PollFd::new(&each.socket, flag)
+        PollFd::new(&connection.socket, flag)
     });
     let listens = PollFd::new(listener, PollFlags::IN);
     let mut sockets: Vec<_> = waits.chain([listens]).collect();
-    // They are in the order in which they were accepted.
+    // Connections are in the order of their acceptance, so the first has the earliest deadline.
     let left = connections.first().map(|oldest| {
-        let left = oldest.until.saturating_duration_since(Instant::now());
+        let left = oldest.deadline.saturating_duration_since(Instant::now());
         Timespec {
             tv_sec: left.as_secs() as i64,
             tv_nsec: left.subsec_nanos().into(),
         }
     });
-    // After an interruption, reading and accepting find nothing.
+    // An interrupted poll is harmless: the sockets are non-blocking, and the loop polls again.
     let _ = poll(&mut sockets, left.as_ref());
 }
 
@@ -102,7 +102,7 @@ fn accept(listener: &TcpListener) -> Option<Connection> {
             socket.set_nonblocking(true).ok()?;
             Some(Connection {
                 socket,
-                until: Instant::now() + TIMEOUT,
+                deadline: Instant::now() + TIMEOUT,
                 head: Vec::new(),
                 response: Vec::new(),
             })
@@ -116,7 +116,8 @@ fn accept(listener: &TcpListener) -> Option<Connection> {
 }
 
 impl Connection {
-    /// Reads and writes as much as is possible now. Returns whether more is to come.
+    /// Reads and writes as much as is possible without blocking. Returns whether the connection
+    /// must stay open.
     fn advance(&mut self, endpoints: &Endpoints) -> io::Result<bool> {
         match self.exchange(endpoints) {
             Err(error)
@@ -129,11 +130,11 @@ impl Connection {
     }
 
     fn exchange(&mut self, endpoints: &Endpoints) -> io::Result<()> {
-        let mut piece = [0; 1024];
+        let mut chunk = [0; 1024];
         while self.response.is_empty() {
-            match self.socket.read(&mut piece)? {
+            match self.socket.read(&mut chunk)? {
                 0 => return Ok(()),
-                count => self.head.extend_from_slice(&piece[..count]),
+                count => self.head.extend_from_slice(&chunk[..count]),
             }
             if is_complete(&self.head) {
                 self.response = response(&self.head, endpoints);
