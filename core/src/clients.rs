@@ -1,5 +1,5 @@
-//! The clients: one connection each, with its queued replies. Knows nothing about the grid; the
-//! protocol interprets commands.
+//! Client connections and their reply queues. This module does not interpret commands, which is the
+//! protocol's job, and knows nothing about peers.
 
 mod places;
 
@@ -16,10 +16,10 @@ use chatroom_machine::Instant;
 use chatroom_machine::{Action, ApiMisuse, Conn, Incoming, Rights};
 use memchr::memchr_iter;
 
-/// A text item of at least this size is not extended, because its memory is freed only when all of
-/// it was sent.
+/// Size in bytes at which a queued reply buffer stops growing and a new one is started. A buffer's
+/// memory is freed only after all of it has been sent.
 const PIECE: usize = 64 << 10;
-/// The cost of an item in addition to its bytes: its entry in the queue, and an allocation.
+/// Estimated memory overhead of a queued item in bytes: its queue entry and its allocation.
 const OVERHEAD: usize = 64;
 /// How many bytes of errors may be queued for a connection that has sent no valid command, before
 /// it is no longer read from.
@@ -29,7 +29,7 @@ const NEWCOMER_REPLIES: usize = 4 << 10;
 #[derive(Clone, Debug, Hash)]
 enum Item {
     Text(Vec<u8>),
-    /// A range of the protocol's own store, never copied.
+    /// A byte range that the protocol owns, such as a part of its log. It is sent without copying.
     Shared {
         from: u64,
         to: u64,
@@ -52,19 +52,19 @@ pub(crate) struct Client {
     pub(crate) framer: Framer,
     /// Whether the client uses frames; `None` until it has sent anything.
     pub(crate) framed: Option<bool>,
-    /// What the client may do: everything, if nobody said.
+    /// The client's permissions. `None`, as without TLS, allows every command.
     pub(crate) rights: Option<Rights>,
     /// Whether the client has asked for [`ErrorCode`]s.
     coded: bool,
     /// Whether the rest of a line that was too long is being skipped.
     pub(crate) skipping: bool,
-    /// Whether the client has sent a valid command and got a place.
+    /// Whether the client holds a connection slot, which it requests with its first valid command.
     placed: bool,
-    /// Until when the client waits for a place.
+    /// If the client is waiting for a connection slot, the time at which it is rejected.
     place_deadline: Option<Instant>,
     /// Why the client is closed once its queued output is sent, and the deadline for that.
     dismissed: Option<(CloseReason, Instant)>,
-    /// When the client last sent or took anything, or had nothing left to take.
+    /// When the client last sent or read bytes, or when its reply queue last became non-empty.
     last_active: Instant,
     pub(crate) watching: bool,
     queued: VecDeque<Item>,
@@ -74,24 +74,26 @@ pub(crate) struct Client {
     queued_shared: u64,
     /// Whether the driver was told to stop reading.
     pub(crate) paused: bool,
-    /// Whether the client waits for slow peers, for unsaved records or for the protocol.
+    /// Whether the client is paused because peers lag, the disk lags or the protocol's queue is
+    /// full.
     pub(crate) blocked: bool,
-    /// Whether the protocol takes no commands from this client for now.
+    /// Whether the protocol has suspended this client's commands with `Context::throttle`.
     throttled: bool,
-    /// Input that was read but must wait: at most a line, a [`PIECE`] and what the driver reads at
-    /// once.
+    /// Input that was read but cannot be handled yet. Bounded by one line, plus [`PIECE`] bytes,
+    /// plus one read of the driver.
     pub(crate) unprocessed: Vec<u8>,
-    /// Whether the client will send no more.
+    /// Whether the client has closed its sending side.
     pub(crate) finished: bool,
-    /// Whether it is finished, but the protocol will still reply to it.
+    /// Whether the client has closed its sending side while a reply from the protocol is
+    /// outstanding.
     pub(crate) owed: bool,
-    /// Whether its connection is broken: no action may name it.
+    /// Whether the driver reported the connection as broken. No further action may use its handle.
     gone: bool,
     sending: bool,
 }
 
 impl Client {
-    /// Returns the cost of keeping the client's queued output, in bytes.
+    /// Returns the size of the client's queued output in bytes, including the overhead per item.
     pub(crate) fn queue_cost(&self) -> u64 {
         self.queued_bytes() + (self.queued.len() * OVERHEAD) as u64
     }
@@ -105,7 +107,7 @@ impl Client {
         self.place_deadline.is_some()
     }
 
-    /// Returns whether the client's input may have to wait.
+    /// Returns whether the client is paused or has buffered input that was not handled yet.
     pub(crate) const fn is_held(&self) -> bool {
         self.paused || !self.unprocessed.is_empty()
     }
@@ -118,7 +120,8 @@ impl Client {
     fn pending<'a>(&'a self, skip: usize, shared: impl FnOnce(u64, u64) -> &'a [u8]) -> &'a [u8] {
         let mut skip = self.sent + skip as u64;
         let mut next = 0;
-        // Usually the first item is the one, and an index finds that faster than an iterator.
+        // The offset usually lies in the first item, which indexing reaches faster than an
+        // iterator.
         while let Some(item) = self.queued.get(next) {
             next += 1;
             let length = item.len();
@@ -134,7 +137,7 @@ impl Client {
     }
 
     fn mark_sent(&mut self, count: usize) {
-        // The usual case for a long log: the transport took a piece of it.
+        // Fast path for a long shared range, of which the socket accepted only a part.
         if let Some(Item::Shared { from, to }) = self.queued.front()
             && self.sent + (count as u64) < to - from
         {
@@ -146,7 +149,7 @@ impl Client {
     }
 
     fn mark_items_sent(&mut self, mut left: u64) {
-        // The usual case: the transport took everything.
+        // Fast path: the socket accepted everything.
         if left == self.queued_bytes() {
             self.queued.clear();
             (self.sent, self.queued_text, self.queued_shared) = (0, 0, 0);
@@ -177,19 +180,19 @@ pub(crate) struct Clients {
     longest: usize,
     /// Whether every reply is a frame: see [`Protocol::frames_replies`](crate::Protocol::frames_replies).
     pub(crate) frames_replies: bool,
-    /// Why the protocol refuses, unless it says so itself.
+    /// The code that an error reply carries if the protocol does not choose one.
     pub(crate) error_code: ErrorCode,
     /// Indexed by slot; `None` if the slot does not hold a client.
     clients: Vec<Option<Client>>,
     count: usize,
-    /// The number of clients with a place: at most `limits.masters`.
+    /// The number of connection slots in use, at most `limits.masters`.
     placed: usize,
-    /// The clients that watch, by ascending slot: a published line must not cost a search of all
-    /// clients.
+    /// The subscribed clients, sorted by handle, so that publishing does not scan all clients.
     watchers: Vec<Conn>,
-    /// Clients whose input may have to wait, and some whose input no longer has to.
+    /// Clients that are paused or wait for a connection slot. May contain stale entries until
+    /// [`Self::remove_resumed`] runs.
     pub(crate) waiting: Vec<Conn>,
-    /// Whether the protocol has stopped throttling a client since these were last looked at.
+    /// Whether the protocol has unthrottled a client since `waiting` was last processed.
     pub(crate) has_unthrottled: bool,
 }
 
@@ -241,7 +244,7 @@ impl Clients {
             .sum()
     }
 
-    /// Adds a client that was accepted. It has no place yet.
+    /// Adds a newly accepted client, which holds no connection slot yet.
     pub(crate) fn handle_accepted(&mut self, out: &mut Outputs, remote: Incoming) -> Conn {
         let conn = out.slots.take(Owner::Clients);
         let now = out.now;
@@ -296,7 +299,8 @@ impl Clients {
         });
     }
 
-    /// Stops reading from all clients and gives no more places, for a shutdown.
+    /// Prepares for shutdown: stops reading from all clients and cancels all waits for a connection
+    /// slot.
     pub(crate) fn retire(&mut self, out: &mut Outputs) {
         for slot in 0..self.clients.len() {
             if let Some(client) = self.clients[slot].as_mut() {
@@ -314,7 +318,7 @@ impl Clients {
             && !client.gone
         {
             client.paused = true;
-            // A client that waits for a place is in the list already.
+            // A client that waits for a connection slot is in the list already.
             if !client.waits_for_place() {
                 self.waiting.push(conn);
             }
@@ -363,8 +367,9 @@ impl Clients {
         }
     }
 
-    /// Returns how many bytes may be queued for a client before it is no longer read from. Fewer
-    /// for clients without a place: there may be far more of them, and they are sent only errors.
+    /// Returns how many bytes may be queued for a client before it is no longer read from. The
+    /// limit is lower for clients without a connection slot: there may be far more of them, and
+    /// they are sent only errors.
     fn reply_limit(&self, client: &Client) -> u64 {
         let most = match client.placed {
             true => self.limits.replies,
@@ -440,7 +445,7 @@ impl Clients {
         self.queue_error(out, conn, code, reason);
     }
 
-    /// Puts the code into all further errors for a client, and confirms that.
+    /// Handles the `codes` command: all later error replies to this client include an error code.
     pub(crate) fn send_codes(&mut self, out: &mut Outputs, conn: Conn) {
         if let Some(client) = self.get_mut(conn) {
             client.coded = true;
@@ -465,7 +470,7 @@ impl Clients {
     fn queue_error(&mut self, out: &mut Outputs, conn: Conn, code: ErrorCode, reason: &str) {
         let coded = self.get_mut(conn).is_some_and(|client| client.coded);
         let (code, space) = if coded { (code.name(), " ") } else { ("", "") };
-        // It may quote what the client sent.
+        // The reason may quote the client's input, and must remain a single line.
         let reason = reason.replace('\n', " ");
         let line = format!("error {code}{space}{reason}\n");
         self.queue_line(out, conn, line.as_bytes());
@@ -499,7 +504,7 @@ impl Clients {
     /// Sends a line to every client that watches.
     ///
     /// # Panics
-    /// If it is not one line, unless replies are framed.
+    /// If `line` is not exactly one newline-terminated line, unless replies are framed.
     pub(crate) fn publish(&mut self, out: &mut Outputs, line: &[&[u8]]) {
         if self.watchers.is_empty() {
             return;
@@ -518,12 +523,13 @@ impl Clients {
         }
     }
 
-    /// Sends a client a line, given in pieces, that it did not request. Closes the client if it
-    /// lags too far.
+    /// Pushes an unsolicited line, given in chunks, to a client. Closes the client instead if its
+    /// queue would exceed `Limits::watch`.
     fn push_line(&mut self, out: &mut Outputs, conn: Conn, line: &[&[u8]]) {
         let queued = self.at(conn.slot()).map_or(0, |client| client.queued_text);
         let length: usize = line.iter().map(|piece| piece.len()).sum();
-        // A single line never closes a client that had taken everything before it.
+        // Allow one line that alone exceeds the limit, so that it cannot close a client that keeps
+        // up.
         let most = self.limits.watch;
         if queued + length > if length > most { most + length } else { most } {
             self.end(out, conn, CloseReason::FellBehind, false);

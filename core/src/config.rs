@@ -1,110 +1,130 @@
-//! The configuration of a server: its identity, times and limits. This is the only place that
-//! defines their defaults and bounds.
+//! A server's configuration: its identity, timeouts and limits, with their defaults and valid
+//! ranges.
+//!
+//! A *grid* is a cluster of servers, a *link* is the connection between two of them, and a
+//! *session* lasts from the moment a link identifies its peer until the link closes.
 
 use alloc::boxed::Box;
 use chatroom_machine::Duration;
 use core::fmt;
 
-/// The interval between heartbeats on each link.
+/// The default interval between heartbeats on a link. See [`Times::heartbeat`].
 pub const HEARTBEAT: Duration = Duration::from_millis(450);
-/// The suspicion timeout: how long a link may be silent before its peer is suspected. Two
-/// heartbeats, and a tenth of a second less than the contract allows, so that the driver has time
-/// to wake up.
+/// The default suspicion timeout: a peer that is silent for this long is considered down.
+///
+/// It spans two heartbeats. A failure must be detected within one second, and the remaining 100 ms
+/// give the driver time to wake up.
 pub const SUSPICION: Duration = Duration::from_millis(900);
-/// How long a new link may take to send its first valid line.
+/// The default handshake timeout: a new link is closed if no valid line arrives within this time.
 pub const GREETING: Duration = Duration::from_millis(650);
-/// How long a dial may take.
+/// The default timeout for connecting to a peer.
 pub const DIAL: Duration = Duration::from_millis(400);
-/// The first pause between two dials of the same peer. It doubles with every failure.
+/// The default initial delay before reconnecting to a peer. It doubles after each failed attempt.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The longest pause between two dials of the same peer.
+/// The default cap on the delay between attempts to connect to a peer.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(80);
-/// How long a session must last for the next dial to start again from [`BACKOFF_MIN`].
+/// How long a peer must stay connected for its reconnect delay to be reset to [`BACKOFF_MIN`].
 pub const SETTLED: Duration = Duration::from_millis(250);
-/// The longest pause before redialling a peer whose last session was shorter than [`SETTLED`].
+/// The cap on the reconnect delay for a flapping peer, whose last session was shorter than
+/// [`SETTLED`].
 pub const BACKOFF_FLAPPING: Duration = Duration::from_millis(400);
-/// What each missing peer adds to the longest pause between two dials of the same peer, up to
-/// [`BACKOFF_MANY_MISSING`], so that the total rate of dials does not grow with the number of missing
-/// peers. A dial that is refused at once costs some 40 us of processor time, nearly all of it in the
-/// kernel, so some 430 dials a second cost less than 2 % of a core.
+/// How much each unreachable peer adds to the cap on the reconnect delay, up to
+/// [`BACKOFF_MANY_MISSING`].
+///
+/// This keeps the total rate near 430 connection attempts per second, however many peers are down.
+/// A refused attempt costs about 40 µs of CPU time, mostly in the kernel, so reconnecting uses less
+/// than 2 % of a core.
 pub const BACKOFF_PER_MISSING_PEER: Duration = Duration::from_micros(2500);
-/// The longest pause between two dials of a peer, however many are missing. A starting server must
-/// be known to all within three seconds; this leaves half a second.
+/// The cap on the reconnect delay when very many peers are unreachable. All servers must discover a
+/// newly started one within three seconds, and this leaves a margin of 500 ms.
 pub const BACKOFF_MANY_MISSING: Duration = Duration::from_millis(2500);
-/// The same for a peer that was up and is expected back, which must be linked within a second of its
-/// return. Each failed dial then adds a sixteenth: such a peer is dialled as rarely as the others
-/// after half a minute.
+/// The reconnect delay at which doubling stops for a peer that has been up before, so that a
+/// restarted peer is reconnected within a second.
+///
+/// Each further failure adds only a sixteenth. After about 30 s, the peer is dialled as rarely as
+/// one that was never up.
 pub const BACKOFF_RETURNING_PEER: Duration = Duration::from_millis(900);
-/// If the gap between two calls exceeds a heartbeat by more than this, the server concludes that
-/// its own process was suspended.
+/// Tolerance for late wake-ups. If the driver does not call the server for a heartbeat interval
+/// plus this time, the server concludes that its process was suspended.
 pub const WAKEUP_SLACK: Duration = Duration::from_millis(50);
-/// How long a peer that takes no bytes may block the clients that broadcast, while it is far from
-/// its lag limit.
+/// How long broadcasting clients wait for a lagging peer that reads nothing. For a peer beyond
+/// three quarters of [`Limits::lag`], [`PROGRESS_TIMEOUT`] applies as well.
 pub const STALL: Duration = Duration::from_millis(50);
-/// A peer that has used three quarters of its lag limit may block the clients that broadcast only
-/// if it takes another [`PROGRESS_STEP`] within this time: at least 64 KiB in 2.5 s. Enough for a
-/// reader at 0.1 MB/s whose kernel opens the receive window in jumps.
+/// How long broadcasting clients wait for a peer to read another [`PROGRESS_STEP`] bytes, once the
+/// peer lags by three quarters of [`Limits::lag`].
+///
+/// This tolerates a peer that reads 0.1 MB/s, even though its kernel opens the TCP receive window
+/// in large, infrequent steps.
 pub const PROGRESS_TIMEOUT: Duration = Duration::from_millis(2500);
-/// The number of bytes that counts as progress in [`PROGRESS_TIMEOUT`]. Linux may take another 32 KiB
-/// for a peer that reads nothing.
+/// How many bytes a lagging peer must accept within [`PROGRESS_TIMEOUT`] to count as making
+/// progress. It exceeds the 32 KiB that Linux may still accept for a peer that reads nothing.
 pub const PROGRESS_STEP: u32 = 64 << 10;
-/// After this much silence a peer's heartbeat is overdue, even if it sends one only every 500 ms.
-/// Such a peer gets no extra time near its lag limit, and is replaced by a new link that names it.
-/// With a longer heartbeat the time is longer too: see [`Times::overdue`].
+/// The minimum silence after which a peer's heartbeat is overdue. It allows for peers that send a
+/// heartbeat only every 500 ms.
+///
+/// An overdue peer is not suspected yet, but it loses the benefit of [`PROGRESS_TIMEOUT`], and a
+/// new link with its id replaces its current link. [`Times::overdue`] adjusts this value for longer
+/// heartbeat intervals.
 pub const OVERDUE: Duration = Duration::from_millis(600);
 /// How late a heartbeat may be before it is overdue.
 pub const HEARTBEAT_SLACK: Duration = Duration::from_millis(150);
 /// How long an unidentified connection must have been silent before it may be closed to make room
 /// for new ones: its first bytes arrive in a later packet than the connection itself.
 pub const GRACE: Duration = Duration::from_millis(10);
-/// How long a client must have sent nothing and had no queued output before its place may be given
-/// to another.
+/// How long a client must be inactive before it can be evicted to free its connection slot for a
+/// new client.
 pub const IDLE: Duration = Duration::from_millis(10_000);
-/// How long a new client waits for a place among the clients before it is refused.
+/// How long a new client waits for a free connection slot before it is rejected. Also how long a
+/// rejected or evicted client has to read its error before it is closed.
 pub const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long broadcasts are held back on a link whose peer has sent its first `ping` but no `hello`
-/// yet. A `hello` follows its `ping` at once; a server that speaks only the lab's original protocol
-/// sends none, and its next line may be a heartbeat away. Longer in proportion to the suspicion timeout:
-/// see [`Times::patience`].
+/// How long a new link holds back broadcasts after the peer's first `ping`, waiting for the `hello`
+/// line that says where to resume.
+///
+/// Chatroom sends both lines together. A server that implements only the lab's protocol never sends
+/// `hello`, and its next line may be a whole heartbeat later, hence this timeout.
+/// [`Times::patience`] scales it with the suspicion timeout.
 pub const HELLO_TIMEOUT: Duration = Duration::from_millis(50);
-/// Like [`HELLO_TIMEOUT`], if the peer may lack broadcasts that are still retained: only its `hello`
-/// tells which.
+/// Replaces [`HELLO_TIMEOUT`] when this server holds unacknowledged broadcasts for the peer.
+/// Waiting longer pays off then, because only the peer's `hello` says which ones to resend.
 pub const LATE_HELLO_TIMEOUT: Duration = Duration::from_millis(200);
-/// After this many bytes, a peer's broadcasts are acknowledged without waiting for the next
-/// heartbeat; after an eighth of the lag limit if that is less. An acknowledgement wakes the peer,
-/// and what the peer retains until then is bounded by the same limit.
+/// How many bytes of a peer's broadcasts trigger an acknowledgement ahead of the next heartbeat. An
+/// eighth of [`Limits::lag`] is used if that is less.
+///
+/// Each acknowledgement wakes the sender, so they should be rare. But the sender retains
+/// unacknowledged broadcasts only up to its lag limit.
 pub const ACK_EVERY: u64 = 4 << 20;
-/// The interval between links to a peer that runs another protocol or belongs to another grid. Once
-/// it fits, it must be linked within a second, even if the latest link got no valid line until
-/// [`GREETING`].
+/// The reconnect interval for a peer that runs another protocol or belongs to another grid.
+///
+/// It is short enough to connect within a second after the peer's configuration is corrected, even
+/// if the previous attempt ran into the [`GREETING`] timeout.
 pub const BACKOFF_INCOMPATIBLE: Duration = Duration::from_millis(700);
 /// How long a shutdown may take to flush queued output.
 pub const SHUTDOWN: Duration = Duration::from_millis(1000);
-/// How long a protocol may [hand over](crate::Protocol::hand_over) its work before that.
+/// How long a protocol may [hand over](crate::Protocol::hand_over) its work to its peers before a
+/// graceful shutdown begins.
 pub const HAND_OVER: Duration = Duration::from_millis(400);
 /// How long a listener stays paused after a connection could not be accepted for lack of a
 /// resource.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// If accepting fails again within this time, that counts as the same episode and is not reported
-/// again.
+/// Failures to accept a connection that are less than this far apart are reported only once.
 pub const EPISODE: Duration = Duration::from_millis(10_000);
 
 /// The maximum number of servers in a grid.
 pub const MAX_SERVERS: u32 = 1024;
 
-/// The length up to which every server takes the messages of identified peers, in bytes, even if its
-/// own [`Limits::text`] is less. So that limit can be changed on one server after the other.
+/// The message size in bytes that every server accepts from identified peers, even if its own
+/// [`Limits::text`] is lower. This lets operators change that limit in a rolling restart.
 pub const PEER_TEXT: usize = 16 << 20;
 
-/// The longest message for a peer whose limit is unknown: the default of [`Limits::text`].
+/// The message size in bytes that a peer is assumed to accept if it announces no limit. Also the
+/// default of [`Limits::text`].
 pub const SAFE_TEXT: usize = 64 << 10;
 
 /// The maximum length of a grid's name in bytes.
 pub const MAX_NAME: usize = 63;
 
-/// The identity and behaviour of a server. Created by [`Config::new`] with the defaults, then
-/// changed field by field; [`Node::new`](crate::Node::new) checks it. `O` holds the protocol's
-/// options.
+/// A server's configuration. Start with [`Config::new`] and override fields as needed;
+/// [`Node::new`](crate::Node::new) validates the result. `O` is the protocol's own options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config<O = ()> {
     /// The server's id, below `servers`.
@@ -114,20 +134,26 @@ pub struct Config<O = ()> {
     /// The grid's name: at most [`MAX_NAME`] bytes without white space. Servers that name different
     /// grids refuse each other. An empty name, the default, matches every grid.
     pub grid: Box<str>,
-    /// Where clients reach each server, by id, as in `192.0.2.1:10000,-`: the reply to `status`
-    /// contains it. Empty, the default, if that is unknown.
+    /// The client addresses of all servers in order of id, separated by commas, with `-` for an
+    /// unknown one: `192.0.2.1:10000,-`. The `status` reply passes the list on to clients. Empty by
+    /// default, which omits it.
     pub clients: Box<str>,
-    /// The seed for the jitter of dials. Two servers may share it.
+    /// The seed for the random jitter of reconnect delays. Defaults to 0. Servers may share a seed,
+    /// because each mixes in its id.
     pub seed: u64,
-    /// Distinguishes this incarnation from all others with the same id; the start time of the
-    /// process is sufficient. With 0, the default, the server sends no `hello` and its sessions do
-    /// not resume, like those of a server that speaks only the lab's original protocol.
+    /// A number that identifies this run of the server and differs after every restart, such as the
+    /// process's start time.
+    ///
+    /// The default, 0, disables the `hello` handshake, and with it session resumption and rollback
+    /// detection. The server then behaves like one that implements only the lab's protocol.
     pub incarnation: u64,
-    /// Whether the protocol emits events for single messages: for checkers, too many for
-    /// production.
+    /// Whether the protocol emits an event for each message. Off by default: checkers need these
+    /// events, but they are too many for production.
     pub observe: bool,
-    /// Whether the protocol's records are not stored anywhere: they count as durable at once, the
-    /// machine has no volumes, and the next incarnation recovers nothing.
+    /// Whether to run without persistent storage. Off by default.
+    ///
+    /// If set, records count as durable immediately and the server needs no directory. Nothing
+    /// waits for a disk, but a restart loses all state.
     pub ephemeral: bool,
     /// Intervals and timeouts.
     pub times: Times,
@@ -137,20 +163,45 @@ pub struct Config<O = ()> {
     pub protocol: O,
 }
 
-/// Intervals and timeouts. Each field defaults to the constant of the same name.
+/// Intervals and timeouts of the links between servers.
+///
+/// The defaults suit a local network; use [`Times::wan`] between regions. Each value must be
+/// between 1 µs and one hour.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Times {
-    /// [`HEARTBEAT`].
+    /// The interval between heartbeats on each link. Defaults to 450 ms ([`HEARTBEAT`]).
+    ///
+    /// A shorter interval permits a shorter suspicion timeout, but costs idle servers more packets
+    /// and wake-ups.
     pub heartbeat: Duration,
-    /// [`SUSPICION`].
+    /// How long a peer may be silent before it is considered down and its link is closed. Defaults
+    /// to 900 ms ([`SUSPICION`]), and must exceed `heartbeat`.
+    ///
+    /// A shorter timeout detects failures sooner, but mistakes more delays for failures. If two
+    /// peers have different values, their link uses the longer one. This is also the minimum time
+    /// without progress after which the disk counts as stalled.
     pub suspicion: Duration,
-    /// [`GREETING`].
+    /// The handshake timeout: how long a new link may take to deliver its first valid line.
+    /// Defaults to 650 ms ([`GREETING`]).
+    ///
+    /// It must exceed the round-trip time. A longer timeout keeps silent connections open longer,
+    /// and delays the next attempt.
     pub greeting: Duration,
-    /// [`DIAL`].
+    /// The timeout for connecting to a peer. Defaults to 400 ms ([`DIAL`]).
+    ///
+    /// It must exceed the round-trip time. A longer timeout delays the retry when packets are
+    /// dropped, so a partition takes longer to heal.
     pub dial: Duration,
-    /// [`BACKOFF_MIN`].
+    /// The initial delay before reconnecting to a peer, which doubles after each failure. Defaults
+    /// to 10 ms ([`BACKOFF_MIN`]). Jitter shortens each delay by up to half.
+    ///
+    /// A lower value restores a broken link sooner, at the cost of more failed attempts.
     pub backoff_min: Duration,
-    /// [`BACKOFF_MAX`].
+    /// The cap on the reconnect delay. Defaults to 80 ms ([`BACKOFF_MAX`]), and must be at least
+    /// `backoff_min`.
+    ///
+    /// A lower cap finds a restarted peer sooner, but uses more CPU time while the peer is down.
+    /// Delays can exceed it for flapping or incompatible peers, and while many peers are down.
     pub backoff_max: Duration,
 }
 
@@ -162,18 +213,18 @@ impl Times {
         OVERDUE.max(self.heartbeat + HEARTBEAT_SLACK)
     }
 
-    /// Returns how long to wait for others where a server with the default times waits for `limit`:
-    /// longer in proportion to the suspicion timeout, but never shorter.
+    /// Scales a timeout that was chosen for the default settings to this configuration: returns
+    /// `limit` multiplied by `suspicion` / [`SUSPICION`], but at least `limit`.
     #[must_use]
     pub fn patience(&self, limit: Duration) -> Duration {
         let stretched = limit.as_micros().saturating_mul(self.suspicion.as_micros());
         limit.max(Duration::from_micros(stretched / SUSPICION.as_micros()))
     }
 
-    /// Returns the times for links between distant networks, of up to 300 ms one way. The suspicion
-    /// timeout is long enough for TCP to repair a segment that is lost up to three times in a row.
-    /// A dial times out before TCP's first retry, because the pauses between retries double: a peer
-    /// that becomes reachable is dialled within a second.
+    /// Returns settings for wide-area links with a latency of up to 300 ms one way. The suspicion
+    /// timeout is long enough for TCP to retransmit a segment that is lost up to three times in a
+    /// row. A dial times out before TCP's first retry, because the pauses between retries double: a
+    /// peer that becomes reachable is dialled within a second.
     #[must_use]
     pub const fn wan() -> Self {
         Self {
@@ -203,33 +254,61 @@ impl Default for Times {
 /// Limits on sizes and counts. Each field documents what happens when the limit is reached.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Limits {
-    /// The maximum length of a text from a client in bytes. The protocol enforces it: see
-    /// [`longest_command`](crate::Protocol::longest_command). It is less while a peer takes less.
-    /// Peers may send longer messages: see [`message`](Self::message).
+    /// The maximum size of a client's message in bytes. Defaults to 64 KiB, and can be up to 1 GiB.
+    ///
+    /// The protocol rejects larger requests: see
+    /// [`longest_command`](crate::Protocol::longest_command). A higher limit lets each connection
+    /// buffer more input, and `lag` and `watch` must have room for one such message. If a peer
+    /// accepts only smaller messages, the peer's limit applies instead. For the limit on messages
+    /// from peers, see [`message`](Self::message).
     pub text: usize,
-    /// Connections at each listener that have neither identified themselves nor sent a valid
-    /// command. At the limit, accepting pauses until one of them identifies itself, leaves, or has
-    /// been silent for [`GRACE`] and is closed.
+    /// The maximum number of connections per listener that have neither identified a peer nor sent
+    /// a valid command. Defaults to 512, and can be up to 65,536.
+    ///
+    /// At the limit, accepting pauses until one of them identifies itself, closes, or is evicted
+    /// after [`GRACE`] of silence. A higher limit absorbs larger bursts of connections, but lets a
+    /// flood hold more descriptors and memory.
     pub unidentified: usize,
-    /// Clients that have sent a valid command. At the limit, one that has been idle for at least
-    /// [`IDLE`] is closed for the next; if there is none, the new client waits for
-    /// [`PLACE_TIMEOUT`] and is then refused with an `error` line.
+    /// The maximum number of clients served at once, that is, the number of connection slots. (The
+    /// labs call a client a *master*.) Defaults to 32, and can be up to 65,536.
+    ///
+    /// A client takes a slot with its first valid command. If none is free, a client that has been
+    /// idle for [`IDLE`] is evicted. Failing that, the new client waits for up to [`PLACE_TIMEOUT`]
+    /// and is then rejected with an `error` line. Each client costs a descriptor, and the buffers
+    /// that `text`, `replies` and `watch` bound.
     pub masters: usize,
-    /// Connections accepted per second at each listener, not counting those that identify
-    /// themselves or leave. At the limit, the listener pauses for the rest of that second; new
-    /// connections wait in the operating system's backlog.
+    /// The maximum number of connections that each listener accepts per second, not counting those
+    /// that identify themselves or that the other side closes. Defaults to 50,000, and can be up to
+    /// 1,048,576.
+    ///
+    /// At the limit, the listener pauses for the rest of the second, and new connections wait in
+    /// the kernel's backlog. A lower rate spends less CPU time on a flood, but also delays
+    /// legitimate connections during one.
     pub accepts: u32,
-    /// How many bytes a peer that makes progress may lag before the clients that broadcast are no
-    /// longer read from, until it has caught up.
+    /// The backpressure threshold in bytes. Defaults to 1 MiB.
+    ///
+    /// The server stops reading from clients that cause broadcasts or disk writes while more than
+    /// this is queued for a peer that is still reading, or is waiting for the disk. A higher value
+    /// absorbs larger bursts, but adds memory use and queueing delay.
     pub high_water: usize,
-    /// How many bytes any peer may lag, in addition to a single longer message. A peer that lags
-    /// further is disconnected, and may come back.
+    /// The maximum number of bytes queued for one peer, not counting a single message that alone
+    /// exceeds the limit. Defaults to 32 MiB, and must be at least `high_water`.
+    ///
+    /// A peer that lags further is disconnected, and may reconnect. The limit also bounds the
+    /// broadcasts retained for resending, so a higher value bridges longer outages without loss, at
+    /// the cost of memory.
     pub lag: usize,
-    /// How many bytes of replies may be queued for a client before it is no longer read from, until
-    /// it reads.
+    /// How many bytes of replies may be queued for a client before the server stops reading its
+    /// requests. Defaults to 256 KiB.
+    ///
+    /// Reading resumes when the queue has drained to half of this. A higher limit allows deeper
+    /// pipelining, but lets each slow client hold more memory.
     pub replies: usize,
-    /// How many bytes may be queued for a client that watches, in addition to a single longer line.
-    /// One that lags further is closed.
+    /// The maximum number of bytes queued for a subscribed client, not counting a single line that
+    /// alone exceeds the limit. Defaults to 8 MiB.
+    ///
+    /// A subscriber that lags further is disconnected, so that it never slows the server down. A
+    /// higher limit tolerates longer pauses, but costs up to this much memory per subscriber.
     pub watch: usize,
 }
 
@@ -278,8 +357,8 @@ impl<O: Default> Config<O> {
 }
 
 impl<O> Config<O> {
-    /// Checks that a node can be created from this configuration, with a protocol whose word is
-    /// `word` and whose published lines have at most `published` bytes.
+    /// Validates the configuration for a protocol whose messages begin with `word`, and whose lines
+    /// to subscribers have at most `published` bytes.
     ///
     /// # Errors
     /// [`ConfigError`] names the first value that is out of bounds.
@@ -353,22 +432,23 @@ impl<O> Config<O> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The number of servers.
+    /// The number of servers is 0 or exceeds [`MAX_SERVERS`].
     Servers(u32),
-    /// The id, in a grid of `servers`.
+    /// The server's id is not below the number of servers.
     Id {
         /// The given id.
         id: u32,
         /// The number of servers.
         servers: u32,
     },
-    /// The grid's name.
+    /// The grid's name is too long or contains white space.
     Grid(Box<str>),
-    /// The addresses for clients.
+    /// The list of client addresses contains white space.
     Clients(Box<str>),
-    /// The name of a [service](crate::ServiceList); empty if there is none.
+    /// The name of a [service](crate::ServiceList) is invalid or used twice. The name is empty if
+    /// the list has no services.
     Service(Box<str>),
-    /// A limit.
+    /// A limit is outside its valid range.
     Limit {
         /// The name of the limit.
         name: &'static str,
@@ -392,9 +472,9 @@ pub enum ConfigError {
         /// The minimum for `name` with that value.
         least: u64,
     },
-    /// A time, in microseconds; the maximum is an hour.
+    /// An interval or timeout is below its minimum or above one hour. Values are in microseconds.
     Time {
-        /// The name of the time.
+        /// The name of the setting.
         name: &'static str,
         /// The given value.
         value: u64,

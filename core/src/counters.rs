@@ -18,7 +18,7 @@ pub struct Counters {
     pub missed: u64,
     /// Bytes received on links and from clients.
     pub bytes_in: u64,
-    /// Bytes that the transport took on links and to clients.
+    /// Bytes sent to peers and clients.
     pub bytes_out: u64,
     /// Lines of unknown kinds from known peers.
     pub skipped: u64,
@@ -32,7 +32,7 @@ pub struct Counters {
     pub accept_failed: u64,
     /// Dials started.
     pub dials: u64,
-    /// Sessions started.
+    /// How often a peer came up.
     pub ups: u64,
     /// Connections closed, by [`CloseReason`] in the order of [`CloseReason::ALL`].
     pub closes: [u64; CloseReason::ALL.len()],
@@ -49,18 +49,19 @@ pub struct Session {
     /// How long the peer took to answer this server's first line. `None` if it has not: a peer that
     /// dialled this server answers only if sessions resume.
     pub round_trip: Option<Duration>,
-    /// Bytes for the peer that it has not acknowledged or that the transport has not taken.
+    /// Bytes for the peer that are still unsent or unacknowledged.
     pub lag: u64,
 }
 
-/// A number that only some protocols have, for an operator.
+/// A protocol-specific gauge, exported with the server's metrics.
 #[derive(Clone, Debug)]
 pub struct ProtocolGauge {
     /// Its name, without the prefix `chatroom_`.
     pub name: &'static str,
     /// Its description.
     pub help: &'static str,
-    /// A single value, or one per peer.
+    /// The samples as `(peer id, value)`. A gauge that is not per peer has a single sample without
+    /// an id.
     pub values: Vec<(Option<u32>, u64)>,
 }
 
@@ -79,16 +80,16 @@ impl ProtocolGauge {
     }
 }
 
-/// A number of each of a protocol's parts, for an operator.
+/// A protocol-specific gauge with one label, for example with one sample per agent.
 #[derive(Clone, Debug)]
 pub struct NamedGauge {
     /// Its name, without the prefix `chatroom_`.
     pub name: &'static str,
     /// Its description.
     pub help: &'static str,
-    /// What the names stand for, such as `agent`.
+    /// The label's name, such as `agent`.
     pub label: &'static str,
-    /// The value for each name.
+    /// The samples as `(label value, gauge value)`.
     pub values: Vec<(String, u64)>,
 }
 

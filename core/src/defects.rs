@@ -1,11 +1,11 @@
-//! Defects that are planted in a protocol to test that its checkers detect them.
+//! Bug injection, which tests that the simulator's checkers detect a faulty protocol.
 
-/// Defines the defects that can be planted in a protocol. Each has a variant of `Defect`,
-/// documented by a sentence, and a name for command lines.
+/// Declares the bugs that can be injected into a protocol. Each becomes a variant of a generated
+/// enum `Defect`, with a one-sentence description and a name for the command line.
 ///
-/// A protocol is generic over `R: Rules`, and calls `rules.breaks(Defect::…)` wherever a defect
-/// would change its behaviour. The server that ships uses the rules `Sound`, for which the compiler
-/// removes these calls; a simulated one uses `Broken(Some(defect))`.
+/// A protocol is generic over `R: Rules`, and calls `rules.breaks(Defect::…)` wherever an injected
+/// bug would change its behaviour. A production server uses `Sound`, for which the compiler removes
+/// these calls; a simulated one uses `Broken(Some(defect))`.
 ///
 /// ```
 /// chatroom_core::defects! {
@@ -21,22 +21,22 @@
 #[macro_export]
 macro_rules! defects {
     ($($(#[doc = $about:literal])* $variant:ident $name:literal,)*) => {
-        /// Decides which rules of the protocol are broken on purpose.
+        /// Selects which bugs are injected into the protocol.
         pub trait Rules: Clone + ::core::fmt::Debug + Default + Eq + ::core::hash::Hash {
-            /// Returns whether a rule is broken on purpose.
+            /// Returns whether the bug `defect` is injected.
             fn breaks(&self, defect: Defect) -> bool {
                 let _ = defect;
                 false
             }
         }
 
-        /// All rules hold.
+        /// The production rules, which inject no bug.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
         pub struct Sound;
 
         impl Rules for Sound {}
 
-        /// At most one rule is broken.
+        /// Rules for simulations, which inject the given bug, if any.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
         pub struct Broken(pub Option<Defect>);
 
@@ -46,7 +46,7 @@ macro_rules! defects {
             }
         }
 
-        /// A rule that can be broken.
+        /// A bug that can be injected into the protocol.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum Defect {
@@ -54,7 +54,7 @@ macro_rules! defects {
         }
 
         impl Defect {
-            /// All defects.
+            /// All bugs that can be injected.
             pub const ALL: &'static [Self] = &[$(Self::$variant),*];
 
             /// Returns the name for command lines.
@@ -65,7 +65,7 @@ macro_rules! defects {
                 }
             }
 
-            /// Returns a sentence that describes the defect.
+            /// Returns a sentence that describes the bug.
             #[must_use]
             pub fn about(self) -> &'static str {
                 match self {

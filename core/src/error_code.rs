@@ -1,25 +1,25 @@
-//! Why a server refused a command, for programs.
+//! Machine-readable codes in error replies.
 
-/// Why a server refused a command, for programs; people read the sentence after it. A client that
-/// has sent `codes` receives `error CODE SENTENCE`, every other one `error SENTENCE`.
+/// The machine-readable reason why a command failed. A client opts in with the command `codes`, and
+/// then receives `error CODE SENTENCE` instead of `error SENTENCE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorCode {
     /// No such command, or its arguments are wrong. It would be refused again.
     Invalid,
-    /// The command or its text is longer than this server, or one of its peers, accepts.
+    /// The command or its payload is longer than this server, or one of its peers, accepts.
     TooLong,
-    /// The client's [role](chatroom_machine::Role) does not allow it.
+    /// The client's [role](chatroom_machine::Role) does not allow the command.
     Forbidden,
-    /// There is no room for what it would add.
+    /// The command would exceed a capacity limit.
     Full,
-    /// It has no effect now, but may have one later or on another server.
+    /// The command had no effect. A retry may succeed later or on another server.
     Unavailable,
-    /// It may have taken effect, or may still do so.
+    /// The outcome is unknown: the command may have taken effect, or may still do so.
     Uncertain,
-    /// It is valid, but does not fit the current state.
+    /// The command is well-formed, but not allowed in the current state.
     Rejected,
-    /// The session, lease or revision that it names is not there any more.
+    /// The command refers to a session, lease or revision that no longer exists.
     Expired,
 }
 

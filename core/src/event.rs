@@ -49,7 +49,7 @@ pub enum NodeEvent<E> {
     Incompatible {
         /// The peer's id.
         peer: u32,
-        /// The word of the peer's protocol.
+        /// The name of the peer's protocol, which is the first word of its messages.
         word: Box<str>,
         /// The number of servers in the peer's grid.
         servers: u32,
@@ -62,9 +62,9 @@ pub enum NodeEvent<E> {
         peer: u32,
         /// The link of the session.
         conn: Conn,
-        /// The number of broadcasts of its incarnation before that position.
+        /// How many broadcasts the peer had made since its start, before that position.
         count: u64,
-        /// Whether the session resumes an earlier one of the same two incarnations.
+        /// Whether the session resumes an earlier one, with neither server having restarted.
         resumed: bool,
         /// How many of those broadcasts this server has lost: the link broke, and the peer no
         /// longer retained them.
@@ -77,7 +77,8 @@ pub enum NodeEvent<E> {
         /// The new number of servers.
         servers: u32,
     },
-    /// A connection could not be accepted for lack of a resource. Emitted once per episode.
+    /// A connection could not be accepted for lack of a resource. Failures less than 10 s apart are
+    /// reported once.
     AcceptFailed {
         /// The listener.
         listener: ListenerId,
@@ -162,20 +163,20 @@ pub enum CloseReason {
     Finished,
     /// The transport failed.
     Broken,
-    /// Nothing was received for the suspicion timeout, or this server stood still for so long that its
-    /// peers take it for failed.
+    /// Nothing was received for the suspicion timeout, or this server stalled for so long that its
+    /// peers may consider it failed.
     Silent,
     /// The same peer came back on a newer link.
     Replaced,
-    /// A new link sent no valid line within the greeting time.
+    /// A new link sent no valid line within the handshake timeout.
     NoGreeting,
     /// The dial failed.
     Refused,
     /// The dial exceeded its timeout.
     DialTimeout,
-    /// It was closed to make room for new connections.
+    /// The connection was still unidentified, and was evicted to make room for new ones.
     Crowded,
-    /// The other side lagged further than its limit.
+    /// The other side read too slowly, and its send queue exceeded the limit.
     FellBehind,
     /// A line exceeded its length limit.
     TooLong,
@@ -205,9 +206,9 @@ pub enum CloseReason {
     Http,
     /// A TLS client connected to the clients' listener, which has no TLS.
     Tls,
-    /// All places for clients were taken.
+    /// All connection slots for clients were in use.
     Full,
-    /// An idle client lost its place to another.
+    /// An idle client was evicted to free its connection slot.
     Idle,
     /// The peer was removed from the grid.
     Removed,

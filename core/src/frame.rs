@@ -8,7 +8,7 @@ use memchr::memchr;
 /// The maximum number of digits in the length of a frame.
 const DIGITS: usize = 18;
 
-/// Buffers the unfinished line or frame between two pieces of a stream.
+/// Buffers the unfinished line or frame between two chunks of a stream.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Framer {
     rest: Vec<u8>,
@@ -78,7 +78,7 @@ impl Framer {
     /// Takes the next line from `input`. If it is incomplete, buffers all of `input` and returns
     /// `None`.
     ///
-    /// The line is a part of `input` unless it began in an earlier piece. After `TooLong`, call
+    /// The line is a part of `input` unless it began in an earlier chunk. After `TooLong`, call
     /// [`skip`](Self::skip) until it has found the end of the line.
     pub(crate) fn next<'s, 'a: 's>(
         &'s mut self,
@@ -111,7 +111,7 @@ impl Framer {
         }
     }
 
-    /// Buffers a piece of a line or frame. The capacity doubles as it grows, but never exceeds the
+    /// Buffers a part of a line or frame. The capacity doubles as it grows, but never exceeds the
     /// larger of `max` and what is needed.
     fn keep(&mut self, piece: &[u8]) {
         let needed = self.rest.len() + piece.len();
@@ -125,13 +125,13 @@ impl Framer {
     /// Takes the next frame from `input`. If it is incomplete, buffers all of `input` and returns
     /// `None`.
     ///
-    /// The frame is a part of `input` unless it began in an earlier piece. An overlong frame must
+    /// The frame is a part of `input` unless it began in an earlier chunk. An overlong frame must
     /// be skipped with [`skip_frame`](Self::skip_frame).
     pub(crate) fn next_frame<'s, 'a: 's>(
         &'s mut self,
         input: &mut &'a [u8],
     ) -> Result<Option<&'s [u8]>, NoFrame> {
-        // The length itself may be split between pieces.
+        // The length itself may be split between chunks.
         while !self.rest.is_empty()
             && length(&self.rest)?.is_none()
             && let Some((byte, more)) = input.split_first()
@@ -220,7 +220,7 @@ pub(crate) fn trimmed(mut line: &[u8]) -> &[u8] {
 /// Returns whether `bytes` are UTF-8, apart from a last character that is cut short. Then every complete
 /// line in them is.
 pub(crate) fn has_valid_lines(bytes: &[u8]) -> bool {
-    // The first check is several times as fast.
+    // `is_ascii` is several times faster than UTF-8 validation, so try it first.
     bytes.is_ascii() || !core::str::from_utf8(bytes).is_err_and(|it| it.error_len().is_some())
 }
 

@@ -3,8 +3,8 @@
 //!
 //! An unidentified connection is closed only to make room in a full table, and only if the driver
 //! has just delivered everything that had arrived and the connection has sent nothing for
-//! [`GRACE`], or nothing valid for the greeting time. Connections of the source with the most of
-//! them are closed first, beginning with the oldest.
+//! [`GRACE`], or nothing valid for the handshake timeout. Connections of the source address with
+//! the most of them are closed first, beginning with the oldest.
 
 use crate::config::{ACCEPT_RETRY, EPISODE, GRACE, Limits, Times};
 use alloc::collections::VecDeque;
@@ -21,15 +21,16 @@ struct Newcomer {
     source: u128,
     since: Instant,
     heard: Instant,
-    /// It has sent a valid command and waits for a place, so it is not closed here.
+    /// Whether the client has sent a valid command and waits for a connection slot, which exempts
+    /// it from eviction.
     waits_for_place: bool,
-    /// It is closed once it has taken its output.
+    /// Whether the connection closes as soon as its queued output is sent.
     closing: bool,
 }
 
 impl Newcomer {
-    /// Returns when the connection may be closed to make room; `None` while it waits for a place. A
-    /// closing connection has [`GRACE`] to take its output.
+    /// Returns when the connection may be closed to make room; `None` while it waits for a
+    /// connection slot. A closing connection has [`GRACE`] to read its output.
     fn evictable_at(&self, greeting: Duration) -> Option<Instant> {
         let silent = self.heard + GRACE;
         let at = match self.closing {
@@ -48,13 +49,13 @@ pub(crate) struct Gate {
     greeting: Duration,
     /// Oldest first; at most `max_newcomers`.
     newcomers: VecDeque<Newcomer>,
-    /// When the current second of accepts began, and how many accepts count in it.
+    /// The start of the current one-second rate window. `accepts` counts the connections in it.
     window: Instant,
     accepts: u32,
     accept_failed_at: Option<Instant>,
     /// Whether accepting has stopped for good.
     closed: bool,
-    /// Whether it has stopped until further notice.
+    /// Whether accepting is suspended because the server has isolated itself from its peers.
     pub(crate) held: bool,
     /// Whether the driver was told to pause.
     paused: bool,
@@ -120,7 +121,7 @@ impl Gate {
         }
     }
 
-    /// Marks a connection that is about to be closed, and no longer waits for a place.
+    /// Marks a connection that is about to be closed, and no longer waits for a connection slot.
     pub(crate) fn mark_closing(&mut self, now: Instant, conn: Conn) {
         if let Some(at) = self.position(conn) {
             let newcomer = &mut self.newcomers[at];
@@ -128,9 +129,9 @@ impl Gate {
         }
     }
 
-    /// Removes a connection and returns its source, if it was in the table. With `counts` unset it
-    /// no longer counts as accepted in its second: only connections that stay without identifying
-    /// themselves use up the rate.
+    /// Removes a connection and returns its source address, if it was in the table. Unless `counts`
+    /// is set, the connection is refunded to the rate limit, which is meant only for connections
+    /// that stay open without identifying themselves.
     pub(crate) fn remove(&mut self, conn: Conn, counts: bool) -> Option<u128> {
         let newcomer = self.newcomers.remove(self.position(conn)?)?;
         if !counts && newcomer.since >= self.window {
@@ -139,8 +140,8 @@ impl Gate {
         Some(newcomer.source)
     }
 
-    /// Records that an accept failed for lack of a resource. Returns whether to report it: once per
-    /// episode.
+    /// Records that an accept failed for lack of a resource. Returns whether to report it, which is
+    /// so unless the previous failure was within [`EPISODE`].
     pub(crate) fn record_accept_failure(&mut self, now: Instant) -> bool {
         let again = self
             .accept_failed_at

@@ -3,6 +3,12 @@
 //! rules. Bytes and timestamps go in, bytes and actions come out: no I/O, no clock, no threads, no
 //! entropy.
 //!
+//! A *grid* is a cluster of servers. A *link* is the connection between two of them, and a
+//! *session* lasts from the moment a link identifies its peer until the link closes. An
+//! *incarnation* is one run of a server, from a start to its exit. The *driver* is the code that
+//! performs I/O for a node: a runtime or a simulator. In public names, *master* means client and
+//! *text* means message.
+//!
 //! This example is a protocol that counts: `add` from a client adds one on every server that is up,
 //! and `get` returns the sum.
 //!
@@ -83,11 +89,11 @@
 //! order matters.
 //!
 //! # Bytes
-//! The server keeps the bytes queued for each connection. The driver writes pieces of
+//! The server keeps the bytes queued for each connection. The driver writes chunks of
 //! [`pending`](chatroom_machine::Machine::pending), reports with
-//! [`handle_sent`](chatroom_machine::Machine::handle_sent) how much the transport took, and stops
-//! when the socket would block. The server can therefore detect slow readers, bound what it keeps
-//! for them, and prevent them from blocking others. A broadcast is encoded once, whatever the
+//! [`handle_sent`](chatroom_machine::Machine::handle_sent) how much the transport accepted, and
+//! stops when the socket would block. The server can therefore detect slow readers, bound what it
+//! keeps for them, and prevent them from blocking others. A broadcast is encoded once, whatever the
 //! number of links. To slow down a client that sends faster than the grid, the server uses
 //! [`Action::Pause`](chatroom_machine::Action::Pause).
 //!
@@ -100,7 +106,7 @@
 //! no input can trigger that.
 //!
 //! # Names, times, limits
-//! [`Config`] documents all of them, and what happens when a limit is reached. [`Node::counters`]
+//! [`Config`] documents every setting, and what happens when a limit is reached. [`Node::counters`]
 //! and [`Node::gauges`] report what the server has done and its current state.
 //!
 //! # Layers

@@ -21,8 +21,8 @@ pub(crate) enum Role {
     Outbound(u32),
     /// The peer dialled this server and has not identified itself.
     Inbound,
-    /// The link names this peer, which is up on another link. It is not read until that link ends
-    /// or falls silent.
+    /// The link claims the id of a peer that is already up on another link. It is not read until
+    /// that other link closes or falls silent.
     Contender(u32),
     /// A session with this peer.
     Peer(u32),
@@ -51,20 +51,20 @@ pub(crate) enum Resumes {
     No,
 }
 
-/// Marks where lines for this link alone belong among the broadcasts. They are sent once the link
-/// has read the send log up to `at`, which keeps the order and splits no line.
+/// The position of unicast lines within the stream of broadcasts. The lines go out once the link
+/// has sent the shared send log up to offset `at`, which preserves order and splits no line.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Mark {
     at: u64,
-    /// How many of their bytes are still to be sent.
+    /// How many bytes of these unicast lines are unsent.
     left: usize,
 }
 
 /// A prefix that no line has.
 pub(crate) const NO_LINE: &[u8] = b"\n";
 
-/// Sent bytes are removed from [`Link::unicast`] once there are this many and they are half of it,
-/// because the rest is copied, or once everything was sent.
+/// The number of sent bytes from which [`Link::unicast`] is compacted. Compaction copies the unsent
+/// rest, so it also waits until at least half of the buffer has been sent.
 const SENT_MAX: usize = 64 << 10;
 /// The capacity that [`Link::unicast`] keeps when everything was sent.
 const KEPT_MAX: usize = 1 << 20;
@@ -101,7 +101,7 @@ pub(crate) struct Link {
     /// How far the peer's broadcasts were received, counted from the start of the session or, once
     /// the peer has sent a `from`, from the start of its incarnation.
     pub(crate) received: Position,
-    /// Whether the peer has sent a `from`.
+    /// Whether the peer has sent the `from` line, which says where its broadcasts resume.
     pub(crate) has_from: bool,
     /// The incarnation that the peer's `hello` named; 0 before that.
     pub(crate) incarnation: u64,
@@ -114,7 +114,7 @@ pub(crate) struct Link {
     pub(crate) resumes: Resumes,
     /// The version of the peer's messages, once its second line has arrived.
     pub(crate) messages: Option<u32>,
-    /// Messages of at most this length need no further check.
+    /// The largest message, in bytes, that may take the fast path without a check of peer limits.
     pub(crate) plain: usize,
     /// The peer's suspicion timeout, if that is known. The longer one applies to the link.
     pub(crate) patience: Duration,
@@ -122,14 +122,16 @@ pub(crate) struct Link {
     pub(crate) ack_every: u64,
     /// The send-log offset at which broadcasts began on this link.
     pub(crate) began: u64,
-    /// Set if the peer does not fit: why the link ends once its queued bytes are sent.
+    /// If the peer is incompatible, the reason with which the link closes once its queued bytes are
+    /// sent.
     pub(crate) refused: Option<CloseReason>,
-    /// The peer that the first `ping` named, if that peer did not fit the last time: its session
-    /// begins only with a `hello` that fits.
+    /// The id in the first `ping`, if that peer was incompatible on its previous link. The session
+    /// is then delayed until the next line, normally a `hello`, shows that the peer is compatible.
     pub(crate) unconfirmed: Option<u32>,
-    /// When the transport last took bytes, or when the queue last became non-empty.
+    /// When the transport last accepted bytes, or when the queue last became non-empty.
     pub(crate) progress: Instant,
-    /// When the peer last completed a [`PROGRESS_STEP`], and how many bytes it took since.
+    /// When the peer last finished reading [`PROGRESS_STEP`] bytes. The next field counts the bytes
+    /// sent since.
     stepped: Instant,
     taken_since: u64,
     /// How long the peer took to answer this server's greeting, once it has.
@@ -137,8 +139,8 @@ pub(crate) struct Link {
     /// The end of the grace period after this process was suspended. Until then the peer is not
     /// suspected; cleared when the peer is heard.
     pub(crate) grace_until: Option<Instant>,
-    /// The bytes received on a contender: its first line, and at most what the driver read before
-    /// it polled the pause.
+    /// Input buffered while the link is a [`Role::Contender`]: its first line, and whatever the
+    /// driver read before the pause took effect.
     pub(crate) unprocessed: Vec<u8>,
     /// Whether the driver was told to send and has not sent everything.
     pub(crate) sending: bool,
@@ -209,7 +211,8 @@ impl Link {
             && self.peer() == wire::parse_id(sender, u32::MAX).ok()
     }
 
-    /// Begins the session. It reads the send log from `end`, when `stream` permits.
+    /// Starts a session with `peer`. Broadcasts are sent from the send-log offset `end`, once
+    /// `stream` is running.
     pub(crate) fn identify(&mut self, peer: u32, now: Instant, end: u64, stream: Stream) {
         // The dialler greets first, and the peer's first line is the answer.
         let dialled = matches!(self.role, Role::Outbound(_));
@@ -283,8 +286,8 @@ impl Link {
         }
     }
 
-    /// Returns until when the peer may block clients that broadcast if it lags. `near` means that
-    /// it is near its lag limit; `overdue` is the silence after which it gets no extra time there.
+    /// Returns until when this peer, if it lags, may apply backpressure to broadcasting clients. A
+    /// peer that is `near` its lag limit gets more time, unless it has been silent for `overdue`.
     pub(crate) fn may_block_until(&self, near: bool, overdue: Duration) -> Instant {
         let until = self.progress + STALL;
         if !near {
@@ -343,12 +346,12 @@ impl Link {
         }
     }
 
-    /// Records that the transport took `count` pending bytes. Returns how many of them came from
-    /// the send log.
+    /// Records that the transport accepted `count` pending bytes. Returns how many of them came
+    /// from the send log.
     pub(crate) fn mark_sent(&mut self, count: usize, now: Instant) -> u64 {
         self.progress = now;
-        // Otherwise the end of a burst, which only fills the kernel's buffers, would count towards the
-        // next step.
+        // Ignore bytes sent right after a step. They are the tail of a burst that only fills kernel
+        // buffers, and do not show that the peer is reading.
         if now.since(self.stepped) >= STALL {
             self.taken_since += count as u64;
             if self.taken_since >= u64::from(PROGRESS_STEP) {

@@ -1,9 +1,9 @@
 //! The links of one server to all others: which peers are linked, suspected, or due to be dialled.
 //! Carries messages without interpreting them, and knows nothing about clients.
 //!
-//! Failure detection uses heartbeats and a fixed timeout on a sufficiently synchronous network
-//! (Chandra and Toueg, "Unreliable failure detectors", 1996): completeness, because a silent link
-//! is dropped; accuracy, as long as a peer's bytes arrive within the suspicion timeout.
+//! Failure detection uses heartbeats and a fixed timeout. In the terms of Chandra and Toueg
+//! ("Unreliable failure detectors", 1996), the detector is complete because every silent link is
+//! dropped, and accurate as long as a live peer's bytes arrive within the suspicion timeout.
 
 mod contest;
 mod dial;
@@ -36,17 +36,19 @@ use chatroom_machine::{Duration, Instant};
 pub(crate) enum Report {
     /// A session with this peer began.
     Up(u32),
-    /// The messages of this peer have this version.
+    /// The version of a peer's messages is now known: `(peer, version)`.
     Version(u32, u32),
-    /// This many broadcasts of this peer are lost.
+    /// Broadcasts from a peer were lost: `(peer, count)`.
     Lost(u32, u64),
     /// The session with this peer ended.
     Down(u32),
-    /// What is known of the peers' files must be stored.
+    /// A peer announced a new epoch, so the rollback detector's state must be persisted.
     Age,
-    /// This peer knows a later state of this server's files than the server found.
+    /// This peer has seen a newer state of this server's disk than the server recovered: the disk
+    /// was rolled back.
     Outdated(u32),
-    /// This link was waiting, and the bytes buffered on it are to be read now.
+    /// This duplicate link succeeds the peer's previous link, so its buffered input must be handled
+    /// now.
     Promoted(Conn),
 }
 
@@ -80,18 +82,20 @@ struct Peer {
     incarnation: u64,
     /// How far that incarnation's broadcasts were received in earlier sessions.
     received: Option<Position>,
-    /// Whether the next one is longer than this server accepts, and must be skipped.
+    /// Whether the peer's next broadcast exceeds this server's size limit, and must be skipped on
+    /// reconnecting.
     skips: bool,
     /// The send-log offset from which broadcasts are retained for that incarnation.
     retained_from: Option<u64>,
-    /// The offset at which the last session with a `hello` began. Its incarnation may not have
-    /// answered yet, and then more is retained for the one before.
+    /// The send-log offset at which the latest session with a `hello` began. Until a restarted peer
+    /// answers with `from`, `retained_from` can be lower, on behalf of its previous incarnation.
     began: u64,
-    /// Whether the peer tells how old its files are.
+    /// Whether the peer takes part in rollback detection by announcing its disk version.
     sends_age: bool,
-    /// Whether this server greeted the peer before its own epoch was durable.
+    /// Whether this server sent its `hello` before its new epoch was durable, and so still has to
+    /// announce that epoch to the peer.
     lacks_epoch: bool,
-    /// The longest message that the peer takes, if that is known, and its suspicion timeout.
+    /// The largest message that the peer accepts, in bytes, if known.
     takes: Option<usize>,
     suspicion: Option<Duration>,
     /// Whether the peer's last `hello` named another protocol or another grid.
@@ -137,11 +141,12 @@ pub(crate) struct Mesh {
     /// This server's incarnation; 0 if it sends no `hello`.
     incarnation: u64,
     resumes: bool,
-    /// `None` if this server stores nothing.
+    /// Detects that the disk was restored from an old copy. `None` if rollback detection is off, as
+    /// on a server that stores nothing.
     pub(crate) witness: Option<Witness>,
     /// The first word of the protocol's messages.
     word: &'static str,
-    /// Whether they may contain any bytes.
+    /// Whether messages may contain arbitrary bytes instead of one line of UTF-8.
     bytes: bool,
     /// The version of the protocol's messages.
     pub(crate) messages: u32,
@@ -149,7 +154,8 @@ pub(crate) struct Mesh {
     pub(crate) announces_limits: bool,
     times: Times,
     limits: Limits,
-    /// The maximum length of a client's text: less than that of `limits` while a peer takes less.
+    /// The effective size limit for client messages, in bytes: the lowest of this server's limit
+    /// and its peers' limits.
     pub(crate) text: usize,
     /// Indexed by slot; `None` if the slot does not hold a link.
     links: Vec<Option<Link>>,
@@ -166,11 +172,12 @@ pub(crate) struct Mesh {
     retaining: usize,
     /// The number of pending bytes that are for a single link.
     unicast: usize,
-    /// Always empty between calls to the node.
+    /// Changes that the node has yet to handle. Drained before each call from the driver returns.
     reports: VecDeque<Report>,
-    /// The last timeout for peers that take nothing.
+    /// When the timer for peers that have stopped reading last fired.
     pub(crate) stalls_checked: Instant,
-    /// The number of sessions, of those that lag, and of those with peers that this server dials.
+    /// The number of sessions. Of these, `lagging` have unsent broadcasts, and `dialled_up` are
+    /// with peers that this server dials.
     up: usize,
     lagging: usize,
     dialled_up: u32,
@@ -179,13 +186,14 @@ pub(crate) struct Mesh {
     rng: Rng,
     /// Whether the server has left the grid and makes no more links.
     left: bool,
-    /// Whether it counts as failed and makes none for now.
+    /// Whether the server has cut itself off after a stall, and makes no links until it rejoins.
     isolated: bool,
-    /// Whether a peer did not take everything after that, and may still be up.
+    /// Whether a slow or silent peer, which may still be up, was dropped with unsent data during
+    /// shutdown.
     unfinished: bool,
 }
 
-/// What links need to know of a protocol: its constants with these names.
+/// The constants of a [`Protocol`](crate::Protocol) that determine what is sent on links.
 pub(crate) struct Dialect {
     pub(crate) word: &'static str,
     pub(crate) version: u32,
@@ -194,7 +202,8 @@ pub(crate) struct Dialect {
 }
 
 impl Mesh {
-    /// `has_files` is whether peers are to be witnesses of the age of this server's files.
+    /// Creates a mesh without links. `has_files` says whether the protocol has persistent state
+    /// that needs rollback detection.
     pub(crate) fn new<O>(config: &Config<O>, dialect: &Dialect, has_files: bool) -> Self {
         let stores = has_files && !config.ephemeral && config.incarnation != 0;
         Self {
@@ -321,7 +330,8 @@ impl Mesh {
             }
             Role::Dialling(_) | Role::Peer(_) | Role::Outbound(_) => {}
         }
-        // The driver read this before it polled the pause: it waits with the rest.
+        // The driver may deliver input before it sees the pause of a duplicate link. Buffer that
+        // too.
         let waits = matches!(link.role, Role::Contender(_));
         if waits {
             link.unprocessed.extend_from_slice(bytes);
@@ -361,7 +371,8 @@ impl Mesh {
         out.gate(Owner::Mesh).remove(conn, false);
         let number = self.number(conn);
         let known = &mut self.peers[peer as usize];
-        // A link whose first line names a peer that is up is a contender. This one named it later.
+        // A duplicate link is normally parked at its first line. One that reaches this point
+        // identified itself later, and is closed.
         if number < known.latest || known.link.is_some() {
             return Err(CloseReason::Replaced);
         }
@@ -383,7 +394,7 @@ impl Mesh {
         }
         self.peers[peer as usize].link = Some(conn);
         if !self.peers[peer as usize].contenders.is_empty() {
-            // The next one waits for this link now.
+            // The next duplicate link now waits for this one.
             self.set_contest_timer(out);
         }
         self.up += 1;
@@ -392,7 +403,7 @@ impl Mesh {
         out.emit(NodeEvent::Up { peer, conn });
         self.reports.push_back(Report::Up(peer));
         if self.incarnation == 0 {
-            // It reads no `hello`.
+            // A server without an incarnation ignores `hello`, so there is nothing to wait for.
             self.continue_without_hello(out, conn, peer);
         }
         Ok(())
@@ -468,7 +479,7 @@ impl Mesh {
                     peer: Some(peer),
                     reason,
                 });
-                // After a failed dial the peer counts as fitting: it may restart with other
+                // A failed dial clears the flag: the peer is down, and may restart with compatible
                 // options.
                 self.peers[peer as usize].incompatible &= matches!(link.role, Role::Outbound(_));
                 self.redial_later(out, peer, link.since, false);
@@ -488,7 +499,7 @@ impl Mesh {
                     peer: link.unconfirmed,
                     reason,
                 });
-                // Others may wait behind it.
+                // Duplicate links of the same peer may be queued behind this one.
                 if let Some(peer) = link.unconfirmed {
                     self.promote_next(out, peer);
                 }
@@ -603,7 +614,7 @@ impl Mesh {
         });
     }
 
-    /// Returns whether a peer that may still be up did not take everything during the shutdown.
+    /// Returns whether the shutdown dropped unsent data for a peer that may still be up.
     pub(crate) const fn is_unfinished(&self) -> bool {
         self.unfinished
     }

@@ -28,10 +28,10 @@ use erased::{AnyProtocol, Features, Typed};
 
 /// The listener for other servers.
 pub const LINKS: ListenerId = ListenerId(0);
-/// The listener for clients.
+/// The listener for clients, which the labs call masters.
 pub const MASTERS: ListenerId = ListenerId(1);
 
-/// The highest limit of texts, in bytes.
+/// The highest valid message size limit, in bytes.
 const TEXT_MAX: usize = 1 << 30;
 
 /// A server of a grid that runs the protocol `P`. See [`Machine`](chatroom_machine::Machine) for
@@ -56,7 +56,7 @@ struct Inner<P: ?Sized> {
     mesh: Mesh,
     clients: Clients,
     volumes: Volumes,
-    /// Why this server can't run with its files, if a peer said so.
+    /// Why the node cannot run with its stored state: a rollback, or a different grid size.
     refusal: Refusal,
     /// Whether the protocol has been called since it last flushed.
     needs_flush: bool,
@@ -66,20 +66,22 @@ struct Inner<P: ?Sized> {
     protocol: P,
 }
 
-/// The volumes of a protocol, and the one that its node adds.
+/// The protocol's volumes, followed by the node's own volume for rollback detection.
 struct AllVolumes<P>(P);
 
 impl<P: Protocol> AllVolumes<P> {
     const FEW: &'static [Volume; 8] = &with_witness(P::VOLUMES);
     const MANY: &'static [Volume; 256] = &with_witness(P::VOLUMES);
-    /// Only the array that it comes from is part of the program.
+    /// The volumes as a slice of the smaller array that fits. Only that array ends up in the
+    /// binary.
     const LIST: &'static [Volume] = match P::VOLUMES.len() {
         0..8 => Self::FEW.split_at(P::VOLUMES.len() + 1).0,
         _ => Self::MANY.split_at(P::VOLUMES.len() + 1).0,
     };
 }
 
-/// Returns the first `N` volumes, followed by that of the witness.
+/// Copies `volumes` into an array of length `N`, and fills the rest with the volume for rollback
+/// detection.
 const fn with_witness<const N: usize>(volumes: &[Volume]) -> [Volume; N] {
     let mut all = [WITNESS; N];
     let mut at = 0;
@@ -112,7 +114,7 @@ impl<P: Protocol> Node<P> {
             bytes: P::BYTES,
             resumes: P::RESUMES,
         };
-        // Services have witnesses of their own.
+        // A host of services needs no rollback detection, because each service has its own.
         let has_files = !P::VOLUMES.is_empty() && !P::HOSTS;
         let inner = Inner {
             id: config.id,
@@ -167,8 +169,8 @@ impl<P: Protocol> Node<P> {
         self
     }
 
-    /// Makes the server ignore how old its files and those of its peers are, and speak version 0 of its
-    /// protocol, which leaves fewer orders of events to search. Must be called before anything else.
+    /// Disables rollback detection and announces message version 0, which leaves a model checker
+    /// fewer interleavings to search. Must be called before any other method.
     #[doc(hidden)]
     #[must_use]
     pub fn without_witness(mut self) -> Self {
@@ -186,7 +188,8 @@ impl<P: Protocol> Node<P> {
         self
     }
 
-    /// Makes this node a service of another. Must be called before anything else.
+    /// Configures this node to run as a service inside a host node, which detects failures for it.
+    /// Must be called before any other method.
     pub(crate) const fn hosted(mut self) -> Self {
         self.inner.mesh.rely_on_others();
         self
@@ -244,7 +247,7 @@ impl<P: Protocol> Node<P> {
         )
     }
 
-    /// Returns what its operator should know of, for as long as it lasts.
+    /// Returns the current conditions that need an operator's attention, such as a stalled disk.
     #[must_use]
     pub fn warnings(&self) -> Vec<Warning> {
         let disk = self

@@ -40,30 +40,34 @@ pub trait Protocol: Sized {
     /// it when a server of the version before could not handle what this one sends. 0, the default,
     /// is that of peers that announce none.
     ///
-    /// A peer may have an earlier version or a later one, and is sent nothing that its version does
-    /// not know: see [`peer_version`](Self::peer_version).
+    /// Peers may run older or newer versions. The protocol must send each peer only messages that
+    /// its version understands: see [`peer_version`](Self::peer_version).
     const VERSION: u32 = 0;
 
-    /// Whether a session resumes if its link breaks while both incarnations live: every
-    /// [broadcast](Context::broadcast) then arrives exactly once, as long as the sender retains it
-    /// ([`Limits::lag`]); otherwise [`lost`](Self::lost) reports how many are missing. Such a
-    /// protocol must not use [`Context::send`], and needs [`Config::incarnation`].
+    /// Whether a session resumes after its link breaks, provided that neither server has restarted.
+    /// Every [broadcast](Context::broadcast) then arrives exactly once, as long as the sender
+    /// retains it ([`Limits::lag`]); otherwise [`lost`](Self::lost) reports how many are missing.
+    /// Such a protocol must not use [`Context::send`], and needs [`Config::incarnation`].
     const RESUMES: bool = false;
 
-    /// Whether a server counts as failed, as if it had crashed, while its disk stores nothing for the
-    /// suspicion timeout, and after its process stood still for that long. For protocols in which the
-    /// others need its records to go on, or go on without it: see [`failed`](Self::failed).
+    /// Whether the node turns stalls into failures. If the process or its disk stalls for the
+    /// suspicion timeout, the node calls [`failed`](Self::failed) and closes all links, as if it
+    /// had crashed. It rejoins when the stall is over.
+    ///
+    /// Set this if peers would block on a stalled server's writes, or if they assume that a
+    /// suspected server has stopped.
     const FAIL_STOP: bool = false;
 
     /// Whether servers may join or leave the grid while this one runs. If not, the number of
     /// servers is fixed at the start.
     const RESIZES: bool = false;
 
-    /// Whether a server may start with the files of a smaller grid. Otherwise it refuses those of a grid
-    /// of any other size, if it has a [`Config::incarnation`].
+    /// Whether a server may start with files written in a smaller grid. If false, a server with a
+    /// non-zero [`Config::incarnation`] refuses to start when the grid's size has changed.
     const GROWS: bool = true;
 
-    /// The protocol's volumes. If there are any, a driver needs a directory for them.
+    /// The logs and snapshots that the protocol persists. If there are any, the driver needs a
+    /// directory for them.
     const VOLUMES: &'static [Volume] = &[];
 
     /// Whether a client may use frames instead of lines: `LENGTH-BYTES`, with the length in decimal
@@ -78,13 +82,14 @@ pub trait Protocol: Sized {
     /// sends other bytes only if [`Context::version_of`] each receiver is that version or later.
     const BYTES: bool = false;
 
-    /// Whether [`flush`](Self::flush) is called.
+    /// Whether the node calls [`flush`](Self::flush) after each batch of events.
     const FLUSHES: bool = false;
 
-    /// Whether [`messages`](Self::messages) is called.
+    /// Whether the node delivers messages that arrive together as a batch, through
+    /// [`messages`](Self::messages).
     const TAKES_RUNS: bool = false;
 
-    /// Whether [`connected`](Self::connected) is called.
+    /// Whether the node calls [`connected`](Self::connected) for each new client.
     const GREETS: bool = false;
 
     /// Whether the protocol is [`Services`](crate::Services), which handles its clients itself.
@@ -112,14 +117,14 @@ pub trait Protocol: Sized {
     /// Creates the state of a server that has not started yet. `config` has been checked.
     fn new(config: &Config<Self::Options>) -> Self;
 
-    /// Handles a source of memory for state that grows large: see
+    /// Receives an allocator, such as one for huge pages, for state that grows large: see
     /// [`Node::with_memory`](crate::Node::with_memory).
     fn use_memory(&mut self, memory: Memory) {
         let _ = memory;
     }
 
-    /// Returns the length in bytes of the longest message that the protocol sends regardless of its
-    /// limits: the minimum of [`Limits::text`].
+    /// Returns the size in bytes of the largest message that the protocol must be able to send
+    /// under any configuration. A lower [`Limits::text`] is rejected as invalid.
     #[must_use]
     fn longest_message() -> usize {
         1
@@ -134,8 +139,8 @@ pub trait Protocol: Sized {
     }
 
     /// Returns the maximum length of a client's line or frame in bytes. A longer one is answered
-    /// with an error. If a command contains a text to [broadcast](Context::broadcast), that can have
-    /// at most [`Limits::text`] bytes.
+    /// with an error. If a command contains a payload to [broadcast](Context::broadcast), that can
+    /// have at most [`Limits::text`] bytes.
     fn longest_command(limits: &Limits) -> usize;
 
     /// Returns the maximum length of a [published](Context::publish) line in bytes: at most
@@ -165,8 +170,8 @@ pub trait Protocol: Sized {
         Self::parse(limits, text)
     }
 
-    /// Returns the role that a client needs for a command. Only matters if the node knows the roles of
-    /// its clients, as with TLS: others may send every command.
+    /// Returns the role that a client needs for a command. Only matters if the node knows the roles
+    /// of its clients, as with TLS. Otherwise every client may send every command.
     #[must_use]
     fn needed_role(command: &Self::Command<'_>) -> Role {
         let _ = command;
@@ -181,9 +186,9 @@ pub trait Protocol: Sized {
         let _ = (volume, number, record);
     }
 
-    /// Returns why the server can't run with what was [recovered](Self::recovered), or with what
-    /// peers said about it since, after which it must [end](Context::crash): see
-    /// [`Machine::refusal`].
+    /// Returns why the server cannot run with its [recovered](Self::recovered) state, or `None` if
+    /// it can. A protocol that learns this from its peers after starting must also call
+    /// [`Context::crash`]. See [`Machine::refusal`].
     ///
     /// [`Machine::refusal`]: chatroom_machine::Machine::refusal
     fn refusal(&self) -> Option<&str> {
@@ -211,8 +216,8 @@ pub trait Protocol: Sized {
     /// usually together with the line that began the session, or else with its next line, which
     /// shows that there is no `hello`.
     ///
-    /// Until then the peer counts as one of version 0, which is always safe. What only a later
-    /// version can be told is sent here.
+    /// Until this call, the peer is treated as version 0, which is always safe. Send any initial
+    /// messages that need a newer version from here.
     fn peer_version(&mut self, cx: &mut Context<'_, Self::Event>, peer: u32, version: u32) {
         let _ = (cx, peer, version);
     }
@@ -222,15 +227,18 @@ pub trait Protocol: Sized {
         let _ = (cx, peer);
     }
 
-    /// Called when this server counts as failed, if [`FAIL_STOP`](Self::FAIL_STOP) is set. All its
-    /// links end right after this, and for the others it has crashed, so the end of these sessions says
-    /// nothing about them. Clients stay connected.
+    /// Called when this server has stalled and must act as if it had crashed. Requires
+    /// [`FAIL_STOP`](Self::FAIL_STOP).
+    ///
+    /// The node closes all links next, so the `peer_down` calls that follow do not mean that those
+    /// peers failed. Clients stay connected.
     fn failed(&mut self, cx: &mut Context<'_, Self::Event>) {
         let _ = cx;
     }
 
-    /// Called when this server no longer counts as failed, before it makes new links. It knows what a
-    /// restarted server would have recovered.
+    /// Called when the stall reported by [`failed`](Self::failed) is over, before the node
+    /// reconnects to its peers. The protocol should continue as if it had restarted and recovered
+    /// its records.
     fn revived(&mut self, cx: &mut Context<'_, Self::Event>) {
         let _ = cx;
     }
@@ -255,13 +263,14 @@ pub trait Protocol: Sized {
         body: &[u8],
     ) -> Result<Receipt, CloseReason>;
 
-    /// Handles messages from `peer` that arrived together, faster than one by one. Each that is taken
-    /// from `run` counts as [kept](Receipt::Kept), and must have the effect that it would have in
-    /// [`message`](Self::message), which gets the others. Called only if
-    /// [`TAKES_RUNS`](Self::TAKES_RUNS) is set.
+    /// Handles a batch of messages from `peer`, as a faster alternative to
+    /// [`message`](Self::message). Called only if [`TAKES_RUNS`](Self::TAKES_RUNS) is set.
     ///
-    /// Nothing may be sent to peers here, since that can end the link in the middle of the run: the
-    /// node panics if it is.
+    /// Each message consumed from `run` counts as [kept](Receipt::Kept), and must have the same
+    /// effect as in `message`. The node delivers the messages left in `run` afterwards.
+    ///
+    /// The node panics if this method sends to a peer, because sending can close the link in the
+    /// middle of the batch.
     fn messages(
         &mut self,
         cx: &mut Context<'_, Self::Event>,
@@ -286,9 +295,9 @@ pub trait Protocol: Sized {
         command: Self::Command<'_>,
     );
 
-    /// Handles input of a client that is not a command, which is answered with `error REASON`. A
-    /// protocol that delays replies can override this to keep them in order; it then keeps the
-    /// [code](Context::error_code), too.
+    /// Handles a request that the node rejected as invalid, too long or forbidden. The default
+    /// replies `error REASON` at once. A protocol that delays replies can override this to keep
+    /// them in order, and must then save the [error code](Context::error_code) with the reason.
     fn refused(&mut self, cx: &mut Context<'_, Self::Event>, client: Conn, reason: &str) {
         cx.refuse(client, reason);
     }
@@ -304,10 +313,9 @@ pub trait Protocol: Sized {
     /// Returns why this server is not ready, as a clause for operators, or `None` if it is. Health
     /// checks, metrics and `status` all give this answer.
     ///
-    /// A ready server can serve its clients, and the others can do without one more server. So a
-    /// server that has just started is not ready before it has caught up, and a rolling restart
-    /// that waits for each server loses nothing. All servers of a grid that start together must
-    /// become ready without help.
+    /// Ready means that the server can serve clients and has caught up, so that a rolling restart
+    /// can safely move on to the next server. When all servers of a grid start together, they must
+    /// become ready without intervention.
     ///
     /// `up` is the number of servers that are up, including this one, out of `servers`. By default
     /// a server is ready while these are more than half. A server whose disk hangs is never ready.
@@ -315,7 +323,7 @@ pub trait Protocol: Sized {
         lacks_majority(up, servers)
     }
 
-    /// Returns the number of texts in the protocol's log and their size in bytes, for metrics.
+    /// Returns the number of messages in the protocol's log and their size in bytes, for metrics.
     fn log_size(&self) -> (u64, u64) {
         (0, 0)
     }
@@ -325,7 +333,7 @@ pub trait Protocol: Sized {
         Vec::new()
     }
 
-    /// Returns the protocol's own metrics with a value for each of its parts.
+    /// Returns the protocol's labelled metrics, for example with one sample per agent.
     fn named_gauges(&self) -> Vec<NamedGauge> {
         Vec::new()
     }
@@ -368,27 +376,28 @@ pub trait Protocol: Sized {
         false
     }
 
-    /// Asked whenever the time for a hand-over is up. Returns whether the protocol needs as much again, for work
-    /// that grows with its state. It must bound that wait itself.
+    /// Called each time the hand-over timeout expires. Return true to extend it by another
+    /// [`HAND_OVER`](crate::HAND_OVER), for work that grows with the size of the state. The
+    /// protocol must bound the number of extensions itself.
     fn prolongs_hand_over(&self) -> bool {
         false
     }
 
-    /// Called before the node ends, after a complete shutdown or because its time ran out, to queue
-    /// the last output for clients. May be called more than once.
+    /// Called before the node halts, after a complete shutdown or because its time ran out, to
+    /// queue the last output for clients. May be called more than once.
     fn ending(&mut self, cx: &mut Context<'_, Self::Event>) {
         let _ = cx;
     }
 
-    /// Returns the first contiguous piece of the bytes from `from` to `to` (exclusive) of the
-    /// protocol's own store, which [`Context::reply_shared`] has queued for a client. Not empty if
-    /// `from < to`. These bytes must never change.
+    /// Resolves a range that the protocol queued with [`Context::reply_shared`]: returns the first
+    /// contiguous chunk of `from..to` in the protocol's own buffer, such as its log. The chunk must
+    /// not be empty if `from < to`, and its bytes must never change.
     fn shared(&self, from: u64, to: u64) -> &[u8] {
         let _ = (from, to);
         &[]
     }
 
-    /// Returns what operators should know of, for as long as it lasts: see
+    /// Returns the protocol's current conditions that need an operator's attention: see
     /// [`Node::warnings`](crate::Node::warnings).
     #[must_use]
     fn warnings(&self) -> Vec<Warning> {
@@ -447,8 +456,7 @@ pub enum Receipt {
     Missed,
 }
 
-/// Returns why a server is not ready. One whose disk hangs is of no use to the others, whatever its protocol
-/// says.
+/// Returns why a server is not ready. A stalled disk makes it unready regardless of the protocol.
 pub(crate) fn unready<P: Protocol>(protocol: &P, mesh: &Mesh, volumes: &Volumes) -> Option<String> {
     match volumes.is_stalled() {
         true => Some(format!("{}", Warning::DiskStalled)),
@@ -499,16 +507,18 @@ impl<E> Context<'_, E> {
         self.mesh.version_of(peer)
     }
 
-    /// Returns whether this server started without files, although a peer remembers that it had some: it
-    /// may have forgotten promises. This changes only before [`Protocol::peer_version`].
+    /// Returns whether this server has lost its disk: it started empty, but a peer remembers an
+    /// earlier state. It may then have forgotten promises. The value changes only during a
+    /// handshake, just before [`Protocol::peer_version`] is called.
     #[must_use]
     pub fn has_lost_files(&self) -> bool {
         let witness = self.mesh.witness.as_ref();
         witness.is_some_and(|it| it.has_lost_files)
     }
 
-    /// Returns the length up to which every peer takes messages, whatever its limits are: messages that
-    /// can be split must not exceed it. It changes only before [`Protocol::peer_version`].
+    /// Returns a message size in bytes that every peer accepts, whatever its configuration. Split
+    /// large transfers into messages of at most this size. The value changes only during a
+    /// handshake, just before [`Protocol::peer_version`] is called.
     #[must_use]
     pub fn safe_text(&self) -> usize {
         self.mesh.safe_text()
@@ -583,7 +593,8 @@ impl<E> Context<'_, E> {
         self.mesh.queued(peer) as usize
     }
 
-    /// Requests one call of [`Protocol::flush`] when any peer next takes [queued](Self::queued_for) bytes.
+    /// Requests one call of [`Protocol::flush`] the next time that [queued](Self::queued_for) bytes
+    /// are sent to any peer.
     pub const fn flush_when_sent(&mut self) {
         self.out.flush_when_sent = true;
     }
@@ -594,7 +605,7 @@ impl<E> Context<'_, E> {
         self.clients.throttle(client, is_throttled);
     }
 
-    /// Sends `bytes` to a client; consecutive pieces are sent together. Does nothing if the client
+    /// Sends `bytes` to a client; consecutive replies are sent together. Does nothing if the client
     /// is gone.
     ///
     /// While more than [`Limits::replies`] bytes are queued for a client, it is not read from.
@@ -602,9 +613,9 @@ impl<E> Context<'_, E> {
         self.clients.queue(self.out, client, bytes);
     }
 
-    /// Lets the replies that are queued so far leave before the messages to peers; otherwise
-    /// connections are served in the order in which they got something to send. For a reply that a
-    /// client waits for, while the peers wait for nothing.
+    /// Sends the replies queued so far ahead of the messages to peers. By default, connections are
+    /// written in the order in which they got output. Use this when a client is waiting and the
+    /// messages to peers are not urgent.
     pub fn reply_first(&mut self) {
         self.out.send_to_peers_last();
     }
@@ -623,9 +634,9 @@ impl<E> Context<'_, E> {
         self.clients.is_silent(client)
     }
 
-    /// Returns whether more than [`Limits::replies`] bytes are queued for a client. A protocol with long
-    /// answers holds them back meanwhile, because all input from one read is handled at once.
-    /// [`Protocol::flush`] is called when the client has taken half of them.
+    /// Returns whether more than [`Limits::replies`] bytes are queued for a client. A protocol with
+    /// long answers holds them back meanwhile, because all input from one read is handled at once.
+    /// [`Protocol::flush`] is called when the queue has drained to half the limit.
     #[must_use]
     pub fn is_backpressured(&self, client: Conn) -> bool {
         self.clients.backpressured(client)
@@ -661,8 +672,8 @@ impl<E> Context<'_, E> {
         self.clients.refuse(self.out, client, code, reason);
     }
 
-    /// Returns why the input is refused that [`Protocol::refused`] handles;
-    /// [`ErrorCode::Rejected`] in all other calls.
+    /// Inside [`Protocol::refused`], returns the error code for the rejected request. In all other
+    /// calls, returns [`ErrorCode::Rejected`].
     #[must_use]
     pub const fn error_code(&self) -> ErrorCode {
         self.clients.error_code
@@ -679,12 +690,12 @@ impl<E> Context<'_, E> {
         self.clients.has_watchers()
     }
 
-    /// Sends a line, given in pieces and with its newline, to every client that has subscribed. A
+    /// Sends a line, given in chunks and with its newline, to every client that has subscribed. A
     /// client for which more than [`Limits::watch`] bytes would be queued is closed.
     ///
     /// # Panics
-    /// If the pieces are not one line, unless [replies are framed](Protocol::frames_replies): clients
-    /// would take the rest for another line.
+    /// If the chunks are not one line, unless [replies are framed](Protocol::frames_replies):
+    /// clients would take the rest for another line.
     pub fn publish(&mut self, line: &[&[u8]]) {
         self.clients.publish(self.out, line);
     }
@@ -699,9 +710,12 @@ impl<E> Context<'_, E> {
         self.volumes.store(self.out, volume, record)
     }
 
-    /// Stores a record like [`store`](Self::store), for which nobody waits: a large one that only makes
-    /// others unnecessary, for example. It delays no client and no shutdown, which may come first, and
-    /// does not count as [unsaved](Self::unsaved), so a protocol must limit such records itself.
+    /// Stores a record in the background and returns its number. Use it for records on which no
+    /// reply depends, such as a snapshot that only allows log compaction.
+    ///
+    /// Unlike with [`store`](Self::store), the record causes no backpressure, does not count as
+    /// [unsaved](Self::unsaved), and may still be unwritten when a shutdown completes. The protocol
+    /// must bound such records itself.
     ///
     /// # Panics
     /// As [`store`](Self::store).
@@ -716,27 +730,30 @@ impl<E> Context<'_, E> {
         self.volumes.is_ephemeral()
     }
 
-    /// Returns the cost of keeping all records that are not durable yet, in bytes.
+    /// Returns the size in bytes of the records that are not durable yet, including a fixed
+    /// overhead per record.
     #[must_use]
     pub const fn unsaved(&self) -> usize {
         self.volumes.cost()
     }
 
-    /// Returns how long this server's disk needs to store records: as long as the last time, or longer
-    /// if some have already waited longer. Zero until the first are stored.
+    /// Returns an estimate of the disk's write latency: that of recent writes, or the age of the
+    /// outstanding write if that is greater. Zero before the first write.
     #[must_use]
     pub fn storing_time(&self) -> Duration {
         self.volumes.storing_time(self.out.now)
     }
 
-    /// Returns whether records wait and the disk has stored nothing for the suspicion timeout, or for
-    /// longer if it was often that slow. [`Protocol::flush`] is called when this begins.
+    /// Returns whether the disk is stalled: writes are outstanding and none has completed within
+    /// the suspicion timeout, or a longer timeout after repeated stalls. [`Protocol::flush`] is
+    /// called when a stall begins.
     #[must_use]
     pub const fn disk_hangs(&self) -> bool {
         self.volumes.is_stalled()
     }
 
-    /// Discards the records of a log up to and including `through`. They may still be recovered.
+    /// Discards the records of a log up to and including `through`. Space is freed lazily, so a
+    /// restart may still recover them.
     pub fn discard(&mut self, volume: VolumeId, through: u64) {
         if !self.volumes.is_ephemeral() {
             self.out.push(Action::Discard { volume, through });

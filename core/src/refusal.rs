@@ -4,8 +4,8 @@ use crate::config::MAX_SERVERS;
 use alloc::format;
 use alloc::string::String;
 
-/// The reason for which a [protocol refuses](crate::Protocol::refusal) what it recovered, if there
-/// is one. It names no stored data.
+/// Holds the reason, if any, why a protocol [refuses to start](crate::Protocol::refusal) with its
+/// recovered records. The reason never quotes stored data.
 ///
 /// A release may store records that earlier ones can't read and must not skip. They begin with `@`,
 /// the release and a space, as in `@0.3.0 …`, so that an earlier release can name the one that is
@@ -24,7 +24,7 @@ impl Refusal {
         self.reason.as_deref()
     }
 
-    /// Refuses for a reason, unless there is one already.
+    /// Records a reason not to start, unless one is already recorded.
     pub fn refuse(&mut self, reason: impl Into<String>) {
         self.reason.get_or_insert_with(|| reason.into());
     }

@@ -1,13 +1,13 @@
-//! Messages of one peer that follow each other in a read: the usual case while much is sent.
+//! Batch delivery of consecutive messages from one peer, which is the common case under load.
 //!
-//! A run ends before any line that needs a decision, such as the one after which an `ack` is due.
-//! So it changes nothing but the speed.
+//! A batch, or *run*, ends before any line that needs more than delivery, such as one that makes an
+//! acknowledgement due. Batching therefore affects only speed.
 
 use memchr::memchr;
 
-/// The next messages of one peer, each as valid as the body in
-/// [`Protocol::message`](crate::Protocol::message). Iterating takes them: see
-/// [`Protocol::messages`](crate::Protocol::messages).
+/// A batch of consecutive messages from one peer, passed to
+/// [`Protocol::messages`](crate::Protocol::messages). Iterating consumes them. Each is validated
+/// like the body in [`Protocol::message`](crate::Protocol::message).
 #[derive(Debug)]
 pub struct Run<'a> {
     /// The input after the messages that were taken.

@@ -16,8 +16,8 @@ const SPARES: usize = 2 * ACK_EVERY as usize / BLOCK;
 pub(crate) struct SendLog {
     /// All blocks but the last are full.
     blocks: VecDeque<Vec<u8>>,
-    /// Empty blocks. The allocator would return them to the system, and each of their pages would cost
-    /// a fault again a moment later.
+    /// Empty blocks kept for reuse. If freed, they would go back to the kernel, and cause page
+    /// faults again a moment later.
     spares: Vec<Vec<u8>>,
     /// The offset of the first block's first byte.
     base: u64,
@@ -47,7 +47,7 @@ impl SendLog {
     pub(crate) fn append_line(&mut self, prefix: &[u8], body: &[u8]) {
         let length = prefix.len() + body.len() + 1;
         if self.blocks.is_empty() {
-            // It grows as needed, because most idle servers send little.
+            // The first block grows as needed, because most idle servers send little.
             self.blocks.push_back(Vec::with_capacity(length.min(BLOCK)));
         }
         match self.blocks.back_mut() {
@@ -92,7 +92,7 @@ impl SendLog {
         self.trim(self.end);
     }
 
-    /// Returns the first contiguous piece from `offset`; empty at the end of the log and beyond.
+    /// Returns the first contiguous chunk from `offset`; empty at the end of the log and beyond.
     pub(crate) fn piece(&self, offset: u64) -> &[u8] {
         let from = (offset - self.base) as usize;
         let block = self.blocks.get(from / BLOCK);

@@ -22,9 +22,10 @@ pub struct ServiceEvent {
 }
 
 impl ServiceEvent {
-    /// Wraps an event. Its service is set by whoever knows it.
+    /// Wraps a service's event. The caller fills in the service's name.
     ///
-    /// The links of a service come and go with those of its node, which reports that to operators.
+    /// Routine connection events are lowered to the debug level, because the host node already logs
+    /// changes of the underlying links.
     pub(crate) fn new<E: Event + Send + Sync + 'static>(event: NodeEvent<E>) -> Self {
         let is_routine = event.level() == Level::Info && !matches!(event, NodeEvent::Protocol(_));
         let level = if is_routine {

@@ -10,7 +10,8 @@ pub(crate) enum Owner {
     Clients,
 }
 
-/// Allocates handles: dense slots, each with the number of its earlier users.
+/// Allocates connection handles. A handle is a table index with a generation, which counts how
+/// often the index was reused.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Slots {
     table: Vec<(u32, Option<Owner>)>,

@@ -13,13 +13,13 @@ pub(crate) enum Timer {
     Silence,
     /// A new link has sent nothing valid for too long.
     Greeting,
-    /// Clients no longer have to wait for a peer that takes nothing.
+    /// Clients no longer have to wait for a peer that reads nothing.
     Stall,
     /// An unidentified connection may be closed to make room for the next.
     Evict,
     /// A link that names a peer which is already up is to be accepted or closed.
     Contest,
-    /// A client that waits for a place, or that is being closed, has run out of time.
+    /// A client that waits for a connection slot, or that is being closed, has run out of time.
     Place,
     /// A link has waited long enough for a `hello` before broadcasts are sent on it.
     Hello,
@@ -39,8 +39,8 @@ pub(crate) enum Timer {
     Protocol,
 }
 
-/// The timers before this one judge a connection by what it has not sent or taken. A driver reads
-/// from all connections first, and continues blocked writes.
+/// The first timer that does not act on a connection's inactivity. Before any earlier variant
+/// fires, the driver must read all connections and retry blocked writes.
 const FIRST_HARMLESS: Timer = Timer::Heartbeat;
 
 impl Timer {
@@ -88,8 +88,8 @@ const UNSET: u64 = u64::MAX;
 // The low bits of `UNSET` must not be the index of a timer.
 const _: () = assert!(Timer::ALL.len() < 1 << BITS);
 
-/// Each deadline is in microseconds, followed by the index of its timer, so that the earliest one,
-/// which is needed after every call, is a plain minimum.
+/// One deadline per timer, packed as microseconds in the high bits and the timer's index in the low
+/// bits. Finding the next timer, which happens after every call, is then an integer minimum.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Timers([u64; Timer::ALL.len()]);
 
@@ -133,8 +133,8 @@ impl Timers {
         self.next_and_suspicion().0
     }
 
-    /// Returns the earliest deadline of all timers, and its timer, and the earliest of the timers
-    /// that judge connections.
+    /// Returns the earliest deadline with its timer, and separately the earliest deadline among the
+    /// timers that act on inactive connections.
     pub(crate) fn next_and_suspicion(&self) -> (Option<(Instant, Timer)>, Option<Instant>) {
         let (judging, harmless) = self.0.split_at(FIRST_HARMLESS as usize);
         let earliest = |first, all: &[u64]| all.iter().fold(first, |first: u64, &at| first.min(at));

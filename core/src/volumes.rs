@@ -7,18 +7,17 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::{Action, ApiMisuse, Duration, Instant, RECORD_MAX, Volume, VolumeId};
 
-/// The longest time for which a disk may store nothing before that is reported, unless the suspicion
-/// timeout is longer.
+/// The cap on the disk's stall timeout, unless the suspicion timeout is longer.
 const PATIENCE_MAX: Duration = Duration::from_millis(60_000);
 
-/// The cost of a record in addition to its bytes: its entry in the queue, and an allocation.
+/// Estimated memory overhead of a queued record in bytes: its queue entry and its allocation.
 const OVERHEAD: usize = 64;
 
 /// An unsaved record.
 #[derive(Clone, Debug, Hash)]
 enum Record {
     Awaited(Vec<u8>),
-    /// One for which nobody waits, so it has no cost.
+    /// A background record, which does not count towards backpressure.
     Aside(Arc<Vec<u8>>),
 }
 
@@ -57,17 +56,19 @@ pub(crate) struct Volumes {
     volumes: Vec<Unsaved>,
     /// Whether records are not stored anywhere and count as durable at once.
     ephemeral: bool,
-    /// The cost of keeping all unsaved records for which somebody waits, in bytes.
+    /// The size in bytes of all unsaved records with their overhead, except background records.
     cost: usize,
-    /// Since when records wait and nothing was stored.
+    /// Since when writes have been outstanding without any completing.
     since: Option<Instant>,
-    /// How long that may last: at least the suspicion timeout, and twice as long each time that it was
-    /// not enough, so that servers whose disks are all slow can go on.
+    /// How long the disk may make no progress before it counts as stalled. Starts at the suspicion
+    /// timeout and doubles after each stall, so that a grid whose disks are all slow still makes
+    /// progress. Fast writes lower it again.
     patience: Duration,
     suspicion: Duration,
-    /// Whether it has lasted longer.
+    /// Whether the disk has exceeded the stall timeout and completed no write since.
     stalled: bool,
-    /// How long it took to store the last ones; a shorter time counts by half.
+    /// The estimated write latency. It jumps to a slower sample, and moves halfway towards a faster
+    /// one.
     took: Duration,
 }
 
@@ -105,8 +106,7 @@ impl Volumes {
         self.cost
     }
 
-    /// Returns how long the disk needs: what it took to store the last records, or since when the
-    /// current ones wait, if that is longer.
+    /// Returns the estimated write latency, or the age of the outstanding write if that is greater.
     pub(crate) fn storing_time(&self, now: Instant) -> Duration {
         let waits = self.since.map(|since| now.since(since));
         waits.unwrap_or_default().max(self.took)
@@ -138,7 +138,7 @@ impl Volumes {
         self.push(out, volume, length, || Record::Awaited(record.into()))
     }
 
-    /// Queues a record for which nobody waits, and returns its number.
+    /// Queues a background record, which causes no backpressure, and returns its number.
     pub(crate) fn store_aside(
         &mut self,
         out: &mut Outputs,
@@ -201,7 +201,8 @@ impl Volumes {
             self.cost -= record.cost();
         }
         let took = self.since.map_or(Duration::ZERO, |since| now.since(since));
-        // Volumes that were stored together are reported one after the other.
+        // Volumes that were synced together are reported at the same instant. Only the first is a
+        // latency sample.
         if took > Duration::ZERO {
             let mean = (self.took + took).as_micros() / 2;
             self.took = took.max(Duration::from_micros(mean));
@@ -216,7 +217,7 @@ impl Volumes {
 }
 
 impl Volumes {
-    /// Returns whether nothing has been stored for too long since the last call.
+    /// Checks the stall timeout, and returns true if the disk has newly become stalled.
     pub(crate) fn stalls(&mut self, out: &mut Outputs) -> bool {
         let Some(since) = self.since.filter(|_| !self.stalled) else {
             return false;
@@ -234,7 +235,7 @@ impl Volumes {
         self.stalled
     }
 
-    /// Notes that the disk stores something. Returns whether that had taken too long.
+    /// Clears the stall after a completed write. Returns whether the disk was stalled.
     pub(crate) const fn recovers(&mut self) -> bool {
         core::mem::replace(&mut self.stalled, false)
     }

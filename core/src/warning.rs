@@ -1,4 +1,4 @@
-//! What the operator of a server should know of.
+//! Conditions that need an operator's attention.
 
 use alloc::boxed::Box;
 use chatroom_machine::Duration;
@@ -9,12 +9,12 @@ use core::fmt;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Warning {
-    /// A peer takes only shorter texts than this server's clients may send, so longer ones are
-    /// refused.
+    /// A peer's message size limit is lower than this server's, so client messages above the peer's
+    /// limit are rejected.
     ShorterTexts {
         /// The peer's id.
         peer: u32,
-        /// The length of the longest text that it takes, in bytes.
+        /// The largest message that the peer accepts, in bytes.
         longest: usize,
     },
     /// A peer has another suspicion timeout. The longer one applies to the link.

@@ -19,7 +19,7 @@ pub(crate) enum Line<'a> {
     Hello(Hello<'a>),
     /// `from COUNT OFFSET`: the position at which the broadcasts on this link begin.
     From(Position),
-    /// `age CLAIM`: how old the sender's files are.
+    /// `age CURRENT/RECOVERED`: the sender's disk versions, for rollback detection.
     Age(Claim),
     /// `ack OFFSET`: how many bytes of the other side's broadcasts the sender has received.
     Ack(u64),
@@ -30,7 +30,7 @@ pub(crate) enum Line<'a> {
 /// What a server states about itself after its first `ping`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hello<'a> {
-    /// The protocol's word.
+    /// The name of the sender's protocol, which is the first word of its messages.
     pub(crate) word: &'a str,
     /// The number of servers in its grid.
     pub(crate) servers: u32,
@@ -44,20 +44,21 @@ pub(crate) struct Hello<'a> {
     pub(crate) terms: Option<Terms>,
     /// Whether its sessions resume: the capability `resume`.
     pub(crate) resumes: bool,
-    /// How old its files are, from `age=CLAIM`, and the highest age that it knows of the receiver's,
-    /// from `seen=AGE`.
+    /// The sender's disk versions, from `age=CURRENT/RECOVERED`. The next field, from
+    /// `seen=VERSION`, is the newest version of the receiver's disk that the sender has seen.
     pub(crate) age: Option<Claim>,
     pub(crate) seen: Option<Age>,
-    /// How far it has received the broadcasts of an incarnation: `resume=INCARNATION.COUNT.OFFSET`.
+    /// How far the sender has received the broadcasts of the given incarnation of the receiver:
+    /// `resume=INCARNATION.COUNT.OFFSET`.
     pub(crate) has: Option<(u64, Position)>,
 }
 
 /// The limits of a server that concern its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Terms {
-    /// The longest message that it takes.
+    /// The largest message that the server accepts, in bytes.
     pub(crate) text: usize,
-    /// How many bytes it keeps for a peer.
+    /// The most bytes that the server queues or retains for one peer.
     pub(crate) lag: u64,
     /// Its suspicion timeout.
     pub(crate) suspicion: Duration,
@@ -72,7 +73,7 @@ pub(crate) struct Position {
     pub(crate) offset: u64,
 }
 
-/// More bytes than any server will ever broadcast.
+/// The largest valid broadcast offset: more bytes than any server will ever broadcast.
 const MOST: u64 = 1 << 60;
 
 /// The version of the protocol between servers.

@@ -1,15 +1,17 @@
-//! Notices that a server's files were replaced by an older copy, as happens if a machine or a volume
-//! goes back to a snapshot. Such a server has forgotten promises on which others rely.
+//! Rollback detection: notices that a server's disk was replaced by an older copy, for example by
+//! restoring a VM snapshot. Such a server has forgotten promises on which its peers rely.
 //!
-//! A server has an [`Age`], which grows with each start and each durable record. It tells its peers
-//! its age, they remember the highest one, and remind it of that when they are linked. A server that
-//! finds that it was older before it started ends, with a [refusal](chatroom_machine::Machine::refusal).
-//! It first stores the [`Gap`]: with the epoch of this start, the files would look recent at the next one.
+//! Each server has a [`Age`], called `age` on the wire, which increases with every start and every
+//! durable record. Peers remember the highest version that a server has announced, and echo it in
+//! each handshake. If a peer saw a newer version from an earlier run than the server recovered, the
+//! server exits with an [error](chatroom_machine::Machine::refusal). It first persists the missing
+//! range as a [`Gap`]. Otherwise the epoch written at this start would make the disk look current
+//! at the next start.
 //!
-//! An age is announced only once it is durable, so a crash can't make a server younger than its
-//! peers remember. A server that starts without any files is not refused, but its protocol
-//! [can learn](crate::Context::has_lost_files) that it had some. Peers store the last start that they know
-//! of, and remember the rest until they end themselves.
+//! A version is announced only once it is durable, so a crash never looks like a rollback. A server
+//! with an empty disk may start, but its protocol [can learn](crate::Context::has_lost_files) that
+//! it lost state. Peers persist a server's version when its epoch changes, and track later
+//! increases in memory.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -18,16 +20,16 @@ use chatroom_machine::{Duration, Instant, Volume, VolumeKind};
 use core::fmt;
 use core::str::FromStr;
 
-/// The volume in which a node stores its own epoch and the ages of its peers. Follows those of the
-/// protocol.
+/// The volume in which a node stores its own epoch and its peers' disk versions. Its id follows
+/// those of the protocol's volumes.
 pub(crate) const WITNESS: Volume = Volume {
     name: "witness",
     kind: VolumeKind::Snapshot,
 };
-/// How often a server that stores records tells its peers how old it is.
+/// The minimum interval between announcements of the disk version while records are being written.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// How old a server's files are.
+/// How far a server's durable state has advanced. Ordered by epoch, then by number of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Age {
     /// Identifies the last start. Later starts have higher epochs.
@@ -42,17 +44,19 @@ impl fmt::Display for Age {
     }
 }
 
-/// What a server tells about its age: as in `9.30/5.20`, or `9.30/-` if it found no files.
+/// The disk versions that a server announces, written `CURRENT/RECOVERED`: `9.30/5.20`, or `9.30/-`
+/// if it started with an empty disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
-    /// How old it is.
+    /// The current durable version.
     pub(crate) own: Age,
-    /// How old it was when it started.
+    /// The version that the server recovered at its start, if any.
     pub(crate) before: Option<Age>,
 }
 
 impl Claim {
-    /// Returns whether this server was older before its last start than it was then.
+    /// Returns whether the sender was rolled back: `seen` is from another of its runs, and is newer
+    /// than the version that it recovered.
     fn is_outdated(self, seen: Age) -> bool {
         let started_since = seen.epoch != self.own.epoch;
         started_since && self.before.is_some_and(|before| seen > before)
@@ -95,7 +99,8 @@ impl FromStr for Age {
     }
 }
 
-/// Ages that a server's files never had: those between the age that a start found and the epoch of that start.
+/// The range of versions that a rollback erased: those after the recovered version, and before the
+/// epoch of the start that recovered it.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Gap {
     after: Age,
@@ -116,26 +121,27 @@ impl Gap {
     }
 }
 
-/// What a server knows about its own age and those of its peers.
+/// Tracks the disk versions of this server and its peers, to detect rollbacks.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Witness {
-    /// The age of the files that this server found; `None` if they have none.
+    /// The version recovered at this start, or `None` if the disk held no epoch.
     before: Option<Age>,
     /// The number of servers in the grid of the last start; 0 if it is not known.
     pub(crate) servers: u32,
     /// The epoch of this start.
     epoch: u64,
-    /// How old it is, as far as that is durable.
+    /// This server's current durable version.
     own: Age,
-    /// The highest age of each peer that told its own.
+    /// The newest version that each peer has announced.
     peers: BTreeMap<u32, Age>,
-    /// When the peers were last told.
+    /// When this server last announced its version.
     told: Option<Instant>,
-    /// Whether it found no files, although a peer remembers some.
+    /// Whether this server started empty although a peer remembers an earlier state of its disk.
     pub(crate) has_lost_files: bool,
-    /// The peer that has shown these files to be an older copy.
+    /// The peer whose handshake revealed that this server was rolled back.
     pub(crate) exposed_by: Option<u32>,
-    /// Set if the last start was refused. The verdict itself is not stored, since that peer may have been wrong.
+    /// The missing versions, if the previous run exited because of a rollback. The range is stored
+    /// instead of a permanent verdict, because the reporting peer may have been wrong.
     gap: Option<Gap>,
 }
 
@@ -157,7 +163,7 @@ impl Witness {
         }
     }
 
-    /// Begins an incarnation, which found this many records.
+    /// Chooses the epoch for this run. `records` is the number of durable records at the start.
     pub(crate) fn start(&mut self, servers: u32, incarnation: u64, records: u64) {
         self.servers = servers;
         self.own.records = records;
@@ -166,7 +172,7 @@ impl Witness {
         self.epoch = incarnation.max(self.own.epoch.saturating_add(1));
     }
 
-    /// Returns what to store.
+    /// Encodes the state to persist: the grid's size, the epoch, the peers' versions and any gap.
     pub(crate) fn record(&self) -> String {
         let mut record = format!("servers={} epoch={}", self.servers, self.epoch);
         for (id, age) in &self.peers {
@@ -182,7 +188,7 @@ impl Witness {
         record
     }
 
-    /// Returns why the server must not run with its files, if they are known to be outdated.
+    /// Returns the error with which the server must exit, if a rollback was detected.
     pub(crate) fn refusal(&self) -> Option<String> {
         let peer = self.exposed_by?;
         Some(format!(
@@ -196,7 +202,7 @@ impl Witness {
         self.own.epoch = self.epoch;
     }
 
-    /// Notes how many records are durable. Returns whether to tell the peers.
+    /// Updates the number of durable records. Returns whether an announcement to the peers is due.
     pub(crate) fn advance(&mut self, now: Instant, records: u64) -> bool {
         self.own.records = records;
         let due = self.told.is_none_or(|told| now.since(told) >= INTERVAL);
@@ -207,8 +213,8 @@ impl Witness {
         due
     }
 
-    /// Returns what to tell peers about this server. Until its epoch is durable, it is as old as it
-    /// was before, or has the epoch 0.
+    /// Returns the versions to announce. Until the new epoch is durable, the recovered version is
+    /// announced as current, or `0.0` if there was none.
     pub(crate) fn claim(&self) -> Claim {
         let before = self.gap.map(|gap| gap.after).or(self.before);
         let own = match self.has_epoch() {
@@ -223,13 +229,14 @@ impl Witness {
         self.own.epoch == self.epoch
     }
 
-    /// Returns the highest age that a peer told.
+    /// Returns the newest disk version that a peer has announced.
     pub(crate) fn age_of(&self, peer: u32) -> Option<Age> {
         self.peers.get(&peer).copied()
     }
 
-    /// Handles the claim of a peer. Returns whether there is something new to store. What is known
-    /// of a peer that is outdated stays, until that peer has heard of it.
+    /// Records a peer's announcement, and returns whether it has a new epoch that must be
+    /// persisted. The announcement of a rolled-back peer is ignored, so that the evidence remains
+    /// for its next handshake.
     pub(crate) fn observe(&mut self, peer: u32, claim: Claim) -> bool {
         if claim.own.epoch == 0 {
             return false;
@@ -240,19 +247,21 @@ impl Witness {
             *known = claim.own.max(*known);
         }
         if is_new {
-            // Its clock may have gone backwards with its files.
+            // The new epoch can be lower, if the peer lost its disk and its clock went backwards.
             *known = claim.own;
         }
         is_new
     }
 
-    /// Returns whether the files are older than the highest age that a peer knows of this server.
+    /// Returns whether this server was rolled back, given the newest version of its disk that a
+    /// peer has `seen`.
     pub(crate) fn is_outdated(&self, seen: Age) -> bool {
         seen.epoch != self.epoch && self.before.is_some_and(|before| seen > before)
             || self.gap.is_some_and(|gap| gap.contains(seen))
     }
 
-    /// Notes whether that age shows that this server had files before it started without any.
+    /// Detects a lost disk: this server started empty, but a peer has `seen` a version from another
+    /// run.
     pub(crate) fn remind(&mut self, seen: Age) {
         self.has_lost_files |= seen.epoch != self.epoch && self.before.is_none();
     }

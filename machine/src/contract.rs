@@ -99,7 +99,7 @@ use core::fmt;
 /// reports it with [`handle_remotes`](Machine::handle_remotes). A machine that refuses the change
 /// continues as before.
 ///
-/// **Rights.** Whoever knows what a client may do reports it with
+/// **Rights.** A layer that authenticates clients, such as TLS, reports a client's permissions with
 /// [`handle_rights`](Machine::handle_rights), on an accepted connection that is not dead
 /// (`call-on-dead`).
 ///
@@ -129,9 +129,9 @@ pub trait Machine {
     /// of their ids. Called before [`handle_start`](Machine::handle_start); the resulting output is
     /// polled after that.
     ///
-    /// `number` counts the records of the volume from 0, over all incarnations. Discarded records
-    /// may be recovered too, and so may records that were never reported as stored, if the last
-    /// incarnation ended before the report.
+    /// `number` counts the records of the volume from 0, across restarts. Discarded records may be
+    /// recovered too, and so may records that were never reported as stored, if the previous
+    /// process exited before the report.
     fn handle_recovered(&mut self, now: Instant, volume: VolumeId, number: u64, record: &[u8]) {
         let _ = (now, volume, number, record);
     }
@@ -147,9 +147,9 @@ pub trait Machine {
     /// Returns why the machine can't run with what its volumes contain: one line for an operator,
     /// without stored data. `None`, which is the default, means that it can.
     ///
-    /// A driver asks after the recovery, and does not start a machine that refuses; and after
-    /// [`Action::Halt`], because a machine may learn only from its peers that its volumes are
-    /// unusable. The run then ends with this error.
+    /// The driver checks this after recovery, and does not start the machine if there is a reason.
+    /// It checks again after [`Action::Halt`], because a machine may learn only from its peers that
+    /// its volumes are unusable. In both cases the run fails with this error.
     #[must_use]
     fn refusal(&self) -> Option<&str> {
         None
@@ -162,7 +162,8 @@ pub trait Machine {
     /// Handles a connection accepted on `listener` and returns its handle.
     ///
     /// The driver then delivers what the connection has already sent before it accepts the next
-    /// one, so that the machine never judges a new connection while its bytes wait in a socket.
+    /// one, so that the machine never evicts a new connection as silent while its bytes wait in a
+    /// socket.
     ///
     /// # Errors
     /// [`Refused`] if the machine does not take the connection: the driver closes the socket at
@@ -191,27 +192,27 @@ pub trait Machine {
         outcome: Dialled,
     ) -> Result<(), ApiMisuse>;
 
-    /// Handles what a wrapper has learned of the client on an accepted connection: from now on the
-    /// machine refuses what `rights` do not allow. A client of which nothing is reported may do
-    /// everything. Called before the client's first bytes.
+    /// Sets the permissions of the client on an accepted connection. An authenticating wrapper,
+    /// such as TLS, calls this before it delivers the client's first bytes. The machine then
+    /// rejects requests that `rights` do not allow. Without this call, a client may do everything.
     ///
     /// # Errors
-    /// [`Refused`] if the machine has no rules for clients, which is the default, or the connection is
-    /// not open. The caller must not let the client in then.
+    /// [`Refused`] if the machine does not enforce permissions, which is the default, or the
+    /// connection is not open. The caller must not let the client in then.
     fn handle_rights(&mut self, now: Instant, conn: Conn, rights: Rights) -> Result<(), Refused> {
         let _ = (now, conn, rights);
         Err(Refused)
     }
 
-    /// Handles bytes received on `conn`, in order. `bytes` may be any piece of the stream.
+    /// Handles bytes received on `conn`, in order. `bytes` may be any chunk of the stream.
     ///
     /// # Errors
     /// [`ApiMisuse`] if `conn` is not open. A peer's fault is never an error here: it closes the
     /// connection.
     fn handle_bytes(&mut self, now: Instant, conn: Conn, bytes: &[u8]) -> Result<(), ApiMisuse>;
 
-    /// Notifies the machine that the transport took the first `count` [`pending`](Machine::pending)
-    /// bytes of `conn`, which may span several pieces.
+    /// Notifies the machine that the transport accepted the first `count`
+    /// [`pending`](Machine::pending) bytes of `conn`, which may span several chunks.
     ///
     /// # Errors
     /// [`ApiMisuse`] if `conn` is not open or fewer bytes were pending.
@@ -272,9 +273,9 @@ pub trait Machine {
     #[must_use]
     fn poll(&mut self) -> Option<Action<Self::Event>>;
 
-    /// Returns one piece of the bytes queued for `conn`, starting `skip` bytes in; empty if there
-    /// are no more or `conn` is not open. A driver that gathers pieces for one send skips those it
-    /// already has.
+    /// Returns one contiguous chunk of the bytes queued for `conn`, starting `skip` bytes in; empty
+    /// if there are no more or `conn` is not open. A driver that gathers chunks for one send skips
+    /// those it already has.
     #[must_use]
     fn pending(&self, conn: Conn, skip: usize) -> &[u8];
 
@@ -293,7 +294,7 @@ pub trait Machine {
     fn poll_timeout(&self) -> Option<Timeout>;
 }
 
-/// Iterates over the first `most` bytes pending on `conn`, piece by piece. No piece is empty.
+/// Iterates over the first `most` bytes pending on `conn`, in contiguous chunks. No chunk is empty.
 pub fn pieces<M: Machine + ?Sized>(
     machine: &M,
     conn: Conn,
@@ -309,7 +310,7 @@ pub fn pieces<M: Machine + ?Sized>(
 }
 
 /// Returns the first `most` bytes pending on `conn`, or all if there are fewer, as one slice.
-/// Copies only if they span several pieces.
+/// Copies only if they span several chunks.
 #[must_use]
 pub fn gather<M: Machine + ?Sized>(machine: &M, conn: Conn, most: usize) -> Cow<'_, [u8]> {
     let mut all = Cow::Borrowed(&[][..]);

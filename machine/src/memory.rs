@@ -1,4 +1,4 @@
-//! Memory that a machine gets from outside, because it can't ask a system for it.
+//! An interface through which a machine, which makes no system calls, obtains huge pages.
 
 use alloc::boxed::Box;
 use core::panic::{RefUnwindSafe, UnwindSafe};
@@ -6,7 +6,8 @@ use core::panic::{RefUnwindSafe, UnwindSafe};
 /// The size of [`Pages`] in bytes: that of a huge page on most processors.
 pub const PAGES_SIZE: usize = 2 << 20;
 
-/// A block of [`PAGES_SIZE`] bytes with any contents, which is given back when it is dropped.
+/// A block of [`PAGES_SIZE`] bytes with unspecified initial contents, which is freed when it is
+/// dropped.
 pub trait Pages: Send + Sync + UnwindSafe + RefUnwindSafe {
     /// Returns the bytes.
     fn bytes(&self) -> &[u8];
@@ -15,6 +16,6 @@ pub trait Pages: Send + Sync + UnwindSafe + RefUnwindSafe {
     fn bytes_mut(&mut self) -> &mut [u8];
 }
 
-/// A source of memory that is cheaper to fill than the heap, where each new page costs a fault. If it
-/// returns `None`, the heap is used. A machine behaves the same either way.
+/// An allocator of large blocks, such as huge pages, that cause fewer page faults than the heap. If
+/// it returns `None`, the machine uses the heap and behaves the same.
 pub type Memory = fn() -> Option<Box<dyn Pages>>;

@@ -1,8 +1,8 @@
-//! Volumes: the state that a machine keeps across incarnations.
+//! Volumes: the logs and snapshots that a machine keeps across restarts.
 
 use core::fmt;
 
-/// Persistent storage of a machine, declared by [`Machine::volumes`].
+/// A named log or snapshot in which a machine persists records, declared by [`Machine::volumes`].
 ///
 /// [`Machine::volumes`]: crate::Machine::volumes
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -1,5 +1,8 @@
-//! The places for clients: a limited number, given to clients that send a valid command, and taken
-//! from idle ones for others that wait.
+//! Connection slots, which limit the number of clients that are served at once.
+//!
+//! A client requests a slot with its first valid command. If all slots are in use, an idle client
+//! is evicted, or the new client waits briefly and is then rejected. These slots are only counted,
+//! and are unrelated to the table index `Conn::slot`.
 
 use super::{Client, Clients, PIECE};
 use crate::config::{IDLE, PLACE_TIMEOUT};
@@ -13,9 +16,9 @@ use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
 
 impl Clients {
-    /// Gives a place to a client that has sent a valid command. If all are taken, the client waits
-    /// until one is free or [`PLACE_TIMEOUT`] has passed. Returns whether its commands can be
-    /// executed: a client that will send no more needs no place.
+    /// Requests a connection slot for a client that has sent a valid command, and returns whether
+    /// its commands can run now. If all slots are in use, the client waits for up to
+    /// [`PLACE_TIMEOUT`]. A client that has closed its sending side needs no slot.
     #[inline]
     pub(crate) fn request_place(&mut self, out: &mut Outputs, conn: Conn) -> bool {
         let served = |client: &&mut Client| client.placed || client.finished;
@@ -43,15 +46,15 @@ impl Clients {
             self.waiting.push(conn);
         }
         out.gate(Owner::Clients).mark_waiting(conn);
-        // Idle clients are closed only by a timeout, because their input may still wait in a
-        // socket.
+        // Evict idle clients only from the timer, before which the driver reads all sockets. A
+        // client that looks idle now may have unread input.
         let has_idle = self.longest_idle(now).is_some();
         let at = if has_idle { now } else { now + PLACE_TIMEOUT };
         out.timers.set_at_latest(Timer::Place, at);
         false
     }
 
-    /// Stores input of a client that waits. Once it has sent much, it is no longer read from.
+    /// Buffers the input of a waiting client, and pauses the client beyond [`PIECE`] bytes.
     pub(crate) fn defer(&mut self, out: &mut Outputs, conn: Conn, bytes: &[u8]) {
         if let Some(client) = self.get_mut(conn) {
             client.unprocessed.extend_from_slice(bytes);
@@ -61,8 +64,8 @@ impl Clients {
         }
     }
 
-    /// Records that a client will send no more, and whether it is `gone`. Returns the input that
-    /// waited for a place, which can be handled now.
+    /// Records that a client has closed its sending side or, with `gone`, that its connection
+    /// broke. Returns the input that was waiting for a connection slot, which can be handled now.
     pub(crate) fn finish(&mut self, out: &mut Outputs, conn: Conn, gone: bool) -> Vec<u8> {
         let now = out.now;
         let Some(client) = self.get_mut(conn) else {
@@ -97,13 +100,14 @@ impl Clients {
         self.dismiss(out, conn, CloseReason::Full, ErrorCode::Unavailable, &why);
     }
 
-    /// Returns the client whose place goes to another: of those idle for [`IDLE`], the one idle
-    /// longest from the source with the most places. A client that takes none of its output is idle;
-    /// otherwise one that watches, or whose input waits, is not.
+    /// Chooses a client to evict among those inactive for [`IDLE`]: the least recently active one
+    /// from the source address that holds the most connection slots. Subscribers and clients that
+    /// the server has paused are exempt, unless they leave their output unread.
     fn longest_idle(&self, now: Instant) -> Option<Conn> {
         let placed = || self.clients.iter().flatten().filter(|m| m.placed);
         let idle = |m: &&Client| {
-            // One that has finished is paused while it is owed a reply, which may never come.
+            // A half-closed client is paused while it awaits a reply. That reply may never come, so
+            // this pause must not prevent eviction.
             let has_input = m.paused && !(m.owed && m.unprocessed.is_empty());
             m.last_active + IDLE <= now && (!m.queued.is_empty() || !m.watching && !has_input)
         };
@@ -126,7 +130,7 @@ impl Clients {
             .map(|m| m.conn)
     }
 
-    /// Sends a client the reason for closing it, and closes it after that.
+    /// Sends a client an error, and closes it once that is sent or [`PLACE_TIMEOUT`] has passed.
     pub(crate) fn dismiss(
         &mut self,
         out: &mut Outputs,
@@ -150,9 +154,10 @@ impl Clients {
         out.timers.set_at_latest(Timer::Place, by);
     }
 
-    /// Closes dismissed clients that did not take the reason in time. Then gives the places of idle
-    /// clients to those that wait, in order of arrival, and refuses those that have waited too
-    /// long. Must be called only after the driver has delivered everything that had arrived.
+    /// Closes dismissed clients that did not read their error in time. Then gives the connection
+    /// slots of idle clients to those that wait, in order of arrival, and refuses those that have
+    /// waited too long. Must be called only after the driver has delivered everything that had
+    /// arrived.
     pub(crate) fn handle_place_timeout(&mut self, out: &mut Outputs) {
         let now = out.now;
         let late = |m: &Client| m.dismissed.filter(|&(_, by)| by <= now);

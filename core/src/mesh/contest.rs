@@ -1,11 +1,11 @@
-//! Further links that name a peer which is already up: the peer may have restarted before its
-//! failure was noticed, or another process may be using its id.
+//! Duplicate links, which claim the id of a peer that is already up: the peer may have restarted
+//! before its failure was noticed, or another process may be using its id.
 //!
 //! Such a link waits as a *contender*: it is not read, and the bytes that have already arrived on
 //! it are buffered. If the peer has restarted, its current link ends or falls silent, and the
 //! contender that was made first takes its place, then the next, so that the messages of a peer
-//! that restarts repeatedly keep their order. Otherwise the contenders are closed. A timeout
-//! decides this, because a driver reads from all links before it.
+//! that restarts repeatedly keep their order. Otherwise the contenders are closed. The decision is
+//! made in a timer, because the driver reads all links before that timer fires.
 //!
 //! Contenders count as unidentified connections at the gate, which bounds their number.
 
@@ -31,8 +31,8 @@ impl Mesh {
         };
         let known = &self.peers[peer as usize];
         let link = self.links[conn.slot()].as_ref()?;
-        // Only servers with higher ids dial this one. A link from another is a fault, not a
-        // contender. So is one that named another peer before.
+        // Only servers with higher ids dial this one. A link from any other id, or one that changes
+        // its id, violates the protocol.
         let valid = peer > self.id
             && link.number > known.latest
             && link.unconfirmed.is_none_or(|named| named == peer);
@@ -63,8 +63,8 @@ impl Mesh {
         self.set_contest_timer(out);
     }
 
-    /// Continues with the first contender, if the peer is not up. The time in which it must name its
-    /// peer begins now, because its bytes are read only now.
+    /// If the peer is down, resumes reading its oldest waiting duplicate link. That link's
+    /// handshake timeout restarts, because its input is only read now.
     ///
     /// The time at which the contender was last heard stays the same: its peer may have failed
     /// while it waited, and must be suspected as soon as any other.
@@ -94,7 +94,7 @@ impl Mesh {
     }
 
     /// Returns when to decide on the peer's first contender: once the current link is overdue, or
-    /// once the contender has waited behind that link for the greeting time.
+    /// once the contender has waited behind that link for the handshake timeout.
     fn contest_deadline(&self, peer: &Peer) -> Option<Instant> {
         let contender = self.links[peer.contenders.front()?.slot()].as_ref()?;
         let present = self.links[peer.link?.slot()].as_ref()?;
@@ -110,7 +110,8 @@ impl Mesh {
         out.timers.set(Timer::Contest, next.min());
     }
 
-    /// Decides on the contenders that are due.
+    /// Resolves each duplicate link whose deadline has passed: it replaces the peer's current link
+    /// if that link's heartbeat is overdue, and is closed otherwise.
     pub(crate) fn resolve_contests(&mut self, out: &mut Outputs) {
         let now = out.now;
         for id in 0..self.peers.len() {

@@ -1,11 +1,12 @@
 //! Dialling the peers with lower ids. The pauses between two dials of the same peer grow with
 //! failures, with sessions that do not last, and with the number of missing peers.
 //!
-//! A pause is drawn from the upper half of its range, which ends at:
+//! Each pause is drawn at random between half of a bound and the full bound. By default the bound
+//! is:
 //! - 10 ms, doubling to 80 ms, and again 10 ms once a session has lasted 250 ms;
 //! - up to 400 ms while sessions are shorter than that;
-//! - 2.5 ms for each missing peer if more than 32 are, but at most 2.5 s. The first pause is a
-//!   sixteenth of that;
+//! - 2.5 ms for each missing peer if more than 32 are missing, but at most 2.5 s. The first pause
+//!   is a sixteenth of that;
 //! - at first 900 ms for a peer that was up, however many are missing.
 
 use super::Mesh;

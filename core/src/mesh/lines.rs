@@ -36,8 +36,8 @@ impl Mesh {
         self.handle_other_line(out, conn, line)
     }
 
-    /// Returns the lines at the start of `bytes` that are simply the next messages of a session, and
-    /// their sender. The message after which an `ack` is due is not among them.
+    /// Returns the sender and the batch of ordinary messages at the start of `bytes`. The batch
+    /// stops before the message that makes an acknowledgement due.
     pub(crate) fn run<'a>(&self, conn: Conn, bytes: &'a [u8]) -> Option<(u32, Run<'a>)> {
         let link = self.links[conn.slot()].as_ref()?;
         let Role::Peer(peer) = link.role else {
@@ -80,7 +80,8 @@ impl Mesh {
             return Ok(Some((peer, &[])));
         }
         let line = match wire::parse(line, self.word, self.servers) {
-            // A server of a larger grid learns the size of this one.
+            // The sender's grid is larger. Answer with a `hello` before closing, so that it can
+            // report the mismatch.
             Err(reason @ CloseReason::OutsideGrid)
                 if link.role == Role::Inbound && self.incarnation != 0 =>
             {
@@ -109,7 +110,7 @@ impl Mesh {
             Role::Inbound if sender < self.id => return Err(CloseReason::ShouldNotDial),
             // The dialler has already closed the link: only a message begins a session.
             Role::Inbound if link.gone && matches!(line, Line::Ping(_)) => return Ok(None),
-            // The peer did not fit the last time: wait for a `hello` that does.
+            // The peer was incompatible on its previous link, so wait for a compatible `hello`.
             Role::Inbound | Role::Outbound(_)
                 if self.peers[sender as usize].incompatible
                     && link.unconfirmed.is_none()
@@ -181,7 +182,7 @@ impl Mesh {
         };
         let peer = match link.peer().or(link.unconfirmed) {
             Some(peer) => peer,
-            // Its `ping` was ignored too.
+            // The dialler has already closed this link, so ignore its `hello` like its `ping`.
             None if link.gone && matches!(line, Line::Hello(_)) => return Ok(()),
             None => return Err(CloseReason::NoIdentity),
         };
@@ -192,7 +193,8 @@ impl Mesh {
                 if !self.check_hello(out, conn, peer, hello)? {
                     return Ok(());
                 }
-                // Before anything that this server says as a member.
+                // Check for a rollback first: a server that has lost promises must not act on this
+                // peer's messages.
                 if let Some((witness, seen)) = self.witness.as_mut().zip(hello.seen) {
                     if witness.is_outdated(seen) {
                         self.reports.push_back(Report::Outdated(peer));
@@ -206,7 +208,8 @@ impl Mesh {
                 self.peers[peer as usize].sends_age = false;
                 if let Some(claim) = hello.age {
                     self.handle_age(peer, claim);
-                    // What was announced before this `hello` did not go to its sender.
+                    // If the epoch became durable before this `hello` arrived, the peer missed its
+                    // announcement.
                     let has_epoch = self.witness.as_ref().is_some_and(|it| it.has_epoch());
                     if core::mem::take(&mut self.peers[peer as usize].lacks_epoch) && has_epoch {
                         self.send_age(out);

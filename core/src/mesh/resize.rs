@@ -41,8 +41,8 @@ impl Mesh {
         self.trim();
         self.update_text();
         out.emit(NodeEvent::Resized { before, servers });
-        // Peers that did not fit because of the size of their grid may fit now, and are dialled as
-        // often as others.
+        // Peers that were incompatible because of their grid size may match now, so redial them
+        // promptly.
         for peer in self.peers.iter_mut().filter(|peer| peer.incompatible) {
             peer.incompatible = false;
             if let Some(at) = &mut peer.redial {

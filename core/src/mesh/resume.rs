@@ -1,5 +1,6 @@
-//! The handshake that follows the first `ping`: whether two servers fit together, and where the
-//! broadcasts of each continue if an earlier session of the same two incarnations ended.
+//! The handshake that follows the first `ping`. It checks that two servers are compatible, and
+//! resumes their broadcasts where the previous session stopped, provided that neither has
+//! restarted.
 //!
 //! A receiver counts the peer's broadcasts and acknowledges them at each heartbeat and whenever
 //! [`ACK_EVERY`] bytes have arrived. A sender retains unacknowledged broadcasts, up to the lag
@@ -21,7 +22,8 @@ use alloc::format;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
 
-/// No more acknowledgements are queued for a peer once this many bytes for it alone wait.
+/// The number of unsent unicast bytes at which a link stops queueing `ack` and `age` lines. This
+/// bounds the queue of a peer that does not read.
 const UNREAD_MAX: usize = 64 << 10;
 
 impl Mesh {
@@ -51,7 +53,7 @@ impl Mesh {
         lines
     }
 
-    /// Returns why the sender of a `hello` does not fit into this grid, or `None` if it does.
+    /// Returns why the sender of a `hello` is incompatible with this server, if it is.
     fn incompatibility(&self, hello: &Hello<'_>) -> Option<CloseReason> {
         if hello.word != self.word {
             return Some(CloseReason::OtherProtocol);
@@ -63,8 +65,9 @@ impl Mesh {
         (hello.servers != self.servers).then_some(CloseReason::OtherSize)
     }
 
-    /// Handles a `hello` on a link that named `peer`. Returns whether its sender fits. If not, the
-    /// link ends once this server's `hello` is sent, so that the peer learns of the mismatch too.
+    /// Handles a `hello` on a link that named `peer`. Returns whether its sender is compatible. If
+    /// not, the link ends once this server's `hello` is sent, so that the peer learns of the
+    /// mismatch too.
     pub(super) fn check_hello(
         &mut self,
         out: &mut Outputs,
@@ -113,7 +116,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// Notes how old a peer's files are.
+    /// Records the disk version that a peer announced, for rollback detection.
     pub(super) fn handle_age(&mut self, peer: u32, claim: Claim) {
         self.peers[peer as usize].sends_age = true;
         if let Some(witness) = &mut self.witness
@@ -123,7 +126,7 @@ impl Mesh {
         }
     }
 
-    /// Tells the peers how old this server's files are.
+    /// Announces this server's disk version to the peers that take part in rollback detection.
     pub(crate) fn send_age(&mut self, out: &mut Outputs) {
         let Some(claim) = self.witness.as_ref().map(Witness::claim) else {
             return;
@@ -137,7 +140,8 @@ impl Mesh {
         }
     }
 
-    /// Continues the session on which a fitting `hello` arrived.
+    /// Applies a compatible `hello`: adopts the peer's limits, and resumes broadcasts at the
+    /// position that the peer asks for, if that is still retained.
     pub(super) fn accept_hello(
         &mut self,
         out: &mut Outputs,
@@ -205,9 +209,12 @@ impl Mesh {
         self.trim();
     }
 
-    /// Returns how a new session starts to send broadcasts: after the peer's second line or
-    /// [`HELLO_TIMEOUT`] or [`LATE_HELLO_TIMEOUT`], or at once if this server does not resume
-    /// sessions. A peer that sent a `hello` before has no time limit, because it will send one again.
+    /// Returns the initial state of a new session's broadcast stream.
+    ///
+    /// Without session resumption, broadcasts flow at once. Otherwise they wait for the peer's
+    /// second line, for at most [`HELLO_TIMEOUT`], or [`LATE_HELLO_TIMEOUT`] if some may need
+    /// resending. There is no timeout for a peer that sent a `hello` before, because it will send
+    /// one again.
     pub(super) fn initial_stream(&self, out: &mut Outputs, peer: u32) -> Stream {
         if !self.resumes {
             return Stream::Running;
@@ -309,7 +316,8 @@ impl Mesh {
         Ok(())
     }
 
-    /// Acknowledges what was received on a link, unless the peer takes no acknowledgements.
+    /// Acknowledges the broadcasts received on a link, unless [`UNREAD_MAX`] unicast bytes are
+    /// already queued on it.
     #[cold]
     pub(super) fn acknowledge(&mut self, out: &mut Outputs, conn: Conn) {
         let link = self.links[conn.slot()].as_mut();

@@ -1,11 +1,13 @@
 //! Sends broadcasts and messages to peers, tracks how far each has read them, and decides how long
 //! clients wait for peers that lag.
 //!
-//! Slow readers delay the clients that broadcast, never other readers. A peer that takes nothing
-//! for 50 ms delays nobody. Beyond three quarters of its lag limit it gets 2.5 s, as long as its
-//! heartbeats arrive: a kernel opens a reader's window in jumps, so a steady reader of 0.1 MB/s
-//! takes nothing for 1.3 s at a time, and only time tells it from a stopped server. With a receive
-//! buffer of 200 kB, such a reader is dropped all the same.
+//! A slow peer applies backpressure to broadcasting clients, but never delays sending to other
+//! peers. Once a peer has read nothing for 50 ms, clients stop waiting for it.
+//!
+//! Beyond three quarters of the lag limit, clients wait for up to 2.5 s instead, provided that the
+//! peer's heartbeats arrive. Kernels open the TCP receive window in steps, so a peer that steadily
+//! reads 0.1 MB/s accepts nothing for 1.3 s at a time, and only waiting distinguishes it from a
+//! stopped server. With a receive buffer of 200 kB, such a peer is still dropped.
 
 use super::Mesh;
 use crate::counters::Session;
@@ -54,9 +56,11 @@ impl Mesh {
         self.drop_laggards(out, Some(peer), length as u64);
     }
 
-    /// Disconnects the peers that lag more than the limit. The last message, of `last` bytes, is no
-    /// reason by itself if it is longer than that: a server with a higher limit may have sent it. If it went to
-    /// one `receiver`, the others are left alone, since they may still be reading such a message.
+    /// Disconnects peers whose queue exceeds the lag limit.
+    ///
+    /// `last` is the size in bytes of the message just queued. If it alone exceeds the limit, it is
+    /// not counted, because it may come from a server with a higher limit. After a unicast, only
+    /// the `receiver` is checked, since other peers may still be reading such an oversized message.
     #[inline]
     fn drop_laggards(&mut self, out: &mut Outputs, receiver: Option<u32>, last: u64) {
         let lag = self.limits.lag as u64;
@@ -134,10 +138,12 @@ impl Mesh {
         memchr(b'\n', body).is_none()
     }
 
-    /// Returns what is sent instead of a body that is not a line: an empty one, followed by a frame.
+    /// Encodes a body that contains newlines: an empty message line, followed by a length-prefixed
+    /// frame.
     ///
     /// # Panics
-    /// If the protocol sends only lines: the rest would be another message.
+    /// If the protocol does not allow arbitrary bytes. Its receivers would parse what follows a
+    /// newline as a separate message.
     #[cold]
     pub(crate) fn frame(&self, body: &[u8]) -> Vec<u8> {
         assert!(self.bytes, "a message with a newline");
@@ -211,12 +217,13 @@ impl Mesh {
     }
 
     /// Returns until when clients that broadcast must wait for a peer that lags but continues to
-    /// read. A peer that takes nothing for [`STALL`](crate::config::STALL) blocks nobody until it
+    /// read. A peer that reads nothing for [`STALL`](crate::config::STALL) blocks nobody until it
     /// has used three quarters of its limit; beyond that it gets more time, because a kernel
     /// reports progress in jumps.
     ///
-    /// The time is over only once a timeout says so. Before a timeout the driver reads and writes
-    /// what it can; otherwise a server that runs late would take its own delay for the peer's.
+    /// A deadline counts as expired only after the stall timer has fired, because the driver
+    /// completes all possible I/O before that timer. Comparing with the clock would let an
+    /// overloaded server blame the peer for its own delay.
     pub(crate) fn congested_until(&self) -> Option<Instant> {
         let high_water = self.limits.high_water as u64;
         if self.max_queued() <= high_water {

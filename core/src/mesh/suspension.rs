@@ -1,9 +1,10 @@
-//! What happens after this process was suspended: links have a grace period, and a server that the
-//! others may take for failed behaves as if it had, if its protocol requires that.
+//! Recovery after this process was suspended. Links get a grace period before their peers are
+//! suspected. Under a fail-stop protocol, a server that its peers may have declared failed also
+//! behaves as if it had crashed.
 //!
-//! With three-phase commit, the others go on without a server that they suspect. So a server that
-//! sent or stored nothing for the suspicion timeout ends its links, and comes back like one that
-//! restarts. A slow disk gets twice as long each time, up to a minute.
+//! Three-phase commit needs this, because its servers proceed without a peer that they suspect. A
+//! server whose process or disk stalled for the suspicion timeout therefore closes its links, and
+//! rejoins as if it had restarted. The disk's timeout doubles after each stall, up to a minute.
 
 use super::Mesh;
 use crate::config::WAKEUP_SLACK;
@@ -29,8 +30,8 @@ impl Mesh {
         gap > self.times.heartbeat + WAKEUP_SLACK
     }
 
-    /// Returns whether this server has sent nothing for so long that peers may take it for failed. Its
-    /// process stood still, or it would have sent heartbeats.
+    /// Returns whether this server's heartbeats are so late, because its process stalled, that
+    /// peers may consider it failed.
     pub(crate) fn may_be_suspected(&self, out: &Outputs) -> bool {
         let beats = self.times.heartbeat + WAKEUP_SLACK;
         let late = self
@@ -42,7 +43,8 @@ impl Mesh {
         self.up > 0 && out.timers.is_late(Timer::Heartbeat, out.now, late)
     }
 
-    /// Leaves heartbeats and time limits to the links on which those of this mesh are channels.
+    /// Effectively disables heartbeats and timeouts. Used for a hosted service, whose links are
+    /// multiplexed over those of a host node that detects failures itself.
     pub(crate) const fn rely_on_others(&mut self) {
         self.times.heartbeat = Duration::from_millis(1_800_000);
         self.times.suspicion = Duration::from_millis(3_600_000);
@@ -50,7 +52,7 @@ impl Mesh {
         self.times.dial = self.times.suspicion;
     }
 
-    /// Ends all links and makes no new ones, so that peers take this server for failed.
+    /// Closes all links and makes no new ones, so that peers consider this server failed.
     pub(crate) fn isolate(&mut self, out: &mut Outputs) {
         self.isolated = true;
         out.gate(Owner::Mesh).held = true;
@@ -60,7 +62,7 @@ impl Mesh {
         out.timers.set(Timer::Heartbeat, Some(next));
     }
 
-    /// Makes links again.
+    /// Undoes [`Self::isolate`]: accepts links and dials peers again.
     pub(crate) fn rejoin(&mut self, out: &mut Outputs) {
         self.isolated = false;
         out.gate(Owner::Mesh).held = false;

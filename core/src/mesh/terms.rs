@@ -1,8 +1,8 @@
-//! The limits of peers. Servers of one grid may have different ones, for example while they are
-//! changed on one server after the other.
+//! The limits that peers announce. They can differ within a grid, for example during a rolling
+//! configuration change.
 //!
-//! Texts longer than some peer takes are refused when a client sends them: later they could only
-//! close that peer's link, again and again.
+//! A client's message is rejected up front if it exceeds any peer's size limit. Once accepted, it
+//! would close that peer's link on every attempt to deliver it.
 
 use super::{Mesh, Report};
 use crate::config::{ACK_EVERY, Limits, SAFE_TEXT};
@@ -23,8 +23,8 @@ impl Mesh {
         }
     }
 
-    /// Handles what a peer's `hello` says about its messages and limits, or that there is no `hello`.
-    /// Does so once in each session.
+    /// Adopts the message version and limits from a peer's `hello`, or defaults if it sent none.
+    /// Only the first call in a session has an effect.
     pub(super) fn settle(&mut self, conn: Conn, peer: u32, hello: Option<&Hello<'_>>) {
         let (own, longest) = (self.terms(), self.limits.message());
         let link = self.links[conn.slot()].as_mut();
@@ -50,7 +50,8 @@ impl Mesh {
         self.update_text();
     }
 
-    /// Returns the peers with other limits, as far as these matter here.
+    /// Returns a warning for each peer with a lower message size limit or a different suspicion
+    /// timeout.
     pub(crate) fn differences(&self) -> impl Iterator<Item = Warning> {
         (0..).zip(&self.peers).flat_map(|(peer, known)| {
             let shorter = known.takes.filter(|takes| *takes < self.limits.text);
@@ -61,8 +62,9 @@ impl Mesh {
         })
     }
 
-    /// Returns the length up to which every peer takes messages: [`SAFE_TEXT`], or this server's limit
-    /// for texts if some peer belongs to the first release, and so probably has the same limit.
+    /// Returns a message size in bytes that every peer accepts, normally [`SAFE_TEXT`]. A peer of
+    /// the first release announces no limit and is assumed to be configured like this server, so
+    /// this server's limit applies then if it is lower.
     pub(crate) fn safe_text(&self) -> usize {
         let mut peers = self.peers.iter();
         match peers.any(|peer| peer.takes.is_some() && peer.suspicion.is_none()) {
@@ -71,14 +73,15 @@ impl Mesh {
         }
     }
 
-    /// Updates the maximum length of a client's text.
+    /// Recomputes the size limit for client messages from this server's limit and its peers'
+    /// limits.
     pub(super) fn update_text(&mut self) {
         let takes = self.peers.iter().filter_map(|peer| peer.takes);
         self.text = takes.fold(self.limits.text, usize::min);
     }
 
-    /// If some peer takes only shorter texts than this server, returns this server's limits, and the
-    /// reason for refusing a text that they allow.
+    /// If a peer lowers the message size limit, returns this server's configured limits and an
+    /// error text that names the peer.
     pub(crate) fn reason_for_text(&self) -> Option<(Limits, String)> {
         if self.text == self.limits.text {
             return None;
@@ -93,7 +96,8 @@ impl Mesh {
         Some((self.limits.clone(), reason))
     }
 
-    /// Checks the length of a message of a peer. A peer that sends long messages takes them, too.
+    /// Checks the size of a message from a peer. If it exceeds what the peer was thought to accept,
+    /// that estimate is raised: a peer accepts messages as large as those it sends.
     pub(super) fn check_length(
         &mut self,
         conn: Conn,

@@ -33,7 +33,7 @@ impl AnyNode<'_> {
         }
         self.started = true;
         if self.refusal().is_some() {
-            // The driver did not ask.
+            // The driver should have checked `refusal` and not started this node.
             return self.crash();
         }
         let (servers, incarnation) = (self.mesh.servers(), self.mesh.incarnation());
@@ -160,7 +160,7 @@ impl AnyNode<'_> {
             Owner::Mesh if self.fails() => {}
             Owner::Mesh => {
                 self.mesh.handle_sent(&mut self.out, conn, count)?;
-                // There is room for what services send.
+                // The link has room again, so hosted services may send more.
                 self.needs_flush |= self.features.hosts;
                 self.needs_flush |=
                     self.features.flushes && core::mem::take(&mut self.out.flush_when_sent);
@@ -176,7 +176,8 @@ impl AnyNode<'_> {
             }
         }
         self.out.counters.bytes_out += count as u64;
-        // Nobody waits for a client that still has much to read, not even the client's own input.
+        // While a client's reply queue is still over half its limit, this write cannot have
+        // unblocked anything.
         if !self.clients.is_behind(conn) {
             self.finish_call();
         }
@@ -322,7 +323,7 @@ impl AnyNode<'_> {
         }
         self.mesh.handle_timeout(&mut self.out);
         self.dispatch();
-        // A link that took over may have to make room for the next one at once.
+        // A promoted duplicate link may itself be overdue, and be replaced by the next one at once.
         while self.phase != Phase::Halted && self.out.timers.fired(Timer::Contest, now) {
             self.mesh.resolve_contests(&mut self.out);
             self.dispatch();
@@ -369,7 +370,7 @@ impl AnyNode<'_> {
             return;
         }
         if self.features.hosts {
-            // The node ends with the last service.
+            // The node halts once its last service has shut down.
             let _ = self.call_service(ClientCall::Shutdown);
         } else if self.protocol.hand_over() {
             self.needs_flush = true;

@@ -12,7 +12,7 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 use chatroom_machine::{ApiMisuse, Conn, Instant, Rights, VolumeId};
 
-/// The constants of a [`Protocol`] that have these names.
+/// A [`Protocol`]'s associated constants as values, for code that is not generic over the protocol.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Features {
     pub(super) fail_stop: bool,
@@ -93,15 +93,15 @@ pub(super) struct Request<'a> {
 
 /// Why a request did not reach [`Protocol::command`].
 pub(super) enum Unhandled {
-    /// It does not parse, for this reason.
+    /// The request does not parse, for this reason.
     Invalid(String),
-    /// The client's role does not allow it, for this reason.
+    /// The client's role does not allow the request, for this reason.
     Forbidden(String),
     /// The client must wait for a connection slot. The request is then tried again.
     NoPlace,
 }
 
-/// A protocol with its queue of events: all in a node that depends on the protocol's type.
+/// A protocol and its event queue: the only part of a node that depends on the protocol's type.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Typed<P: Protocol> {
     pub(super) state: P,

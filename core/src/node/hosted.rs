@@ -1,5 +1,5 @@
-//! A node as one of the services of another: its links are channels on those of the other, which also
-//! sends the heartbeats and detects failures.
+//! Runs a node as a service inside a host node. The service's links are channels multiplexed over
+//! the host's links, and the host sends the heartbeats and detects failures.
 
 use super::{Node, Phase};
 use crate::counters::{NamedGauge, ProtocolGauge};
@@ -10,9 +10,9 @@ use alloc::vec::Vec;
 use chatroom_machine::{Instant, Machine, Mapped};
 use core::any::Any;
 
-/// A node with any protocol.
+/// A hosted service: a node whose protocol type is erased.
 pub(crate) trait Hosted: Machine<Event = ServiceEvent> + Send {
-    /// The first word of its messages.
+    /// Returns the first word of the protocol's messages.
     fn word(&self) -> &'static str;
 
     /// See [`Node::unready`].
@@ -22,7 +22,8 @@ pub(crate) trait Hosted: Machine<Event = ServiceEvent> + Send {
     fn gauges(&self) -> Vec<ProtocolGauge>;
     fn named_gauges(&self) -> Vec<NamedGauge>;
 
-    /// Handles that this server may have been taken for failed, if that matters to the protocol.
+    /// Tells the service that peers may consider this server failed. Only fail-stop protocols
+    /// react.
     fn handle_suspicion(&mut self, now: Instant);
 
     /// Returns the [`Node`].

@@ -22,7 +22,7 @@ impl<'p> AnyNode<'p> {
         }
     }
 
-    /// Returns the volume that the node adds to those of its protocol.
+    /// Returns the id of the volume for rollback detection, which follows the protocol's volumes.
     pub(super) const fn witness_volume(&self) -> VolumeId {
         VolumeId(self.features.volumes)
     }
@@ -35,9 +35,9 @@ impl<'p> AnyNode<'p> {
         }
     }
 
-    /// If the process stood still and the protocol requires it, makes this server count as failed, and
-    /// returns true: all links have ended. Must be called before anything that happened meanwhile is
-    /// handled.
+    /// Enforces fail-stop behaviour, if the protocol requires it: after a stall long enough for
+    /// peers to suspect this server, closes all links and returns true. Must be called before
+    /// handling any input that arrived during the stall.
     pub(super) fn fails(&mut self) -> bool {
         let fails = self.features.fail_stop
             && self.phase == Phase::Running
@@ -71,7 +71,7 @@ impl<'p> AnyNode<'p> {
     pub(super) fn check_disk(&mut self) {
         if self.volumes.stalls(&mut self.out) {
             self.needs_flush = true;
-            // Services notice that for themselves.
+            // A host does not fail here, because each of its services detects the stall itself.
             if self.features.fail_stop && !self.features.hosts && self.phase == Phase::Running {
                 self.fail();
             }
@@ -93,7 +93,8 @@ impl<'p> AnyNode<'p> {
         result
     }
 
-    /// Returns the protocol, and what it may act on. [`Self::after_protocol`] must follow if it does.
+    /// Borrows the protocol and the node's layers separately. Call [`Self::after_protocol`] after
+    /// passing the layers to the protocol.
     pub(super) fn split(&mut self) -> (&mut (dyn AnyProtocol + 'p), Layers<'_>) {
         let layers = Layers {
             limits: &self.limits,
@@ -112,7 +113,7 @@ impl<'p> AnyNode<'p> {
         }
     }
 
-    /// Ends immediately, like a killed process.
+    /// Halts immediately, like a killed process.
     pub(super) fn crash(&mut self) {
         // Events from before the crash are still emitted, but nothing more is sent.
         let out = &mut self.out;
@@ -145,8 +146,9 @@ impl<'p> AnyNode<'p> {
         self.out.timers.set(Timer::Protocol, timeout);
     }
 
-    /// Returns whether a call changed nothing that concerns others: the usual case after a heartbeat
-    /// and after a send, and after a message to a protocol that neither flushes nor stores.
+    /// Returns whether the current call left no follow-up work, such as flushing or resuming
+    /// clients. That is the usual case after a heartbeat and after a send, and after a message to a
+    /// protocol that neither flushes nor stores.
     fn is_settled(&self) -> bool {
         !(self.needs_flush && (self.features.flushes || self.features.volumes > 0))
             && self.phase == Phase::Running
@@ -202,7 +204,8 @@ impl<'p> AnyNode<'p> {
             self.clients.has_unthrottled = false;
             self.resume_clients();
             self.flush();
-            // No other event may follow to resume a client for which this flush has made room.
+            // Repeat if the flush unthrottled a client, since there may be no later event to resume
+            // it.
             if !self.clients.has_unthrottled || self.phase != Phase::Running {
                 break;
             }
@@ -227,7 +230,8 @@ impl<'p> AnyNode<'p> {
         out.timers.set(Timer::Shutdown, Some(out.now + SHUTDOWN));
     }
 
-    /// Closes all connections because a peer has exposed the files as outdated, and ends once that is stored.
+    /// Handles a rollback of this server's disk that `peer` has revealed: closes all connections,
+    /// persists the evidence, and then halts.
     #[cold]
     pub(super) fn withdraw(&mut self, peer: u32) {
         if let Some(witness) = &mut self.mesh.witness {

@@ -75,7 +75,8 @@ impl AnyNode<'_> {
                     break fault;
                 }
             };
-            // Before the dialler closed the link, it may have greeted. Only a message counts.
+            // On a link that the dialler has already closed, only a message identifies the peer.
+            // Handshake lines do not.
             let greets = || line.starts_with(b"ping ") || line.starts_with(b"hello ");
             if reader.unidentified && !(reader.gone && greets()) {
                 reader.unidentified = false;
@@ -137,8 +138,9 @@ impl AnyNode<'_> {
         self.mesh.end(&mut self.out, conn, reason, false);
     }
 
-    /// Offers the protocol the messages at the start of `bytes`, which begin with a line and have only
-    /// valid ones. Returns how many bytes it took.
+    /// Passes the messages at the start of `bytes` to the protocol as one batch, and returns the
+    /// number of bytes consumed. `bytes` must start at a line boundary, and its encoding must have
+    /// been validated.
     fn read_run(&mut self, conn: Conn, bytes: &[u8]) -> usize {
         let Some((peer, mut run)) = self.mesh.run(conn, bytes) else {
             return 0;

@@ -13,12 +13,14 @@ use alloc::string::String;
 use chatroom_machine::{Conn, Duration, Rights, Role};
 
 impl AnyNode<'_> {
-    /// Returns whether a client's next command must wait, for the client itself or for the protocol.
+    /// Returns whether a client's next command must wait, because its reply queue is full or the
+    /// protocol throttles it.
     fn must_wait(&self, conn: Conn) -> bool {
         self.clients.backpressured(conn) || self.features.flushes && self.clients.is_throttled(conn)
     }
 
-    /// Handles a client's input until the client is backpressured or has to wait for a place.
+    /// Handles a client's input until the client is backpressured or has to wait for a connection
+    /// slot.
     pub(super) fn read_client(&mut self, conn: Conn, mut bytes: &[u8]) {
         let Some(client) = self.clients.get_mut(conn) else {
             return;
@@ -131,7 +133,8 @@ impl AnyNode<'_> {
         }
     }
 
-    /// Handles one line or frame of a client. Returns false if the client must get a place first.
+    /// Handles one line or frame of a client. Returns false if the client must get a connection
+    /// slot first.
     fn handle_request(&mut self, conn: Conn, input: Input<'_>, rights: Option<Rights>) -> bool {
         if input.bytes() == b"status" {
             if let Some(reason) =
@@ -181,8 +184,9 @@ impl AnyNode<'_> {
         self.clients.error_code = ErrorCode::Rejected;
     }
 
-    /// Returns why input that does not parse is refused. It is too long if a longer text were valid,
-    /// here or for some peer that takes only shorter ones.
+    /// Chooses the error for input that failed to parse: `TooLong` if it would parse under a higher
+    /// size limit, and `Invalid` otherwise. If a peer's limit is the cause, the reason names that
+    /// peer.
     #[cold]
     fn explain(&self, input: Input<'_>, reason: String) -> (ErrorCode, String) {
         let parses = |limits: &Limits| self.protocol.parses(limits, input);
@@ -265,7 +269,8 @@ impl AnyNode<'_> {
     }
 }
 
-/// Returns a line as input. It needs no check for UTF-8 if it is a slice of `text`.
+/// Converts a line to an [`Input`]. UTF-8 validation is skipped if the line lies within `text`,
+/// which is already validated.
 fn line<'a>(line: &'a [u8], text: &'a str) -> Input<'a> {
     let start = line.as_ptr().addr().wrapping_sub(text.as_ptr().addr());
     let checked = text.get(start..start.wrapping_add(line.len()));

@@ -2,9 +2,9 @@
 //!
 //! The node's messages are these, where `NUMBER` names a channel for as long as the link lasts:
 //!
-//! - `has SERVICE WORD …`: the sender's services, each with the first word of its messages. Comes first,
-//!   and again when one has ended.
-//! - `open NUMBER SERVICE` and `end NUMBER`.
+//! - `has SERVICE WORD …`: the sender's services, each with the first word of its messages. Sent
+//!   first, and again when a service stops or restarts.
+//! - `open NUMBER SERVICE` and `end NUMBER`: open and close a channel.
 //! - `NUMBER BYTES`: what a service sends.
 
 use super::{Cx, End, Services, expect};
@@ -21,26 +21,26 @@ use memchr::memchr;
 
 /// How many bytes a service may send before it is the next one's turn.
 const TURN: usize = 16 << 10;
-/// How many bytes may be queued on a link before a service sends more. So no service waits for longer
-/// than this and a turn of each other one take.
+/// Services stop sending on a link while this many bytes are queued on it. A service therefore
+/// waits at most for this backlog plus one turn of each other service.
 const QUEUED: u64 = 64 << 10;
 
-/// What connects the services with those of one peer.
+/// The state of the channels to one peer.
 #[derive(Default)]
 pub(super) struct Peer {
     /// The names of the peer's services, and the first words of their messages; `None` until it has
     /// sent them.
     has: Option<BTreeMap<Box<str>, Box<str>>>,
-    /// The service of each channel, and its handle there.
+    /// By channel number: the service's index, and the connection handle within that service.
     channels: BTreeMap<u64, (usize, Conn)>,
-    /// The channels on which something waits to be sent, in turn.
+    /// The channels that have data to send, in round-robin order.
     pub(super) ready: VecDeque<u64>,
     /// The number of the next channel that this server opens.
     next: u64,
 }
 
 impl Services {
-    /// Begins the session with a peer.
+    /// Sends a peer the list of running services.
     pub(super) fn meet(&self, cx: &mut Cx<'_>, peer: u32) {
         let mut text = String::from("has");
         for service in self.services.iter().filter(|it| it.ended.is_none()) {
@@ -56,7 +56,7 @@ impl Services {
         }
     }
 
-    /// Ends the session with a peer.
+    /// Reports all channels to a peer as broken to their services.
     pub(super) fn part(&mut self, cx: &mut Cx<'_>, peer: u32) {
         let channels = core::mem::take(&mut self.peers[peer as usize]).channels;
         for (index, conn) in channels.into_values() {
@@ -125,7 +125,8 @@ impl Services {
                 let (number, name) = text.split_once(' ').ok_or(CloseReason::Malformed)?;
                 let number = parse_number(number.as_bytes()).ok_or(CloseReason::Malformed)?;
                 let index = self.running().find(|at| *self.services[*at].name == *name);
-                // Each service has one channel, so that none has to wait for another.
+                // A service has at most one channel per peer, so it never has to pause a duplicate
+                // link.
                 let mut channels = self.peers[peer as usize].channels.iter();
                 if channels.any(|(other, (at, _))| *other == number || Some(*at) == index) {
                     return Err(CloseReason::Malformed);
@@ -144,7 +145,7 @@ impl Services {
         Ok(())
     }
 
-    /// Opens the channels that waited for what a peer has.
+    /// Opens the channels that services dialled before the peer had announced a matching service.
     pub(super) fn open_waiting(&mut self, cx: &mut Cx<'_>, peer: u32) {
         for index in self.running() {
             let mut ends = self.services[index].ends.iter().flatten();
@@ -220,7 +221,7 @@ impl Services {
         }
     }
 
-    /// Returns the services that this server and its peers do not share.
+    /// Returns a warning for each running service that a peer lacks or runs with another protocol.
     pub(super) fn differences(&self) -> impl Iterator<Item = Warning> {
         (0..).zip(&self.peers).flat_map(move |(peer, it)| {
             let lacks = |has: &BTreeMap<Box<str>, Box<str>>| {

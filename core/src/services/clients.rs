@@ -1,5 +1,5 @@
-//! The clients of a node with services. Each belongs to one of these, which its first line may name:
-//! `service NAME`. From then on the service handles every byte itself.
+//! Routes clients to services. A client selects a service with the first line `service NAME`, or
+//! gets the first service by default. All further bytes pass to that service unchanged.
 
 use super::{Cx, End, Services, expect};
 use crate::node::MASTERS;
@@ -8,26 +8,27 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{Action, ApiMisuse, Conn, Disconnect, Incoming, Rights, gather};
 
-/// What precedes the name of a service, and that of an agent, which may be one.
+/// The prefixes of a first line that selects a service. `agent NAME` does so only if a service has
+/// that name.
 const SERVICE: &[u8] = b"service ";
 const AGENT: &[u8] = b"agent ";
 
 pub(super) struct Client {
     conn: Conn,
     remote: Incoming,
-    /// What it may do with every service.
+    /// The client's permissions, which apply to every service.
     rights: Option<Rights>,
-    /// Its service, and its handle there.
+    /// The index of the client's service, and the client's handle within that service.
     at: Option<(usize, Conn)>,
-    /// The service that accepts no clients for now, but will.
+    /// The service that the client waits for, because it has paused accepting.
     waits_for: Option<usize>,
-    /// What it sent while its first line may still name a service, or while it waits.
+    /// Input buffered until the client has selected a service and was admitted to it.
     begun: Option<Vec<u8>>,
     is_paused: bool,
     has_finished: bool,
-    /// What it is sent before anything of its service.
+    /// Output to send before any output of the selected service.
     first: Vec<u8>,
-    /// Whether it is closed after that.
+    /// Whether the client named an unknown service, and is closed once the error is sent.
     is_refused: bool,
 }
 
@@ -55,7 +56,7 @@ impl Services {
         client.filter(|client| client.conn == conn)
     }
 
-    /// Adds a client, which is one of the first service until it names another.
+    /// Adds a client, and attaches it to the first service until it selects another.
     pub(super) fn accept(&mut self, cx: &mut Cx<'_>, conn: Conn, remote: Incoming) {
         if self.clients.len() <= conn.slot() {
             self.clients.resize_with(conn.slot() + 1, || None);
@@ -75,8 +76,8 @@ impl Services {
         self.join(cx, conn, 0);
     }
 
-    /// Makes a client one of a service's, or lets it wait until that accepts clients. Returns whether
-    /// it is one now.
+    /// Attaches a client to a service, and returns whether that succeeded. If the service has
+    /// paused accepting, the client is queued, or closed if the queue is full.
     fn join(&mut self, cx: &mut Cx<'_>, conn: Conn, index: usize) -> bool {
         let service = &mut self.services[index];
         let Some(client) = self.clients[conn.slot()].as_mut() else {
@@ -107,7 +108,7 @@ impl Services {
         accepted.is_ok()
     }
 
-    /// Notes what a client may do.
+    /// Records a client's permissions and passes them to its service.
     pub(super) fn restrict(
         &mut self,
         cx: &Cx<'_>,
@@ -123,7 +124,7 @@ impl Services {
         Ok(())
     }
 
-    /// Lets the clients in that waited for a service.
+    /// Retries attaching the clients that wait for a service to accept them.
     pub(super) fn admit_waiting(&mut self, cx: &mut Cx<'_>) {
         for conn in core::mem::take(&mut self.waiting) {
             let client = self.client_of(conn);
@@ -180,13 +181,14 @@ impl Services {
                     self.choose(cx, conn, false);
                 }
             }
-            // It was refused.
+            // The client was rejected, so its input is dropped.
             (None, None) => {}
         }
         Ok(())
     }
 
-    /// Handles the beginning of what a client sent. `is_all` means that it will send no more.
+    /// Selects a service from the client's buffered input. `is_all` means that the client has
+    /// closed its sending side.
     fn choose(&mut self, cx: &mut Cx<'_>, conn: Conn, is_all: bool) {
         let Some(client) = self.clients[conn.slot()].as_mut() else {
             return;
@@ -228,10 +230,10 @@ impl Services {
         }
     }
 
-    /// Takes a client from the service that it had before it named another.
+    /// Detaches a client from the default service, after it has selected another.
     fn leave(&mut self, cx: &mut Cx<'_>, conn: Conn, index: usize, inner: Conn) {
         let service = &mut self.services[index];
-        // The driver may be sending this already.
+        // Keep the old service's pending output, since the driver may have begun to send it.
         let first = gather(&*service.node, inner, usize::MAX).into_owned();
         if let Some(client) = self.clients[conn.slot()].as_mut() {
             client.first.extend(first);

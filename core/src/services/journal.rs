@@ -5,8 +5,8 @@
 //! where the records of a service that seldom stores anything may still be needed. These are then
 //! written again at the end, so everything that is needed is also kept in memory.
 //!
-//! The start is freed once more than half of the log, and 1 MiB (`high-water`) besides, is not
-//! needed.
+//! The log is compacted when its obsolete records outweigh its live records by more than
+//! `Limits::high_water`, 1 MiB by default.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -17,14 +17,15 @@ use memchr::memchr;
 /// A record of the log.
 #[derive(Debug)]
 struct Entry {
-    /// The index of its volume, and its number there.
+    /// The index of the record's volume. `number` is the record's number within that volume.
     volume: usize,
     number: u64,
-    /// Whether it was written again, so that its service knows of it already.
+    /// Whether the record was recovered or rewritten by compaction, so that its service expects no
+    /// acknowledgement.
     is_copy: bool,
     /// Its length in the log.
     length: usize,
-    /// What is in the log; `None` if it is not needed any more.
+    /// The encoded record, or `None` once it is obsolete.
     record: Option<Vec<u8>>,
 }
 
@@ -33,15 +34,15 @@ struct Entry {
 struct Records {
     service: Arc<str>,
     volume: u8,
-    /// The position in the log of each record that is needed, by its number. The latest one always is:
-    /// its number says where to continue.
+    /// The log position of each live record, by record number. The newest record always stays live,
+    /// because numbering continues from it after a restart.
     at: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Journal {
-    /// How many bytes that nobody needs may be in the log, in addition to as many as are needed; and how
-    /// many are written again at once, so that this delays nothing else for long.
+    /// By how many bytes obsolete records may outweigh live ones before compaction starts. Also the
+    /// number of copied bytes after which a compaction step stops, to keep it short.
     slack: usize,
     volumes: Vec<Records>,
     /// All records that are in the log. The first one has the position `first`.
@@ -49,10 +50,11 @@ pub(super) struct Journal {
     first: u64,
     /// The position before which everything is durable.
     durable: u64,
-    /// The length of all entries, and of those that are needed.
+    /// The total size of all entries in bytes. `needed` is the size of the live ones.
     length: usize,
     needed: usize,
-    /// What may be discarded: everything up to the second position, once the first one is durable.
+    /// Pending truncations as `(after, through)`: once the log is durable before position `after`,
+    /// it can be discarded through position `through`.
     discards: VecDeque<(u64, u64)>,
 }
 
@@ -126,7 +128,7 @@ impl Journal {
         }
     }
 
-    /// Handles a record that was recovered from the log. Returns whether it is one of ours.
+    /// Handles a record that was recovered from the log. Returns whether its header is valid.
     pub(super) fn recover(&mut self, at: u64, record: &[u8]) -> bool {
         let Some((service, volume, number, _)) = parse(record) else {
             return false;
@@ -180,8 +182,8 @@ impl Journal {
         self.push(volume, number, false, record);
     }
 
-    /// Notes that the log is durable before a position. Returns how many more records of each volume
-    /// are, and up to where the log may be discarded.
+    /// Records that the log is durable before position `next`. Returns the number of newly durable
+    /// records per volume, and the position through which the log can now be discarded.
     pub(super) fn stored(&mut self, next: u64) -> (BTreeMap<usize, usize>, Option<u64>) {
         let mut counts = BTreeMap::new();
         for at in self.durable..next {
@@ -212,8 +214,8 @@ impl Journal {
         }
     }
 
-    /// If too much of the log is not needed, makes its start free: what is needed of that is written
-    /// again with `store`.
+    /// Compacts the log if too much of it is obsolete: drops entries from its start, and appends
+    /// the live ones among them again with `store`.
     pub(super) fn tidy(&mut self, mut store: impl FnMut(&[u8])) {
         let mut copied = 0;
         let before = self.first;

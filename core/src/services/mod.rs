@@ -1,10 +1,10 @@
-//! Many services on one node. Each one is a [`Node`] of its own with any protocol, for which this module
-//! is the driver: what it sends to a peer goes over the node's link with that peer, in turn with the
-//! others, and what it stores into the node's log. Its clients are connections of the node.
+//! Hosts several services on one node. Each service is a complete [`Node`] with its own protocol,
+//! and this module acts as its driver. It multiplexes the services' links over the host's links,
+//! writes their records to one shared log, and routes client connections to them.
 //!
-//! So a protocol can't tell whether it is alone, limits need no second implementation, and a single
-//! protocol pays nothing. The price is a second header for each message, and a copy of the needed
-//! records in memory.
+//! With this design, a protocol runs unchanged whether or not it is hosted, limits are implemented
+//! once, and a server with a single protocol has no overhead. The cost is a second header on each
+//! message, and an in-memory copy of all live records.
 
 mod channels;
 mod clients;
@@ -43,7 +43,8 @@ const RESTART: Duration = Duration::from_millis(500);
 
 type Cx<'a> = Context<'a, ServiceEvent>;
 
-/// Many services on one node, each with any protocol, which runs as on a node of its own.
+/// A protocol that hosts several services on one node. Each service runs its own protocol as if it
+/// had the node to itself.
 ///
 /// ```
 /// # use chatroom_core::{CloseReason, Context, Limits, NoEvent, Protocol, Receipt};
@@ -73,8 +74,9 @@ type Cx<'a> = Context<'a, ServiceEvent>;
 /// # Ok::<(), chatroom_core::ConfigError>(())
 /// ```
 ///
-/// A client is one of the first service, or of the one that it names in its first line, `service NAME`.
-/// `agent NAME` does the same if there is such a service, and is otherwise a line for the first.
+/// A client selects a service by sending `service NAME` as its first line, and otherwise talks to
+/// the first service. `agent NAME` also selects the service `NAME` if there is one; if not, the
+/// line is passed to the first service.
 ///
 /// The services share links, heartbeats, failure detection and a stored log, and nothing else. A peer's
 /// fault ends a service's session with that peer; a full service stops reading from its own clients; one
@@ -101,27 +103,28 @@ pub struct Services {
 struct Service {
     name: Arc<str>,
     node: Box<dyn Hosted>,
-    /// Its connections and what they are, by slot.
+    /// What each of the service's connections leads to, indexed by the handle's slot.
     ends: Vec<Option<(Conn, End)>>,
-    /// Whether it accepts links and clients now.
+    /// Whether the service is accepting connections, indexed by listener.
     accepts: [bool; 2],
     volumes: Vec<Stored>,
     timeout: Option<Timeout>,
-    /// Why it is down, if it is.
+    /// Why the service is down, or `None` while it runs.
     ended: Option<String>,
-    /// How often it has started again, and what must be durable before it may do so.
+    /// The number of restarts. The next one waits until the journal is durable before position
+    /// `restarts_after`.
     restarts: u64,
     restarts_after: u64,
 }
 
-/// What a connection of a service is.
+/// The endpoint to which a service's connection leads.
 #[derive(Clone, Copy)]
 enum End {
-    /// That of a client, which has this handle on the node.
+    /// A client, with its handle on the host node.
     Client(Conn),
     /// A link that waits until this peer has the service.
     Dialling(u32),
-    /// A channel to a peer.
+    /// An open channel: `(peer, channel number)`.
     Channel(u32, u64),
 }
 
@@ -137,7 +140,7 @@ struct Stored {
 }
 
 impl Service {
-    /// Returns whether it has ended for good.
+    /// Returns whether the service has stopped and will not restart.
     const fn is_over(&self) -> bool {
         self.ended.is_some() && self.timeout.is_none()
     }
@@ -164,7 +167,8 @@ impl Services {
         service.node.node().downcast_ref()
     }
 
-    /// Performs what a service wants after a call.
+    /// Drains a service's outputs after a call: performs its actions, journals its new records and
+    /// updates its timeout.
     fn settle(&mut self, cx: &mut Cx<'_>, index: usize) {
         while let Some(action) = self.services[index].node.poll() {
             self.perform(cx, index, action);
@@ -205,7 +209,8 @@ impl Services {
                 service.set_end(conn, None);
                 self.close(cx, end);
             }
-            // Nothing arrives on a channel that has to wait: there is only one to each peer.
+            // Only clients are paused. A node pauses only duplicate links, and a service has one
+            // channel per peer.
             Action::Pause(conn) => {
                 if let Some(End::Client(client)) = service.end(conn) {
                     cx.out.push(Action::Pause(client));
@@ -218,7 +223,7 @@ impl Services {
             }
             Action::PauseAccept(listener) => service.accepts[listener.0 as usize] = false,
             Action::ResumeAccept(listener) => service.accepts[listener.0 as usize] = true,
-            // Its records are taken after each call.
+            // New records are collected after every call anyway.
             Action::Store(_) => {}
             Action::Discard { volume, through } => {
                 let volume = &service.volumes[volume.index()];
@@ -275,7 +280,7 @@ impl Services {
         self.end_with_last(cx);
     }
 
-    /// Ends the node if no service is left.
+    /// Halts the node if no service is left.
     fn end_with_last(&mut self, cx: &mut Cx<'_>) {
         if !self.services.iter().all(Service::is_over) {
             return;
@@ -287,8 +292,8 @@ impl Services {
         cx.crash();
     }
 
-    /// Starts a service again that crashed, once everything that it stored is durable: it will rely on
-    /// that.
+    /// Restarts a crashed service. Waits until all its records are durable, because the service
+    /// assumes that of every record it recovers.
     fn restart_service(&mut self, cx: &mut Cx<'_>, index: usize) {
         let service = &mut self.services[index];
         if self.journal.durable() < service.restarts_after {
@@ -303,7 +308,7 @@ impl Services {
         if config.incarnation > 0 {
             config.incarnation += service.restarts;
         }
-        // It was created from the same values before.
+        // This cannot fail, because the same configuration was valid at the first start.
         if let Ok(node) = config.protocol.node(index, &config) {
             service.node = node;
             (service.ended, service.accepts) = (None, [true; 2]);
@@ -360,7 +365,8 @@ impl Protocol for Services {
     const WORD: &'static str = "services";
     const BYTES: bool = true;
     const FLUSHES: bool = true;
-    // Some services may need it. The others lose links that their peers have given up, too.
+    // Set because some services may be fail-stop. The others lose only links that their peers are
+    // about to drop anyway.
     const FAIL_STOP: bool = true;
     const HOSTS: bool = true;
     const VOLUMES: &'static [Volume] = &[Volume {
@@ -562,7 +568,8 @@ impl Protocol for Services {
         })
     }
 
-    // Those of the first service: two services may have gauges of one name.
+    // Returns only the first service's gauges, because the names of different services could
+    // collide.
     fn gauges(&self) -> Vec<ProtocolGauge> {
         self.services[0].node.gauges()
     }
@@ -576,7 +583,7 @@ impl Protocol for Services {
     }
 }
 
-/// Checks that a node accepted a call. This module obeys the contract.
+/// Panics if a service rejected a call, which would be a bug in this module.
 fn expect<E: fmt::Display>(result: Result<(), E>) {
     if let Err(error) = result {
         panic!("a valid call to a service failed: {error}");

@@ -17,7 +17,8 @@ use core::hash::{Hash, Hasher};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ServiceList(Vec<Entry>);
 
-/// A service with its options. Two are equal if their options look the same.
+/// A service with its options. Entries are compared by name, protocol and the `Debug` output of
+/// their options.
 #[derive(Clone)]
 struct Entry {
     name: Arc<str>,
@@ -93,8 +94,8 @@ impl ServiceList {
         self
     }
 
-    /// Makes the last service one without which the others are of no use: if it crashes, the node
-    /// does, instead of starting it again. If it refuses its files, so does the node.
+    /// Marks the most recently added service as essential. If it crashes, or refuses its stored
+    /// state while running, the whole node halts. Other services are restarted after a crash.
     #[must_use]
     pub fn essential(mut self) -> Self {
         if let Some(last) = self.0.last_mut() {
@@ -103,7 +104,8 @@ impl ServiceList {
         self
     }
 
-    /// Checks that there are services with names of their own, and their options.
+    /// Checks that the list is not empty, that names are valid and unique, and that all options are
+    /// valid.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
         if self.0.is_empty() {
             return Err(ConfigError::Service(Box::default()));

@@ -96,8 +96,8 @@ impl<M: Machine> Checked<M> {
         }
     }
 
-    /// Records the state that a call at `now` must preserve to change nothing. The advance of time
-    /// alone may change the timeout.
+    /// Captures the state before a call that must have no effect, for comparison afterwards. The
+    /// timeout is left out if time has advanced, since that alone may change it.
     pub(super) fn before(&self, now: Instant) -> Before {
         let looks = self.checks.thorough && self.drained && now <= self.now;
         Before {

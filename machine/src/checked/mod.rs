@@ -17,10 +17,10 @@ use core::hash::{Hash, Hasher};
 use core::ops::Deref;
 use table::{Listeners, Table};
 
-/// The maximum number of breaches that are kept.
+/// The maximum number of contract violations that are kept.
 const MAX_BREACHES: usize = 64;
 
-/// Which rules a [`Checked`] checks, and whether it panics at a breach.
+/// Which rules a [`Checked`] checks, and whether it panics on a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checks {
     thorough: bool,
@@ -30,7 +30,7 @@ pub struct Checks {
 
 impl Checks {
     /// Checks every rule, including the pending bytes of every connection (the first 64 KiB of
-    /// each) after every drain: for tests. Breaches are collected.
+    /// each) after every drain: for tests. Violations are collected.
     #[must_use]
     pub const fn thorough() -> Self {
         Self {
@@ -40,8 +40,8 @@ impl Checks {
         }
     }
 
-    /// Checks only what costs next to nothing: not pending bytes, repeated actions, the text of
-    /// events or the timeout after each call. Breaches are collected.
+    /// Checks only the cheap rules. It skips pending bytes, repeated actions, the text of events
+    /// and the timeout after each call. Violations are collected.
     #[must_use]
     pub const fn quick() -> Self {
         Self {
@@ -50,7 +50,7 @@ impl Checks {
         }
     }
 
-    /// Makes a [`Checked`] panic at the first breach.
+    /// Makes a [`Checked`] panic at the first violation.
     #[must_use]
     pub const fn panicking(self) -> Self {
         Self {
@@ -82,8 +82,8 @@ enum Phase {
 /// Wraps a machine and checks every [`Rule`] of the contract at every call, for both the machine
 /// and its driver. The wrapper is a [`Machine`](crate::Machine) that behaves like the one inside.
 ///
-/// Checking continues after a breach, but later breaches may be consequences of the first. Wrappers
-/// of equal machines have equal hashes.
+/// Checking continues after a violation, but later violations may be consequences of the first.
+/// Wrappers of equal machines have equal hashes.
 ///
 /// ```
 /// use chatroom_machine::{Checked, Checks, Machine, Rule, Instant};
@@ -190,14 +190,14 @@ impl<M> Checked<M> {
         self.machine
     }
 
-    /// Returns the first 64 breaches since the start or the last
+    /// Returns the first 64 contract violations since the start or the last
     /// [`take_breaches`](Self::take_breaches).
     #[must_use]
     pub fn breaches(&self) -> &[Breach] {
         &self.breaches
     }
 
-    /// Returns the breaches and clears the list.
+    /// Returns the contract violations and clears the list.
     #[must_use]
     pub fn take_breaches(&mut self) -> Vec<Breach> {
         core::mem::take(&mut self.breaches)

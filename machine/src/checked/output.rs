@@ -8,7 +8,8 @@ use alloc::format;
 use alloc::string::String;
 use core::fmt;
 
-/// The maximum number of actions while time stands still: more than any bounded input can cause.
+/// The number of actions at one timestamp beyond which the machine is considered livelocked. No
+/// bounded input causes this many.
 const MAX_ACTIONS: u32 = 4_000_000;
 
 impl<M: Machine> Checked<M> {

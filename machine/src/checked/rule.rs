@@ -1,4 +1,4 @@
-//! The rules by name, and the report of a breach.
+//! The named rules of the contract between machine and driver, and the report of a violation.
 
 use alloc::string::String;
 use core::fmt;
@@ -135,7 +135,7 @@ impl fmt::Display for Rule {
     }
 }
 
-/// A broken rule.
+/// A violation of the contract by a machine or its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Breach {

@@ -49,7 +49,8 @@ impl Entry {
 }
 
 /// How far a new slot may lie beyond the known ones. Those in between may belong to actions that
-/// are still to be polled; a slot further ahead is not dense.
+/// are still to be polled; a slot further ahead violates the rule that slots are allocated without
+/// gaps.
 const AHEAD: usize = 1024;
 
 /// The connections by slot.

@@ -75,7 +75,7 @@ impl<M: Machine> Checked<M> {
         }
     }
 
-    /// Compares the pending bytes with those seen before, and the pieces with one another. Returns
+    /// Compares the pending bytes with those seen before, and the chunks with one another. Returns
     /// whether nothing is pending.
     pub(super) fn check_connection(&mut self, conn: Conn) -> bool {
         let Some(entry) = self.table.get(conn) else {
