@@ -1,4 +1,4 @@
-//! A directory for a machine's files that belongs to one process.
+//! The data directory of a machine, locked for exclusive use by one process.
 
 use crate::error::{DiskError, Error};
 use crate::predecessor;
@@ -14,17 +14,19 @@ use std::path::{Path, PathBuf};
 
 /// A file that contains the id of the process. Earlier releases lock this file alone.
 const LOCK: &str = "lock";
-/// A file with the addresses on which the machine listens, one on each line. It tells whose files
-/// these are once the names of directories and servers have changed.
+/// A file with the addresses on which the machine listens, one on each line. It identifies the
+/// server that owns the directory, even after either was renamed.
 const ADDRESSES: &str = "addresses";
 /// The maximum number of files that are kept open. One per volume would be enough.
 const MAX_OPEN: usize = 16;
-/// The permission bits of everybody but the owner. Records hold what clients stored, so nothing here has them.
+/// The permission bits for group and others. They are cleared on all files, which hold clients'
+/// data.
 const NOT_OWNER: u32 = 0o077;
 
-/// A directory that this process has locked, with every file that it writes there.
+/// A data directory that this process has locked. Each file that it writes there is locked as well.
 ///
-/// All calls are relative to the open directory, so they never reach another one that took its name.
+/// All file operations are relative to the directory's descriptor, so they are unaffected if the
+/// directory is renamed and another one takes its path.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
@@ -70,8 +72,8 @@ fn open(directory: &File, name: &str, flags: OFlags) -> io::Result<File> {
 fn create(path: &Path) -> Result<File, DiskError> {
     let missing = path.ancestors().take_while(|new| !new.is_dir());
     let missing: Vec<_> = missing.filter(|new| *new != Path::new("")).collect();
-    // The name of each must be durable before anything is created in it. Otherwise a power failure
-    // could remove the whole directory.
+    // Each new directory's entry in its parent must be durable before anything is created in it.
+    // Otherwise a power failure could remove the whole directory.
     for new in missing.into_iter().rev() {
         // Servers of other users may share the directories above it.
         let mode = if new == path { 0o700 } else { 0o777 };
@@ -154,8 +156,8 @@ impl Directory {
         }
         let file = open(&self.handle, name, OFlags::WRONLY | OFlags::CREATE)
             .map_err(failed("open", at()))?;
-        // It may be in another directory too, as after `cp -l`. Or its last owner is ending, and has
-        // released the directory first.
+        // Lock the file itself, since it may be hard-linked into another server's directory, as
+        // after `cp -l`. Retry, since an exiting server may release its directory before its files.
         let locked = predecessor::retry(|| file.try_lock(), is_locked);
         if locked.is_err_and(|error| is_locked(&error)) {
             let cause = io::Error::new(ErrorKind::WouldBlock, "another server writes to it");
@@ -176,7 +178,7 @@ impl Disk for Directory {
         let mut names = Vec::new();
         let listed = Dir::read_from(&self.handle).and_then(|entries| {
             for entry in entries {
-                // The store's names are text.
+                // Skip names that are not UTF-8, which cannot belong to the store.
                 names.extend(entry?.file_name().to_str().ok().map(str::to_owned));
             }
             Ok(())

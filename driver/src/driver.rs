@@ -1,4 +1,4 @@
-//! A machine with its sockets.
+//! The driver, which connects a state machine to its sockets, clock and files.
 
 mod catch_up;
 mod connections;
@@ -23,16 +23,18 @@ use std::sync::Arc;
 
 /// The maximum number of bytes read in one call.
 const READ: usize = 64 * 1024;
-/// The time limit from the request to stop until everything that was sent has arrived. Includes the
-/// time that the machine needs to send it.
+/// The time limit for a whole graceful shutdown, from the stop request until peers have received
+/// all output. It includes the time that the machine needs to flush its queues.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1750);
 /// The minimum time for the last data to arrive, even beyond [`SHUTDOWN_TIMEOUT`].
 const MIN_DRAIN: Duration = Duration::from_millis(250);
 
-/// A machine with its sockets. Makes all calls on both, but never waits for events.
+/// Owns a state machine and its sockets, and performs the machine's I/O. Waiting for readiness is
+/// left to a runtime.
 ///
-/// Every call tells the machine what happened, and executes all actions that it requests. Input
-/// never has a time before its arrival, wherever the process is paused.
+/// Every call tells the machine what happened, and executes all actions that it requests. Input is
+/// never given a timestamp earlier than its arrival, even if the process is suspended during a
+/// call.
 ///
 /// No call blocks, except [`start`](Driver::start), which reads files, and
 /// [`finish`](Driver::finish), which has a time limit. Calls for a connection that no longer exists
@@ -62,11 +64,11 @@ pub struct Driver<M, O, S: System = Os> {
     /// When the machine was first asked to stop.
     stopping: Option<Instant>,
     outcome: Option<Outcome>,
-    /// Until the start, with its path.
+    /// The disk, until `start` recovers the volumes from it.
     disk: Option<S::Disk>,
     /// The directory of the machine's files, for errors.
     state: PathBuf,
-    /// From the start until the runtime takes them.
+    /// The recovered volumes, from `start` until the runtime takes them.
     files: Option<Files<S::Disk>>,
     batcher: Batcher,
     /// Whether a [`Change::Store`] was reported for which no batch was taken yet.
@@ -113,7 +115,8 @@ pub enum Progress {
     More,
     /// There is nothing more now. Wait until the socket is ready.
     Wait,
-    /// The driver needs nothing from it now. Wait for the [`Change`] that says otherwise.
+    /// The connection or listener is paused, or not connected yet. Wait for a [`Change`] that
+    /// resumes or opens it.
     Idle,
     /// There will be nothing more: the connection is closed, or its peer has finished.
     Over,
@@ -122,11 +125,11 @@ pub enum Progress {
 /// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// As if the process had been killed. End it immediately.
+    /// The machine asked to crash. Exit the process immediately, without flushing.
     Crash,
-    /// In good order: peers have received everything that was queued for them.
+    /// A graceful shutdown: peers have received everything that was queued for them.
     Done,
-    /// In good order, but the time limit passed before peers had received everything that was
+    /// A graceful shutdown, but the time limit passed before peers had received everything that was
     /// queued for them.
     Unfinished,
 }
@@ -213,8 +216,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         })
     }
 
-    /// Passes the contents of the machine's volumes to it, then tells it to start. Must be called
-    /// once, before anything else. Blocks while files are read.
+    /// Recovers the machine's stored records and starts the machine. Must be called once, before
+    /// anything else. Blocks while files are read.
     ///
     /// # Errors
     /// [`Error::Storage`] if the machine's files cannot be used, and [`Error::Refused`] if the
@@ -228,7 +231,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         Ok(())
     }
 
-    /// Fails if the machine refuses to run. A runtime also calls this after the end of a run.
+    /// Checks whether the machine has rejected its stored state. A runtime also calls this after
+    /// the machine halts, since peers may have revealed a rollback.
     ///
     /// # Errors
     /// [`Error::Refused`].
@@ -348,7 +352,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         self.drain();
     }
 
-    /// Gives up a connection that is broken, or that the runtime cannot wait for.
+    /// Drops a connection that is broken, or that the runtime cannot wait for.
     pub fn abandon(&mut self, conn: Conn) {
         self.read_clock();
         if self.outcome.is_some() {
@@ -397,8 +401,9 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         self.drain();
     }
 
-    /// Reads the clock. This must follow each system call that returns input: the process may have been
-    /// paused since the last reading, and a lease that counts from that reading would end early.
+    /// Reads the clock. This must follow each system call that returns input: the process may have
+    /// been paused since the last reading, and a lease that counts from that reading would expire
+    /// early.
     fn read_clock(&mut self) {
         self.now = self.system.now();
     }

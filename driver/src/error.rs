@@ -54,8 +54,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns whether the machine can't run with what its files contain: another start would end in
-    /// the same way.
+    /// Returns whether the error is caused by the contents of the stored files, so that a restart
+    /// would fail in the same way.
     #[must_use]
     pub const fn is_of_contents(&self) -> bool {
         match self {

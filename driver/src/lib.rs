@@ -18,7 +18,7 @@
 //! feature `portable`, so that its tests run there too.
 //!
 //! A driver runs on a [`System`]: the operating system, or a simulated one on which the same code
-//! runs under a seed. Nothing here depends on what is sent over a connection.
+//! runs deterministically. Nothing here depends on what is sent over a connection.
 //!
 //! An [`Observer`] sees the events of a machine:
 //!

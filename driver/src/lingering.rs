@@ -5,28 +5,30 @@
 //! closed socket is shut down for writing and kept for a while, and its input is discarded, until
 //! the peer finishes too.
 //!
-//! The end of a run takes at most 1.75 s from the request to stop, because `./stopall` kills after
-//! 2 s. What has not arrived by then makes the run unfinished.
+//! A shutdown takes at most 1.75 s from the request to stop, because `./stopall` kills the process
+//! after 2 s. If data is still undelivered then, the outcome is `Unfinished`.
 
 use crate::{Attempt, System};
 use chatroom_machine::{Duration, Instant};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The maximum number of lingering sockets during the run. One more closes the oldest immediately,
-/// and its peer may lose what it has not received by then. The end of the run has no such limit.
+/// The maximum number of lingering sockets during the run. Beyond it, the oldest is closed
+/// immediately, and its peer may lose what it has not received by then. The limit does not apply
+/// during shutdown.
 const MAX_SOCKETS: usize = 2048;
 /// How long a connection that the machine has closed is kept during the run, so that what was sent
 /// before can arrive.
 pub const LINGER: Duration = Duration::from_millis(500);
-/// How often input is discarded during the run.
+/// How often the input of lingering sockets is read and discarded.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often the kernel is queried at the end of the run.
+/// How often a shutdown asks the kernel whether all sent data has been acknowledged.
 const QUERY_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a peer's process may be silent after its host has acknowledged everything.
+/// During shutdown, a socket whose data was all acknowledged is closed after this much silence.
 const QUIET: Duration = Duration::from_millis(25);
-/// How long a peer's process may keep sending after its host has acknowledged everything.
+/// During shutdown, a socket is closed this long after all its data was acknowledged, even if the
+/// peer keeps sending.
 const GRACE: Duration = Duration::from_millis(250);
 
 /// The lingering sockets, oldest first.
@@ -42,7 +44,7 @@ struct LingeringSocket<T> {
     since: Instant,
     /// The time of the last input.
     last_input: Instant,
-    /// Whether the peer has finished.
+    /// Whether the peer has closed its sending side.
     finished: bool,
     /// When the peer's host was found to have acknowledged everything.
     acknowledged: Option<Instant>,
@@ -65,7 +67,8 @@ impl<T> LingeringSocket<T> {
         true
     }
 
-    /// Returns whether nothing can be lost any more, as far as the system can tell.
+    /// Returns whether the socket can be closed without losing sent data, as far as the kernel can
+    /// tell.
     fn is_done<S: System<Stream = T>>(&mut self, system: &mut S, now: Instant) -> bool {
         if self.acknowledged.is_none() {
             match system.is_acknowledged(&self.socket) {
@@ -131,7 +134,7 @@ impl<T> LingeringClose<T> {
     }
 
     /// Discards input, and closes every socket that has lingered long enough, or whose peer has
-    /// finished and has everything.
+    /// closed its side and acknowledged all data.
     pub(crate) fn sweep<S: System<Stream = T>>(
         &mut self,
         system: &mut S,

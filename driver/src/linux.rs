@@ -30,7 +30,7 @@ const UNSENT: u32 = 128 * 1024;
 /// Whether [`gone`] detects a peer that has finished while data from it is still unread.
 #[cfg(feature = "testing")]
 pub(crate) const DETECTS_CLOSED_PEERS: bool = true;
-/// Whether [`Unacknowledged`] can tell what has arrived.
+/// Whether [`Unacknowledged`] can tell whether the peer's host has acknowledged all sent data.
 #[cfg(feature = "testing")]
 pub(crate) const REPORTS_ACKNOWLEDGED: bool = true;
 
@@ -158,8 +158,8 @@ impl Poller {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        // Older connections have lower keys, and those of peers are usually the oldest. So an answer to a
-        // client includes what they have sent by then.
+        // Serve low keys first. They usually belong to the oldest connections, which are the links
+        // to peers, so a reply to a client reflects what peers had already sent.
         events.list.sort_unstable_by_key(|event| event.data.u64());
         Ok(())
     }
@@ -349,8 +349,8 @@ fn octets(ip: IpAddr) -> [u8; 16] {
     }
 }
 
-/// Returns what the kernel's answer says. It reports an unknown connection also if it cannot look
-/// connections up, so `is_gone` must confirm that.
+/// Parses the kernel's reply into whether all data was acknowledged. A kernel that cannot look up
+/// connections also replies "no such connection", so `is_gone` must confirm that reply.
 fn acknowledged(answer: &[u8], is_gone: impl FnOnce() -> bool) -> Option<bool> {
     let kind = u16::from_ne_bytes(answer.get(4..6)?.try_into().ok()?);
     match kind {

@@ -2,9 +2,11 @@
 
 use chatroom_machine::Pages;
 
-/// Returns a block for which the system uses one huge page, and so one page fault instead of 512: a
-/// [`Memory`](chatroom_machine::Memory). While huge pages are scarce or turned off, the block has
-/// ordinary ones. Returns `None` if the system has no such pages at all, or refuses the block.
+/// Allocates a 2 MiB block backed by one huge page, which costs one page fault instead of 512. Pass
+/// this function as a machine's [`Memory`](chatroom_machine::Memory).
+///
+/// If huge pages are scarce or disabled, the block uses ordinary pages. Returns `None` if the
+/// platform does not support them, or the allocation fails.
 #[must_use]
 pub fn huge_pages() -> Option<Box<dyn Pages>> {
     #[cfg(target_os = "linux")]
@@ -21,7 +23,7 @@ mod linux {
 
     pub(super) struct HugePage {
         map: MmapMut,
-        /// The first offset whose address is a multiple of the size, as that of a huge page must be.
+        /// The first offset in `map` that is aligned to the size of a huge page.
         start: usize,
     }
 

@@ -6,7 +6,7 @@ use chatroom_machine::Machine;
 /// Receives a machine's events, and can inspect the machine periodically: for logs, metrics and
 /// tests.
 ///
-/// The driver waits for it, so it must not block.
+/// The driver calls the observer synchronously, so its methods must not block.
 pub trait Observer<M: Machine> {
     /// Handles an event.
     fn handle_event(&mut self, now: Instant, event: &M::Event);

@@ -15,8 +15,8 @@ use std::time::Duration as StdDuration;
 /// The system interface that a [`Driver`](crate::Driver) requires: TCP sockets, a monotonic clock,
 /// and a disk.
 ///
-/// [`Os`] is the real implementation. A simulated one lets the same driver run under a seed.
-/// Dropping a socket closes it. No call blocks, except [`wait`](System::wait).
+/// [`Os`] is the real implementation. A simulated one lets the same driver run deterministically in
+/// tests. Dropping a socket closes it. No call blocks, except [`wait`](System::wait).
 pub trait System: fmt::Debug {
     /// A listening socket.
     type Listener: fmt::Debug;
@@ -25,7 +25,7 @@ pub trait System: fmt::Debug {
     /// The storage for a machine's volumes.
     type Disk: Disk<Error = DiskError>;
 
-    /// A deliberate fault of the driver, so that tests can show that a simulation detects it.
+    /// A bug to inject into the driver, so that tests can show that the simulator detects it.
     #[doc(hidden)]
     const INJECTED_FAULT: Option<InjectedFault> = None;
 
@@ -54,7 +54,7 @@ pub trait System: fmt::Debug {
     /// Returns the result of a dial, once the socket is writable.
     fn end_dial(&mut self, socket: &Self::Stream) -> Attempt<()>;
 
-    /// Sends as much of `pieces`, in order, as the system takes now.
+    /// Sends as much of `pieces`, in order, as the system accepts without blocking.
     fn send(&mut self, socket: &Self::Stream, pieces: &[IoSlice<'_>]) -> Attempt<usize>;
 
     /// Reads the available input. Zero bytes mean that the peer has finished.
@@ -96,13 +96,13 @@ pub enum Accept<T> {
     Blocked,
     /// The pending connection no longer exists. The next one may succeed.
     Aborted,
-    /// There is no file descriptor left for it.
+    /// No file descriptor is available for a new connection.
     NoDescriptor,
-    /// Another resource is missing, and will be for a while.
+    /// Accepting failed for another lasting reason, such as a lack of memory.
     Failed,
 }
 
-/// A deliberate fault for a driver: see [`System::INJECTED_FAULT`].
+/// A bug that tests can inject into the driver: see [`System::INJECTED_FAULT`].
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InjectedFault {

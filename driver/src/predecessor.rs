@@ -1,15 +1,16 @@
-//! Waits for the previous process of the same server, which may be about to end: masters and service
-//! managers start a server again as soon as it was told to stop.
+//! Waits for the server's previous process to release its ports and locks. The labs' test scripts
+//! and service managers may restart a server before the old process has exited.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How long to wait for it. The lab's masters connect half a second after they started a server.
+/// How long to wait for the previous process. This must be below 500 ms, after which the labs'
+/// `master.py` connects to a server that it has started.
 const PATIENCE: Duration = Duration::from_millis(400);
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Repeats `attempt` while it fails because another process uses something.
+/// Retries `attempt` for up to [`PATIENCE`] while it fails because a port or lock is in use.
 pub(crate) fn retry<T, E>(
     mut attempt: impl FnMut() -> Result<T, E>,
     is_in_use: impl Fn(&E) -> bool,

@@ -21,10 +21,11 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of unanswered probes after which the connection is broken: 25 s after the last byte.
 const KEEPALIVE_PROBES: u32 = 3;
-/// The maximum number of attempts to connect without a self-connection.
+/// How many attempts a dial makes if the socket keeps connecting to itself.
 const MAX_DIALS: usize = 4;
-/// The number of descriptors that accepted connections leave free, but at most an eighth of all. The
-/// process needs them for dials and files. If a file of the machine cannot be opened, the run ends.
+/// How many file descriptors are kept free of accepted connections, capped at an eighth of the
+/// process's limit. They are needed for dials and for data files, where a failure to open one is
+/// fatal.
 const RESERVED: u64 = 32;
 
 const AT_ONCE: Timespec = Timespec {
@@ -203,7 +204,7 @@ pub(crate) fn dialled(socket: &TcpStream) -> Attempt<()> {
     }
 }
 
-/// Sends as much of `pieces`, in order, as the system takes now.
+/// Sends as much of `pieces`, in order, as the system accepts without blocking.
 pub(crate) fn send(socket: &TcpStream, pieces: &[IoSlice<'_>]) -> Attempt<usize> {
     let flags = system::SEND;
     loop {

@@ -5,8 +5,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
-/// The receiving end, for the runtime. Its descriptor becomes readable once a stop was requested,
-/// and stays so.
+/// The runtime's end of a channel for shutdown requests. Its descriptor becomes readable once a
+/// stop is requested, and stays readable.
 #[derive(Debug)]
 pub struct Stop {
     receiver: Arc<UnixStream>,
@@ -14,15 +14,15 @@ pub struct Stop {
     _sender: UnixStream,
 }
 
-/// The requesting end. One byte written to it requests the stop, so a signal handler may hold its
-/// [`UnixStream`].
+/// A handle that requests a graceful shutdown. Writing one byte to its [`UnixStream`] makes the
+/// request, so a signal handler can do so.
 #[derive(Debug)]
 pub struct Stopper {
     sender: UnixStream,
 }
 
 impl Stop {
-    /// Creates both ends.
+    /// Creates a connected [`Stopper`] and [`Stop`].
     ///
     /// # Errors
     /// If the system has no descriptors left.

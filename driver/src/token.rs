@@ -24,7 +24,7 @@ impl Token {
     const WAKE: u32 = u32::MAX - 2;
     const LISTENERS: u32 = u32::MAX - 3;
 
-    /// Returns its key.
+    /// Encodes the token as a poller key.
     #[must_use]
     pub fn key(self) -> u64 {
         let (high, low) = match self {

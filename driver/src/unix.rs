@@ -2,8 +2,8 @@
 //! thread. Used by macOS, and by Linux with the feature `portable`. Has the same interface as
 //! `linux`.
 //!
-//! It cannot tell what the peer's host has acknowledged, so the end of a run depends on time alone
-//! ([`Unacknowledged`]). It does not limit the amount of unsent data in the system.
+//! This implementation cannot tell what the peer's host has acknowledged, so a shutdown relies on
+//! timeouts alone ([`Unacknowledged`]). It does not limit the amount of unsent data in the system.
 //!
 //! Each wait checks every socket, and a client's departure may be noticed only after its input is
 //! read. The crate `polling` is not used because its `add` is `unsafe`, as is rustix's `kevent`.
@@ -31,7 +31,7 @@ pub(crate) const SEND: SendFlags = SendFlags::DONTWAIT;
 /// system does.
 #[cfg(feature = "testing")]
 pub(crate) const DETECTS_CLOSED_PEERS: bool = false;
-/// Whether [`Unacknowledged`] can tell what has arrived.
+/// Whether [`Unacknowledged`] can tell whether the peer's host has acknowledged all sent data.
 #[cfg(feature = "testing")]
 pub(crate) const REPORTS_ACKNOWLEDGED: bool = false;
 
@@ -109,7 +109,7 @@ struct WatchedSource {
     source: Arc<dyn Source>,
     interest: Interest,
     mode: PollMode,
-    /// The number of its last change.
+    /// The value of `State::changes` when this source was last modified.
     change: u64,
 }
 

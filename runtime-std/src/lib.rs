@@ -8,10 +8,12 @@
 //! input, then reads it and executes everything that follows from it under one lock; writes never
 //! block. Readers wake the polling thread only if the next deadline has become earlier. If the
 //! system cannot start another thread, the polling thread continues to read from connections
-//! without one, and the listeners pause for a moment at each busy connection that gets none.
+//! without one, and the listeners pause for a moment each time a busy connection is denied a
+//! thread.
 //!
-//! A reader also commits what its input caused, if that is little, so a single record costs no
-//! thread switch. After 50 ms of that, the polling thread reads from the connection meanwhile.
+//! While write batches are small, a reader thread also syncs the records that its input produced,
+//! which saves a thread switch. If that takes more than 50 ms, the polling thread takes over the
+//! connection, so that a hung disk does not block its input.
 //!
 //! Nothing here depends on what is sent over a connection.
 //!

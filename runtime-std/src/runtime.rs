@@ -15,15 +15,18 @@ use std::thread::Scope;
 /// The stack size of a thread: enough for the machine's calls, including an observer's formatting.
 /// Only touched pages use memory.
 const STACK: usize = 256 * 1024;
-/// A connection is busy, and gets its own thread, after this many events that are less than
-/// [`PAUSE`] apart. Handshakes have fewer, and a thread that runs less often has left the processor's
-/// caches when it wakes. It also gets one as soon as it sends more than is read at once, or something to
-/// store, which its own thread can commit.
+/// How many consecutive read events, each less than [`PAUSE`] after the previous one, make a
+/// connection busy enough for its own thread.
+///
+/// A handshake causes fewer events, and a thread that runs less often would wake up with cold CPU
+/// caches. A connection also gets a thread as soon as its input fills the read buffer, or produces
+/// records that this thread could commit.
 const BUSY: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(1);
 /// The time between two attempts to start a reader for a connection.
 const RETRY: Duration = Duration::from_millis(100);
-/// How long a reader may commit before the polling thread reads from its connection.
+/// How long a reader thread may block in a disk commit before the polling thread takes over its
+/// connection.
 const PATIENCE: Duration = Duration::from_millis(50);
 const NEVER: Instant = Instant::from_micros(u64::MAX);
 
@@ -37,7 +40,7 @@ pub(crate) struct Runtime<M, O> {
 
 struct State<M, O> {
     driver: Driver<M, O>,
-    /// By slot.
+    /// The state of each connection, indexed by its handle's slot.
     watched: Vec<Option<Watched>>,
     /// The time that the timer is set to.
     armed: Instant,
@@ -45,7 +48,7 @@ struct State<M, O> {
     failure: Option<Error>,
     /// The machine's files; `None` during a commit, or if there are none.
     files: Option<Files>,
-    /// The connection whose reader is committing, and until when nobody else reads from it.
+    /// The connection whose reader thread is committing, and when the polling thread takes it over.
     committing: Option<(Conn, Instant)>,
     /// There is something to store, and no thread was notified yet.
     store_due: bool,
@@ -72,11 +75,11 @@ enum Reader {
     Unassigned,
     /// The polling thread, until the connection is busy and a thread can be started.
     PollingThread(Polled),
-    /// Its own thread, which waits on this while the connection is paused.
+    /// A dedicated thread, which waits on this condition variable while the connection is paused.
     OwnThread(Arc<Condvar>),
 }
 
-/// The input that the polling thread has read from a connection.
+/// The recent activity of a connection that the polling thread reads, to decide when it is busy.
 #[derive(Clone, Copy, Debug, Default)]
 struct Polled {
     /// The number of events since the last pause.
@@ -183,7 +186,7 @@ where
                 match Token::of(event.key) {
                     Token::Timer => state.armed = NEVER,
                     Token::Stop => state.driver.stop(),
-                    // Readers wake it by the timer.
+                    // Unused here: readers wake the polling thread by setting its timer.
                     Token::Wake => {}
                     Token::Listener(listener) => {
                         // The next wait reports any connections that are left.
@@ -241,7 +244,8 @@ where
         true
     }
 
-    /// Commits on the thread of a connection's reader. Returns whether it is still the reader.
+    /// Commits a batch on a connection's reader thread. Returns false if the polling thread took
+    /// over the connection meanwhile, in which case the reader must exit.
     fn commit_as_reader(&self, state: &mut MutexGuard<'_, State<M, O>>, conn: Conn) -> bool {
         if state.files.is_none() {
             return true;
@@ -253,8 +257,8 @@ where
         state.committing.take().is_some()
     }
 
-    /// Reads on the polling thread from a connection whose reader has been committing for too long:
-    /// its disk may hang, and the peer at the other end must not.
+    /// Moves a connection back to the polling thread if its reader has been committing for too
+    /// long. The disk may be hung, and the connection must still be served.
     fn relieve_reader(&self, state: &mut State<M, O>) {
         let clock = state.driver.clock();
         if let Some((conn, _)) = state.committing.take_if(|(_, until)| *until <= clock.now())
@@ -324,7 +328,8 @@ where
                 let is_quiet = progress == Progress::Wait && state.was_small;
                 let commits = is_quiet && std::mem::take(&mut state.store_due);
                 self.wake_others(&mut state);
-                // This connection has no further input, and waking another thread would take longer.
+                // Commit on this thread: the connection has no more input, and waking the storage
+                // thread would add latency.
                 if commits && !self.commit_as_reader(&mut state, conn) {
                     return;
                 }

@@ -56,7 +56,8 @@ impl Waiting {
         self.poller.modify(socket, key, interest, always)
     }
 
-    /// Waits for `interest` on `socket`: once, unless it [`stays`]. Replaces any earlier interest.
+    /// Registers `interest` for `socket`, replacing any earlier one. The registration is one-shot
+    /// unless [`stays`] returns true.
     pub(crate) fn watch(
         &self,
         conn: Conn,
@@ -103,16 +104,17 @@ impl Waiting {
     }
 }
 
-/// Returns whether the poller goes on waiting for `interest` after an event. It does for input alone,
-/// which saves a system call for each heartbeat and each rare message.
+/// Returns whether `interest` stays registered after an event. Read-only interest does, which saves
+/// a system call to re-arm it after each heartbeat or occasional message.
 pub(crate) fn stays(interest: Interest) -> bool {
     interest == Interest::READ
 }
 
 /// Blocks until `socket` has input or has ended. Returns `false` if it is broken.
 ///
-/// Reading at once would save a system call, but a timeout could then judge a peer whose bytes are between
-/// socket and machine, and a starved process would suspect live peers.
+/// This only peeks. Reading here would save a system call, but would take bytes out of the socket
+/// without the lock. A timeout could then miss them, so that a starved process would suspect live
+/// peers.
 pub(crate) fn until_readable(socket: &TcpStream) -> bool {
     let mut first = [0];
     loop {

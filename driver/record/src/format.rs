@@ -33,10 +33,10 @@ pub enum Call<'a> {
     Dialled(Conn, Dialled),
     /// Bytes arrived.
     Bytes(Conn, &'a [u8]),
-    /// The transport took bytes: the reported count, and the bytes themselves, which are fewer if
-    /// the count was too high.
+    /// Bytes were sent: the connection, the count that the driver reported, and the bytes
+    /// themselves. There are fewer bytes if the driver reported more than were pending.
     Sent(Conn, u64, &'a [u8]),
-    /// Nothing more will arrive.
+    /// The peer closed its sending side, or the connection broke.
     Disconnected(Conn, Disconnect),
     /// The number of remotes changed; [`Output::Refused`] comes next if the machine refused that.
     Remotes(u32),
@@ -48,8 +48,9 @@ pub enum Call<'a> {
     Recovered(VolumeId, u64, &'a [u8]),
     /// All records of a volume were recovered: the number of the next one.
     RecoveryDone(VolumeId, u64),
-    /// Records are durable: the reported count, and the records, each preceded by its length, which
-    /// are fewer if the count was too high.
+    /// Records became durable: the volume, the count that the driver reported, and the
+    /// length-prefixed records. There are fewer records if the driver reported more than were
+    /// unsaved.
     Stored(VolumeId, u64, &'a [u8]),
 }
 
@@ -82,24 +83,24 @@ pub enum Output<'a> {
     Discard(VolumeId, u64),
     /// An event, as text.
     Event(Level, &'a str),
-    /// The machine has ended.
+    /// The machine has halted.
     Halt(Halt),
     /// Nothing more to do until the timeout or the next call.
     Idle(Option<NextTimeout<'a>>),
 }
 
-/// A machine's timeout at the end of a drain.
+/// The timeout that a machine requested after its last action was polled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextTimeout<'a> {
-    /// When it is due.
+    /// When the timeout is due.
     pub at: Instant,
-    /// The earliest time at which it may suspect silent connections.
+    /// The earliest time at which the machine may close connections for being silent.
     pub suspects_at: Option<Instant>,
     /// What is due, in a word.
     pub reason: &'a str,
 }
 
-/// A record of a recording.
+/// One entry of a recording: a call to the machine, or an output from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
     /// A call, with its time on the driver's clock, which starts at zero.
@@ -299,7 +300,8 @@ impl Codec {
         }
     }
 
-    /// Appends the body of a client's role, for which [`Call`] has no word, to `out`.
+    /// Appends the body of a record that sets a client's role to `out`. The public enum [`Call`]
+    /// has no variant for this call.
     pub(crate) fn encode_role(&mut self, now: Instant, conn: Conn, role: Role, out: &mut Vec<u8>) {
         out.push(tag::ROLE);
         put_varint(out, now.as_micros().wrapping_sub(self.now.as_micros()));

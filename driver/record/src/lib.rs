@@ -19,11 +19,11 @@
 //! sum     = 2 bytes, little endian
 //! ```
 //!
-//! `sum` is a 32-bit FNV-1a hash over the version (except in version 2) and all header bytes and
-//! bodies so far, with its halves folded together by exclusive or. A record that was changed, lost
-//! or moved is detected at the next sum. If a file ends within a record, or its very last record
-//! has a wrong sum, the recorder was interrupted there: that record is ignored, and the [`ReplayReport`]
-//! says so.
+//! The checksum `sum` is a 32-bit FNV-1a hash over the version (except in version 2) and all header
+//! bytes and bodies so far, with its halves folded together by exclusive or. A record that was
+//! changed, lost or moved is detected at the next checksum. If a file ends within a record, or its
+//! very last record has a wrong checksum, the recorder was interrupted there: that record is
+//! ignored, and the [`ReplayReport`] says so.
 //!
 //! A body is a tag and its fields. `conn` is two varints, slot and generation; `time` is the number
 //! of microseconds since the previous call (for the first: since the driver's origin), modulo 2^64;
@@ -45,7 +45,7 @@
 //! | 12 | recovery done | time, volume, next number |
 //! | 13 | stored | time, volume, count, rest: the records, each after its length (an output) |
 //! | 14 | the number of remotes changed | time, the new number |
-//! | 15 | role of a client | time, conn, 0 read, 1 speak or 2 admin |
+//! | 15 | role of a client | time, conn, 0 read, 1 write or 2 admin |
 //!
 //! | tag | output | fields |
 //! | --- | --- | --- |
@@ -68,8 +68,8 @@
 //! any other call comes 34 if it was misuse. `volume` is one byte.
 //!
 //! Files of versions 2 and 3 stay readable. Any change to the above is a new version, and the error
-//! for an unsupported version names it. A further tag is none, so that earlier releases read all
-//! files without it; release 0.1.0 does not know tag 15.
+//! for an unsupported version names it. Adding a tag is the exception, so that older releases can
+//! still read every file that does not use the new tag. Release 0.1.0 does not know tag 15.
 
 #![forbid(unsafe_code)]
 

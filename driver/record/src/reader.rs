@@ -8,20 +8,20 @@ use std::io::{self, BufReader, Read};
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum FormatError {
-    /// It does not begin with the magic bytes of a recording.
+    /// The file does not begin with the magic bytes of a recording.
     NotARecording,
-    /// It has an unsupported version of the format.
+    /// The file has an unsupported version of the format.
     Version(u8),
     /// The caller could not build a machine from the header.
     Header(String),
-    /// It is damaged.
+    /// The file is corrupt.
     Damaged {
         /// The offset of the record in the file.
         offset: u64,
         /// A description of the fault.
         what: &'static str,
     },
-    /// It could not be read.
+    /// Reading the file failed.
     Io(io::Error),
 }
 
@@ -70,13 +70,13 @@ pub(crate) struct Reader<R> {
 
 /// The result of reading a header or a record.
 enum Piece {
-    /// It is complete and in the buffer.
+    /// The entry is complete and in the buffer.
     Whole,
-    /// The file ended before it began.
+    /// The file ends before the entry.
     End,
-    /// The file ended within it.
+    /// The file ends inside the entry.
     Torn,
-    /// It is complete, but its sum is wrong.
+    /// The entry is complete, but its checksum is wrong.
     BadChecksum,
 }
 
@@ -158,7 +158,7 @@ impl<R: Read> Reader<R> {
             return Err(self.damaged("a length is too large"));
         }
         body.clear();
-        // Grows with the bytes that exist, not with the length that is claimed.
+        // Grow the buffer while reading, so that a corrupt length cannot cause a large allocation.
         let got = (&mut self.input).take(length).read_to_end(body)?;
         self.offset += got as u64;
         let (Some(low), Some(high)) = (self.byte()?, self.byte()?) else {

@@ -204,7 +204,8 @@ impl<M: Machine, W: Write> Machine for Recorder<M, W> {
         self.record_misuse(result)
     }
 
-    /// Records only the role, so a replay refuses nothing because of the server's own rules.
+    /// Records only the role. The filter function in `rights` cannot be recorded, so a replay does
+    /// not reject the commands that only this filter rejected.
     fn handle_rights(&mut self, now: Instant, conn: Conn, rights: Rights) -> Result<(), Refused> {
         lock(&self.writer).write(|codec, body| codec.encode_role(now, conn, rights.role, body));
         let result = self.machine.handle_rights(now, conn, rights);

@@ -35,8 +35,8 @@ impl<R: Read> Records<R> {
         &self.header
     }
 
-    /// Returns the next record, except for the roles of clients, or `None` at the end of the file, whole or torn: see
-    /// [`Records::torn`].
+    /// Returns the next record, skipping those that set a client's role. Returns `None` at the end
+    /// of the file, even if its last record is incomplete: see [`Records::torn`].
     ///
     /// # Errors
     /// If the file is damaged, or can't be read.

@@ -77,7 +77,8 @@ impl From<FormatError> for Failure {
 /// Holds one record at a time, so the memory needed does not grow with the file.
 ///
 /// # Errors
-/// The first difference, or the damage in the file. A torn end is neither: see [`ReplayReport::torn`].
+/// The first output that differs, or corruption in the file. An incomplete last record is not an
+/// error: see [`ReplayReport::torn`].
 ///
 /// # Panics
 /// If the machine panics; never because of the file's contents.
@@ -149,7 +150,8 @@ impl<M: Machine> Replayer<M> {
         Ok(())
     }
 
-    /// Begins a call, which must not come in place of the last one's result.
+    /// Starts replaying a call. Fails if the previous call returned a result that the recording
+    /// lacks.
     fn begin(&mut self, now: Instant, call: &dyn fmt::Display) -> Result<(), Failure> {
         if let Some(expected) = self.expected.take() {
             return Err(self.differs(&format!("the call {call}"), &expected.to_string()));

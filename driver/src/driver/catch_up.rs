@@ -1,8 +1,8 @@
 //! Serves all sockets before a timeout that may suspect peers.
 //!
-//! Two rules pull in opposite directions. The clock is read after input, so that input is never
-//! backdated. But a connection counts as silent only if it was polled after the clock was read. So
-//! whenever input has advanced the time, the connections that had none are polled again.
+//! Two rules must both hold. Input must never be backdated, so the clock is read after each read
+//! from a socket. And a connection may count as silent only if it was polled after the latest clock
+//! reading. So whenever input advances the clock, the connections without input are polled again.
 
 use super::{Driver, Observer, get};
 use crate::{InjectedFault, System};
@@ -27,7 +27,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         let mut silent = connections.map(|connection| connection.conn).collect();
         let mut polled_at = self.now;
         self.read_ready(&mut silent);
-        // This would hide that a socket became writable unnoticed.
+        // Retrying writes here would mask the injected bug `LostWakeUp`.
         if S::INJECTED_FAULT != Some(InjectedFault::LostWakeUp) {
             self.write_all();
         }

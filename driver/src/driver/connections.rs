@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 /// The number of bytes written to one connection before others get their turn.
 const WRITE: usize = 1024 * 1024;
-/// Once a send has this many bytes, it takes no further pieces.
+/// Once a vectored write has gathered this many bytes, no further chunks are added.
 const BATCH: usize = 64 * 1024;
-/// The maximum number of pieces per send.
+/// The maximum number of chunks in one vectored write.
 const MAX_PIECES: usize = 16;
 /// The maximum number of resumed connections that are read immediately, before others get their
 /// turn.
@@ -105,7 +105,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             return Progress::Idle;
         }
         let received = self.system.receive(&connection.socket, &mut self.buffer);
-        // After the socket, not before: see `read_clock`.
+        // Read the clock after the socket, so that input is never backdated.
         self.now = self.system.now();
         match received {
             Attempt::Done(0) if connection.write_failed => {
@@ -178,8 +178,9 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
 
     /// Executes the machine's actions until there are none left.
     ///
-    /// Connections that it resumes are read immediately. A peer that reconnects repeatedly leaves
-    /// one connection each time, and each is resumed when the one before it ends.
+    /// Connections that the machine resumes are read immediately. This quickly clears the backlog
+    /// of a peer that reconnected repeatedly, where each connection is resumed only when the
+    /// previous one ends.
     pub(super) fn drain(&mut self) {
         self.execute_actions();
         for _ in 0..MAX_RESUMED {
@@ -285,8 +286,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                     return;
                 }
                 Attempt::Broken => {
-                    // There may be unread input from before the break. Its reader handles that,
-                    // then finds the end.
+                    // Input may still be unread. If the connection is being read, report the break
+                    // only after that input has been delivered.
                     if connection.paused || connection.stage == Stage::Finished {
                         self.report_broken(conn);
                     } else {
@@ -320,7 +321,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     }
 }
 
-/// Collects the pieces for one send, and returns their number. The array is filled in place:
+/// Collects the chunks for one send, and returns their number. The array is filled in place:
 /// returning it would cost as much as sending a small message.
 fn fill<'a>(
     slices: &mut [IoSlice<'a>; MAX_PIECES],

@@ -68,7 +68,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             match accepted {
                 Accept::Done(socket, from) => {
                     self.read_recent();
-                    // Input from one of them may have paused the listener, or ended the run.
+                    // Input from a recently accepted connection may have paused the listener, or
+                    // ended the run.
                     let listener = &mut self.listeners[usize::from(id.0)];
                     if !listener.accepts() || self.outcome.is_some() {
                         listener.waiting = Some((socket, from));
@@ -124,9 +125,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         }
     }
 
-    /// Reads from recently accepted connections before the next one is admitted. So if one
-    /// connection is finished before another is opened, the machine handles the end of the first
-    /// one first.
+    /// Reads from recently accepted connections before the next one is admitted. This preserves the
+    /// order of events when a client closes one connection and then opens another.
     fn read_recent(&mut self) {
         if self.recent.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! Storage of a machine's records: batches are taken for a commit, and reported after it.
+//! Hands the machine's unsaved records to the runtime in batches, and tells the machine when they
+//! are durable.
 
 use super::connections::ignore_stale;
 use super::{Change, Driver, Observer};

@@ -90,7 +90,7 @@ pub fn no_timeout_causes_no_wakeups<R: Runtime>() {
     // Make sure that a timer has fired before.
     let _silent = running.dial(0);
     running.expect_event(ToyEvent::Silent);
-    // Wait for the consequences.
+    // Let the runtime finish the work that the timer caused.
     thread::sleep(StdDuration::from_secs(1));
     let before = counts.poll_timeout.load(Relaxed);
     thread::sleep(StdDuration::from_millis(300));
@@ -112,7 +112,7 @@ pub fn no_timeout_causes_no_wakeups_with_connections<R: Runtime>() {
     let mut open = running.dial(0);
     expect_echo(&mut open, b"there");
     running.expect_event(ToyEvent::Once);
-    // Wait for the consequences.
+    // Let the runtime finish the work that the timer caused.
     thread::sleep(StdDuration::from_millis(300));
     let before = counts.poll_timeout.load(Relaxed);
     thread::sleep(StdDuration::from_millis(300));
@@ -176,7 +176,8 @@ pub fn failed_accept_pauses_the_listener<R: Runtime>() {
     running.stop();
 }
 
-/// Otherwise clients could prevent the machine's files from being opened, which ends the run.
+/// Clients must not be able to use up all descriptors, because failing to open a data file is
+/// fatal.
 #[allow(missing_docs)]
 pub fn accepted_connections_leave_descriptors_free<R: Runtime>() {
     if !in_child_process(64) {

@@ -42,7 +42,8 @@ pub fn crash_ends_the_run<R: Runtime>() {
     running.expect_outcome(Outcome::Crash);
 }
 
-/// A lingering connection keeps sending. A stop would wait for it.
+/// A crash exits promptly although the peer of a lingering connection keeps sending, which would
+/// delay a graceful shutdown.
 #[allow(missing_docs)]
 pub fn crash_does_not_wait_for_lingering_connections<R: Runtime>() {
     let ends_promptly = || {

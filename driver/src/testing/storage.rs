@@ -89,7 +89,7 @@ impl RunningServer {
         let addresses = addresses(host, state);
         let thread = thread::spawn(move || {
             let end = R::run(Counter::new(config), addresses, NoObserver, &stop);
-            // Its clients only see that it is gone.
+            // Print the error, since the test's clients see only a closed connection.
             end.inspect_err(|error| eprintln!("the server on {host} ended: {error}"))
         });
         Self {
@@ -299,7 +299,7 @@ pub fn kill_9_loses_no_acknowledged_record<R: Runtime>() {
         ledger.check(&found);
         assert!(found.len() >= round * 100, "so much was acknowledged");
         let host = server.host;
-        // However slow the machine is, each round has something to lose.
+        // Acknowledge some records first, so that each round can detect a loss even on a slow host.
         ledger.add_until(host, 100);
         thread::scope(|scope| {
             let adding = scope.spawn(|| ledger.add_until(host, u64::MAX));
@@ -326,7 +326,7 @@ pub fn hung_disk_delays_no_input<R: Runtime>() {
     let server = RunningServer::new::<R>(&state.0, CounterConfig::default());
     let mut busy = Client::new(server.host, 0);
     let mut other = Client::new(server.host, 0);
-    // Enough for a thread of its own, where the runtime has threads.
+    // Send enough requests for the connection to get a reader thread, if the runtime uses them.
     for _ in 0..50 {
         assert_eq!((busy.ids(), other.ids()), (vec![], vec![]));
     }
@@ -420,8 +420,8 @@ pub fn flipped_bit_is_reported<R: Runtime>() {
     }
 }
 
-/// Each loss of acknowledged records is reported, and nothing is changed. Without the file that says
-/// how many there were, as in a directory of an earlier release, the rest is used.
+/// Losing acknowledged records is reported as an error, and the files are left unchanged. Without
+/// the extents file, as in a directory of an earlier release, the remaining records are recovered.
 #[allow(missing_docs)]
 pub fn shortened_volume_is_reported<R: Runtime>() {
     let state = Temporary::new();
@@ -481,7 +481,8 @@ pub fn file_size_limit_loses_no_acknowledged_record<R: Runtime>() {
     assert!(output.contains("File too large"), "{output}");
 }
 
-/// Runs only if this process may mount a file system, unlike the case before it.
+/// A full file system loses no acknowledged record. Skipped if this process may not mount a file
+/// system.
 #[allow(missing_docs)]
 pub fn full_file_system_loses_no_acknowledged_record<R: Runtime>() {
     serve_if_child::<R>();
@@ -531,8 +532,8 @@ pub fn second_server_on_a_directory_is_rejected<R: Runtime>() {
     server.stop();
 }
 
-/// A lock that was removed, a folder that was renamed, or files with a second name let no other
-/// server write to the same data.
+/// Two servers cannot write to the same data, even if the lock file is deleted, the directory is
+/// renamed or the files are hard-linked.
 #[allow(missing_docs)]
 pub fn files_have_one_server_whatever_their_names<R: Runtime>() {
     let folder = Temporary::new();
@@ -566,8 +567,8 @@ pub fn files_have_one_server_whatever_their_names<R: Runtime>() {
     server.stop();
 }
 
-/// A process that ends releases its locks one after the other. So does a child that has inherited them,
-/// when it begins another program.
+/// A starting server waits for file locks that outlast the directory's lock. An exiting process
+/// releases its locks one at a time, and so does a forked child when it calls `exec`.
 #[allow(missing_docs)]
 pub fn server_waits_for_the_files_of_one_that_ends<R: Runtime>() {
     let state = Temporary::new();

@@ -18,31 +18,32 @@ pub const FLOOD: ListenerId = ListenerId(1);
 const HIGH_WATER: usize = 256 * 1024;
 /// The number of bytes of a flood generated at a time.
 const PIECE: usize = 251 * 1024;
-/// The maximum size of a piece of pending bytes.
+/// The maximum size of a chunk of pending bytes.
 const SPLIT: usize = 997;
 /// How long the listeners pause after a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The time limit for sending during a shutdown.
 const GRACE: Duration = Duration::from_millis(300);
 
-/// What a toy does besides echoing.
+/// Configures what the test machine [`Toy`] does besides echoing.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The remote that it dials at the start.
+    /// The remote that the machine dials at the start.
     pub dial: Option<RemoteId>,
-    /// Whether it queues bytes for that remote before the connection is established.
+    /// Whether the machine queues bytes for that remote before the connection is established.
     pub eager: bool,
     /// The delay of a single timeout.
     pub once: Option<Duration>,
-    /// Whether it leaves a listener open after a failed `accept`, which violates the contract.
+    /// Whether the machine leaves a listener open after a failed `accept`, which violates the
+    /// contract.
     pub ignores_accept_failure: bool,
     /// The number of bytes sent to each connection at [`FLOOD`].
     pub flood: usize,
     /// How long a connection may be silent before it is closed.
     pub silence: Option<Duration>,
-    /// The number of connections at which it pauses the listeners.
+    /// The number of connections at which the machine pauses the listeners.
     pub max_connections: usize,
-    /// The number of connections at which it closes the first to admit another.
+    /// The number of connections at which the machine closes the first to admit another.
     pub evict_at: usize,
     /// The counters for its calls.
     pub counts: Arc<Counts>,
@@ -125,7 +126,7 @@ pub struct Toy {
 struct Slot {
     generation: u32,
     used: bool,
-    /// Its last connection was closed, but the `Close` was not polled yet.
+    /// The slot's last connection was closed, but the `Close` was not polled yet.
     closing: bool,
     open: bool,
     /// Bytes to send, starting at `sent`.
@@ -471,7 +472,7 @@ impl Machine for Toy {
     }
 }
 
-/// Returns the next piece of a flood with `left` remaining bytes.
+/// Returns the next chunk of a flood with `left` remaining bytes.
 fn piece(left: usize) -> Vec<u8> {
     (0..=250).cycle().take(left.min(PIECE)).collect()
 }

@@ -4,14 +4,15 @@ use crate::format::{CONTENT, Checksum, RECORD_OVERHEAD, encode_record};
 use alloc::vec::Vec;
 use chatroom_machine::{Machine, Volume, VolumeId, VolumeKind};
 
-/// A batch that has this many bytes takes no further record.
+/// The size in bytes at which a batch stops taking further records of a log.
 const BATCH_SIZE: usize = 4 << 20;
 /// See [`Batch::is_small`].
 const SMALL: usize = 4 << 10;
 
-/// How many blocks of a snapshot are written at once: half a MiB, so that no other record waits for long.
+/// The size of a snapshot chunk in blocks: half a MiB, so that log records never wait long behind a
+/// snapshot.
 const PIECE: usize = 1_024;
-/// How much of a record is in its first block.
+/// How many bytes of a record fit into its first block, after the record's header.
 const START: usize = CONTENT - RECORD_OVERHEAD;
 
 /// Records to make durable together, and what may be discarded afterwards.
@@ -29,27 +30,28 @@ pub(crate) struct Part {
     pub(crate) first: u64,
     /// The number of records: 0 if there is only something to discard.
     pub(crate) count: usize,
-    /// The encoded records; of a snapshot only the last one, or a piece of it.
+    /// The encoded records. For a snapshot, only the newest record or one chunk of it.
     pub(crate) bytes: Vec<u8>,
     pub(crate) piece: Option<Piece>,
     pub(crate) discard: Option<u64>,
 }
 
-/// What a part has of a snapshot that is not written at once.
+/// Describes one chunk of a snapshot that is too large for a single batch.
 #[derive(Debug)]
 pub(crate) struct Piece {
-    /// The number of blocks before it, which belong to the snapshot.
+    /// The chunk's offset within the snapshot, in blocks.
     pub(crate) at: usize,
-    /// The contents of the snapshot's first block, which has a checksum of all and is written last.
+    /// For the final chunk, the contents of the snapshot's first block. That block holds the
+    /// checksum of the whole snapshot, so it is written last.
     pub(crate) start: Option<Vec<u8>>,
 }
 
-/// A snapshot of which a part is written.
+/// The progress of a snapshot that is being written in chunks.
 #[derive(Debug)]
 struct Writing {
     /// How many snapshots were unsaved. The last of them is written.
     count: usize,
-    /// How many bytes of it are written, and their checksum.
+    /// How many bytes of the snapshot have been written. `checksum` covers these bytes.
     done: usize,
     checksum: Checksum,
 }
@@ -61,8 +63,11 @@ impl Batch {
         self.parts.iter().map(|part| part.bytes.len()).sum()
     }
 
-    /// Returns whether it has at most 4 KiB. A runtime commits such a batch on the thread that read its
-    /// cause. With a larger one more input is under way, and would wait unread.
+    /// Returns whether the batch has at most 4 KiB.
+    ///
+    /// A runtime may commit small batches on the thread that read the request, which saves a thread
+    /// switch. A larger batch indicates that more input is arriving, which would go unread during
+    /// the commit.
     #[must_use]
     pub fn is_small(&self) -> bool {
         self.bytes() <= SMALL
@@ -81,10 +86,10 @@ impl Batch {
 #[derive(Debug, Default)]
 pub struct Batcher {
     volumes: Vec<VolumeState>,
-    /// The empty list of the last batch, for the next one.
+    /// The previous batch's emptied vector, kept to reuse its allocation.
     parts: Vec<Part>,
     busy: bool,
-    /// The size of the pieces of a snapshot, in bytes.
+    /// The size of the chunks of a snapshot, in bytes.
     piece: usize,
 }
 
@@ -125,7 +130,8 @@ impl Batcher {
         }
     }
 
-    /// Writes so many blocks of a snapshot at once, for tests in which all are small.
+    /// Sets the size of snapshot chunks in blocks, so that tests can exercise chunking with small
+    /// snapshots.
     #[must_use]
     pub const fn with_pieces_of(mut self, blocks: usize) -> Self {
         self.piece = blocks * CONTENT;
@@ -260,8 +266,8 @@ impl Part {
         machine.unsaved(self.volume, self.count).is_none()
     }
 
-    /// Takes the newest content of a snapshot, which replaces all earlier ones, or the next piece of one
-    /// that is being written. Returns what is left to write.
+    /// Fills this part with the newest unsaved snapshot, which supersedes earlier ones, or with the
+    /// next chunk of the snapshot in progress. Returns the progress if more chunks remain.
     #[cold]
     fn fill_snapshot<M: Machine + ?Sized>(
         &mut self,

@@ -1,12 +1,12 @@
-//! CRC-32C: by the processor where it can be asked whether it has the instruction, else by tables.
+//! CRC-32C. With `std`, the CPU's instruction is used if it is detected at run time. Without `std`,
+//! lookup tables are used.
 
 #[cfg(not(feature = "std"))]
 pub(crate) use by_tables as crc32c;
 #[cfg(feature = "std")]
 pub(crate) use crc32c::crc32c_append as crc32c;
 
-/// Returns the checksum of some bytes whose checksum is `before`, followed by `bytes`. That of no bytes
-/// is 0.
+/// Extends the checksum `before` with `bytes`. Pass 0 to start a new checksum.
 #[cfg(any(test, not(feature = "std")))]
 pub(crate) fn by_tables(before: u32, bytes: &[u8]) -> u32 {
     use crc::{CRC_32_ISCSI, Crc, Table};

@@ -4,8 +4,8 @@ use crate::format::Damage;
 use alloc::string::String;
 use core::fmt;
 
-/// What to do once records are lost. An older copy would be worse than nothing: the server would
-/// break promises that it made later.
+/// The advice appended to errors about lost records. Restoring an older copy is worse than starting
+/// empty, because the server would break promises that it made after the copy.
 const LOST: &str = "; stored records may be lost, so nothing was repaired: start with an empty \
                     directory, never with an older copy, and if this server voted in a replicated \
                     log, send `replace ID` to another one";
@@ -48,13 +48,13 @@ pub enum Error<E> {
         /// The number after the last record that was reported as stored.
         expected: u64,
     },
-    /// A log's last file is shorter than it was.
+    /// A log's last segment was truncated below its recorded length.
     CutOff {
         /// The file.
         file: String,
         /// Its length in bytes.
         found: u64,
-        /// The least length that it had.
+        /// Its recorded minimum length in bytes.
         expected: u64,
     },
 }

@@ -1,8 +1,9 @@
-//! How far the volumes reach, in a small file beside them: it shows whether one of them lost its end,
-//! its beginning or all of its files.
+//! The extents file, which records the range of records that each volume must contain. Recovery
+//! uses it to detect truncated or deleted files.
 //!
-//! Most commits write into the zeros at the end of a log's last file, whose length stays the same. So the
-//! length shows a missing end, and this file changes only when files do.
+//! Most commits overwrite preallocated zeros and leave the segment's length unchanged. Recording
+//! that length is enough to detect truncation, so the extents file is rewritten only when a file is
+//! created, replaced, extended or discarded.
 //!
 //! Releases that don't know this file remove it when they start.
 
@@ -12,7 +13,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Volume;
 
-/// What a volume must have at least.
+/// The minimum that recovery must find in a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extent {
     /// The number of the first record that was not discarded.
@@ -24,9 +25,9 @@ pub(crate) struct Extent {
     pub(crate) length: u64,
 }
 
-/// Returns the name of the file. Its suffix is that of an unfinished segment, with a number that no
-/// segment has: releases that do not keep the file up to date remove such files when they start. So
-/// it never describes what they changed.
+/// Returns the name of the extents file, which looks like a temporary segment with an impossible
+/// number. Older releases, which would not keep the file up to date, delete temporary files at
+/// startup. A downgrade therefore never leaves stale extents behind.
 pub(crate) fn name(volumes: &[Volume]) -> Option<String> {
     let first = volumes.first()?;
     Some(format!("{}-{}.log.new", first.name, u64::MAX))
@@ -51,10 +52,10 @@ pub(crate) fn encode(volumes: &[Volume], extents: impl Iterator<Item = Extent>) 
     file.repeat(2)
 }
 
-/// Returns the extent of each volume. One that the file does not describe may have any.
+/// Decodes the extent of each volume, or `None` for a volume that the file does not describe.
 ///
 /// The file is not always synced, so after a power failure it may be old, incomplete or empty. A
-/// damaged one therefore says nothing, which is no error.
+/// damaged file is therefore ignored.
 pub(crate) fn decode(volumes: &[Volume], file: &[u8]) -> Vec<Option<Extent>> {
     let mut extents = alloc::vec![None; volumes.len()];
     let read = |copy| Some(Scan::new(copy).ok()?.next().ok()??.bytes.to_vec());

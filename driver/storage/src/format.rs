@@ -12,20 +12,23 @@ pub const VERSION: u8 = 3;
 pub const BLOCK_SIZE: usize = 512;
 /// The longest name of a volume, in bytes.
 pub const NAME_MAX: usize = 32;
-/// The bytes that a record takes in a batch beside its own.
+/// The size of a record's header in bytes: its length and its checksum.
 pub const RECORD_OVERHEAD: usize = 8;
 
-/// The bytes of a block before its mark.
+/// The payload size of a block in bytes. The remaining byte is the block's [`Mark`].
 pub(crate) const CONTENT: usize = BLOCK_SIZE - 1;
-/// Marks tell so many consecutive batches apart. A page of 4 KiB has blocks of at most 8. If it is
-/// lost, the batch after it never has the mark of the first missing one. This is no power of two,
-/// for the sake of larger pages with a batch in each block.
+/// The modulus of the batch number in a block's mark.
+///
+/// A 4 KiB page holds blocks of at most 8 batches, so if a page is lost, the batch after it cannot
+/// be mistaken for the first missing one. The modulus is not a power of two, so that this also
+/// holds for larger pages with one batch per block.
 const BATCHES: u64 = 15;
 const MAGIC: &[u8; 8] = b"chatvol\n";
 /// The size of a header before its checksum.
 const HEADER: usize = MAGIC.len() + 2 + NAME_MAX + 8;
 
-/// The last byte of a block.
+/// The last byte of a block, which shows whether the block was written and to which batch it
+/// belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mark {
     /// The block was never written, or not completely.
@@ -70,18 +73,18 @@ fn is_zero(bytes: &[u8]) -> bool {
     bytes.iter().fold(0, |all, byte| all | byte) == 0
 }
 
-/// Returns the encoded length of a record. Padding has the length zero.
+/// Encodes a record's length plus one, because zero denotes padding.
 fn encode_length(record: &[u8]) -> [u8; 4] {
     let length = u32::try_from(record.len() + 1);
     length.unwrap_or(u32::MAX).to_le_bytes()
 }
 
-/// The checksum of a record, of which only a part was read so far.
+/// A record's checksum, computed incrementally.
 #[derive(Clone, Debug)]
 pub(crate) struct Checksum(u32);
 
 impl Checksum {
-    /// Begins with nothing of a record.
+    /// Starts a checksum with the record's number and length. Its contents must still be added.
     pub(crate) fn of(number: u64, record: &[u8]) -> Self {
         let mut head = [0; 12];
         head[..8].copy_from_slice(&number.to_le_bytes());
@@ -94,7 +97,8 @@ impl Checksum {
         self.0 = crc32c(self.0, part);
     }
 
-    /// Returns what precedes a record, all of which was added.
+    /// Returns the record's header: its length and checksum. All of its contents must have been
+    /// added.
     pub(crate) fn head(self, record: &[u8]) -> [u8; RECORD_OVERHEAD] {
         let sum = self.0.to_le_bytes();
         let ([a, b, c, d], [e, f, g, h]) = (encode_length(record), sum);
@@ -126,7 +130,7 @@ pub fn encode_header(volume: &Volume, first: u64, out: &mut Vec<u8>) {
 /// Appends a record to a batch.
 ///
 /// # Panics
-/// If it is longer than [`RECORD_MAX`].
+/// If the record is longer than [`RECORD_MAX`].
 pub fn encode_record(number: u64, record: &[u8], batch: &mut Vec<u8>) {
     assert!(record.len() <= RECORD_MAX, "a record is too long");
     let mut checksum = Checksum::of(number, record);
@@ -142,7 +146,7 @@ pub fn encode_batch(number: u64, batch: &[u8], out: &mut Vec<u8>) {
     encode_blocks(number, batch, true, out);
 }
 
-/// Appends some blocks of a batch, which may be the last ones.
+/// Appends a part of a batch as blocks. `ends` says whether this part completes the batch.
 pub(crate) fn encode_blocks(number: u64, batch: &[u8], ends: bool, out: &mut Vec<u8>) {
     let number = (number % BATCHES) as u8;
     let mut blocks = batch.chunks(CONTENT).peekable();
@@ -178,13 +182,13 @@ pub struct Record<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Damage {
-    /// Its header was not written completely.
+    /// The file's header was not written completely.
     TornHeader,
-    /// It does not begin with the magic bytes of a volume's file.
+    /// The file does not begin with the magic bytes of a volume's file.
     NotAVolume,
-    /// It has another version of the format.
+    /// The file has another version of the format.
     Version(u8),
-    /// It differs from what was written.
+    /// The file differs from what was written.
     Corrupt {
         /// The offset of the damaged block or batch.
         offset: usize,
@@ -319,7 +323,8 @@ impl<'a> Scan<'a> {
         self.number
     }
 
-    /// Returns the number of batches that were read, with the header: that of the next one.
+    /// Returns how many batches were read, counting the header as one. This is also the next
+    /// batch's number.
     #[must_use]
     pub const fn batches(&self) -> u64 {
         self.batches
@@ -388,7 +393,7 @@ impl<'a> Scan<'a> {
         let mut torn = false;
         for (at, block) in self.file[self.intact..].chunks(BLOCK_SIZE).enumerate() {
             match Mark::of(block) {
-                // It was not synced. Its other blocks may have been written all the same.
+                // The batch was not synced. Its later blocks may still have reached the disk.
                 Some(Mark::Unwritten) => torn = true,
                 Some(Mark::Written { batch, .. }) if batch != expected => {
                     return self.corrupt("a block is missing");

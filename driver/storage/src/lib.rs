@@ -7,11 +7,12 @@
 //! A log `NAME` consists of segments, `NAME-NUMBER.log`, where `NUMBER` is the number of the
 //! segment's first record, in 20 digits. Only the last segment is written to, and only at its end;
 //! once it has [`SEGMENT_SIZE`] bytes, the next batch begins a new one. Segments whose records were
-//! all discarded are removed; up to four are erased instead, as `NAME-NUMBER.log.new`, and become later
-//! segments. A snapshot `NAME` is one file, `NAME.snapshot`; a new one is written
-//! to `NAME.snapshot.new`, synced and renamed over it. A large one is written and synced in pieces, with
-//! records of logs in between, and its first block last. A segment with a torn end is replaced in the
-//! same way.
+//! all discarded are removed; up to four are instead zeroed under the name `NAME-NUMBER.log.new`,
+//! and reused as later segments.
+//!
+//! A snapshot `NAME` is one file, `NAME.snapshot`; a new one is written to `NAME.snapshot.new`,
+//! synced and renamed over it. A large one is written and synced in chunks, with records of logs in
+//! between, and its first block last. A segment with a torn end is replaced in the same way.
 //!
 //! # The format, version 3
 //!
@@ -38,25 +39,28 @@
 //! A record's number is not stored but counted from `first`, so a record that was omitted,
 //! duplicated or moved has a wrong checksum.
 //!
-//! Zeros are written ahead of a log's end, and later batches overwrite them: the file system then has
-//! no metadata to write, so a sync takes less time, and seldom has to wait for the file system's
-//! journal.
+//! Space after a log's end is preallocated by writing zeros, which later batches overwrite. A sync
+//! then has no metadata to write, so it is faster and seldom waits for the file system's journal.
 //!
 //! # Torn batches and corruption
 //!
-//! A disk writes a block completely or not at all, but it may write the blocks of an unsynced batch in
-//! any order. After a power failure some of them may be missing: their mark is zero, or the file ends
-//! before them. A batch with a missing block is *torn* if no later batch was written. It was
-//! not reported as stored, unless the disk lost a block of the last synced batch, and is cut off.
+//! A disk writes a block completely or not at all, but it may write the blocks of an unsynced batch
+//! in any order. After a power failure some of them may be missing: their mark is zero, or the file
+//! ends before them. A batch with a missing block is *torn* if no later batch was written. Recovery
+//! drops a torn batch. Such a batch was never reported as stored, unless the disk lost a block of
+//! the last synced batch.
 //!
 //! # Lost files
 //!
-//! A file that was cut off or removed can look like one whose last batch was torn. So a small file,
-//! `NAME-18446744073709551615.log.new` with the name of the first volume, says how far each volume was
-//! reported as stored: in the format above, with one record that has the length of each volume's name
-//! (1 byte), the name, and the numbers of the first record and of the one after the last (8 bytes
-//! each), all of it twice. A volume with fewer records is an error. Without that file, as in older
-//! directories, any number is right.
+//! A truncated or deleted file can look like a torn last batch. To tell them apart, a small
+//! *extents file* records what each volume must contain, and recovery fails if it finds less.
+//! Without that file, as in directories of older releases, the check is skipped.
+//!
+//! The file is named `NAME-18446744073709551615.log.new` after the first volume. It holds two
+//! copies of a header and one record, in the format above. For each volume, the record has the
+//! length of its name (1 byte), the name, and four 8-byte integers: the number of the first record,
+//! the number after the last record, the number of the last segment's first record, and that
+//! segment's length in bytes.
 //!
 //! # Corruption
 //!

@@ -1,10 +1,11 @@
-//! Files of discarded segments, which become later segments.
+//! Recycles the files of discarded log segments as new segments.
 //!
-//! Blocks that a file already has are much faster to write than new ones, above all on virtual disks, and
-//! removing a file stalls the disk. Under full load this gives the replicated store a tenth more puts.
+//! Overwriting allocated blocks is much faster than allocating new ones, especially on virtual
+//! disks, and deleting a file stalls the disk. Under full load, recycling raises the replicated
+//! store's put throughput by a tenth.
 //!
-//! A file is used only once it is all zeros on the disk, so recovery can't tell it from a new one. Until
-//! then it has the name of an unfinished file, which every release removes when it starts.
+//! A spare file is reused only after it has been durably zeroed, so that recovery cannot tell it
+//! from a new file. Until then it has a temporary name, which every release deletes at startup.
 
 use crate::disk::Disk;
 use alloc::collections::VecDeque;
@@ -12,18 +13,18 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// How many are kept. Further files are removed.
+/// The maximum number of spare files. Further discarded segments are deleted.
 const MAX_SPARES: usize = 4;
-/// How many bytes are erased for each one that is appended to a log.
+/// How many bytes of spare files are zeroed for each byte appended to a log.
 const PACE: u64 = 2;
 
 #[derive(Debug, Default)]
 pub(crate) struct Spares {
-    /// In the order in which they are erased.
+    /// The spare files, in the order in which they are zeroed.
     files: VecDeque<Spare>,
     /// How many bytes are due to be erased.
     due: u64,
-    /// The largest piece so far. It is never written to, so it need not be cleared again.
+    /// A reusable buffer of zeros, as large as the largest chunk so far.
     zeros: Vec<u8>,
 }
 
@@ -62,7 +63,8 @@ impl Spares {
         Some((spare.name, spare.length))
     }
 
-    /// Notes that bytes were appended to a log. Returns whether a piece of this size is to be erased now.
+    /// Accounts for `appended` bytes written to a log. Returns whether it is time to zero another
+    /// `piece` bytes of a spare file.
     pub(crate) fn is_due(&mut self, appended: u64, piece: u64) -> bool {
         self.due = match self.files.iter().all(Spare::is_erased) {
             true => 0,
@@ -71,8 +73,8 @@ impl Spares {
         self.due >= piece
     }
 
-    /// Erases the next piece. The names of all spares must be durable: otherwise a segment could reappear
-    /// without its records.
+    /// Zeroes the next chunk of a spare file. The renames of all spares must be durable first, or a
+    /// crash could bring back a segment under its old name with its records erased.
     #[cold]
     pub(crate) fn erase<D: Disk>(&mut self, disk: &mut D, piece: u64) -> Result<(), D::Error> {
         self.due = 0;

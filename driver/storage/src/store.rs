@@ -1,14 +1,16 @@
 //! A machine's volumes on a disk: their recovery, and how records become durable.
 //!
-//! - At the start, the last file of each log is written again: after a failed sync, Linux marks
-//!   pages as clean and shows what is not on the disk. That is why files end at about 12 MiB.
+//! - At startup, the last segment of each log is rewritten. After a failed sync, Linux marks pages
+//!   as clean, so reads can return data that is not on the disk. Segments are limited to about 12
+//!   MiB to keep this rewrite cheap.
 //! - A torn end is removed by writing a copy, since a failed sync can lose a truncation while the
 //!   file goes on growing.
 //! - The directory is synced after a file was created or renamed, and between two removals. The
-//!   last removed file may reappear, which machines expect. A file system that loses a rename after
-//!   a failed sync is not handled: it stops accepting writes.
-//! - Zeros that are written ahead save a fifth of a sync's time. With several servers on one disk,
-//!   its 99th percentile falls from 11 ms to 1.4 ms.
+//!   last removed file may reappear, which is safe because machines must tolerate recovering
+//!   discarded records. A file system that loses a rename after a failed sync is not handled: it
+//!   stops accepting writes.
+//! - Preallocating with zeros makes a sync a fifth faster. With several servers on one disk, the
+//!   99th percentile of sync latency falls from 11 ms to 1.4 ms.
 
 use crate::batch::{Batch, Part, Piece};
 use crate::disk::Disk;
@@ -27,9 +29,10 @@ use chatroom_machine::{Volume, VolumeId, VolumeKind};
 /// Once a segment has this many bytes, the next batch begins another.
 pub const SEGMENT_SIZE: u64 = 8 << 20;
 
-/// The zeros that are written ahead of a log's end, in bytes. Overwriting them needs no change to the
-/// file system's metadata, which makes a sync faster. A batch gets the first amount that is enough for
-/// four like it. The largest batches get none: the cost of their sync is that of their bytes.
+/// The sizes in bytes by which a segment is preallocated with zeros. Overwriting zeros changes no
+/// file system metadata, which makes a sync faster. The first size that holds four batches like the
+/// current one is used. Larger batches get no preallocation, since their data dominates the cost of
+/// the sync.
 const RESERVES: [u64; 2] = [64 << 10, 1 << 20];
 
 /// The suffix of a file that will replace another, until it is renamed.
@@ -62,28 +65,29 @@ pub enum Recovered<'a> {
 pub struct Store<D> {
     disk: D,
     volumes: &'static [Volume],
-    /// By volume. A snapshot has no segments.
+    /// The state of each volume, indexed by its id.
     logs: Vec<Log>,
     segment: u64,
     /// The names and lengths of the segments to remove, whose records were all discarded.
     unneeded: VecDeque<(String, u64)>,
     spares: Spares,
-    /// Whether a segment was removed, or became a spare, since the names were last synced.
+    /// Whether a segment was removed, or became a spare, since the directory was last synced.
     removed: bool,
 }
 
-/// What is stored of a volume: the segments of a log, or the number after a snapshot's.
+/// The on-disk state of a volume. For a snapshot, only `next`, the next record's number, is used.
 #[derive(Debug, Default)]
 struct Log {
-    /// The number of the first record in each.
+    /// The number of the first record in each segment.
     segments: VecDeque<u64>,
-    /// The length of each one's file but the last, in bytes.
+    /// The file size in bytes of each segment but the last.
     lengths: VecDeque<u64>,
     /// The name of the last segment's file.
     name: String,
     /// Whether the last segment can be appended to.
     open: bool,
-    /// The end of the last segment's batches, and of the zeros behind them, in bytes.
+    /// The offset in bytes at which the last segment's data ends. `reserved` is the file's size,
+    /// including preallocated zeros.
     length: u64,
     reserved: u64,
     /// The number of the last segment's next batch.
@@ -162,7 +166,8 @@ impl<D: Disk> Store<D> {
         let extents = extent::name(volumes);
         let known = match extents.as_ref().filter(|name| names.contains(name)) {
             Some(name) => {
-                // A power failure must not lose what shows that a volume is incomplete.
+                // Sync the extents file, so that a power failure cannot erase the evidence of lost
+                // records.
                 store.disk.sync(name).map_err(Error::Disk)?;
                 extent::decode(volumes, &store.disk.read(name).map_err(Error::Disk)?)
             }
@@ -199,7 +204,7 @@ impl<D: Disk> Store<D> {
             store.logs.push(log);
         }
         store.disk.sync_names().map_err(Error::Disk)?;
-        // Only now is everything durable that was found.
+        // Record the extents only now, when everything that was recovered is durable.
         store.write_extents(true)?;
         if extents.is_some_and(|name| !names.contains(&name)) {
             store.disk.sync_names().map_err(Error::Disk)?;
@@ -295,7 +300,7 @@ impl<D: Disk> Store<D> {
                 check_end(name, log.next, known)?;
                 log.open = true;
                 log.name.clone_from(name);
-                // Of the same length: a shorter file would have lost something.
+                // Keep the file's length, or the next recovery would report it as truncated.
                 let (length, is_torn) = (scan.intact_len(), scan.is_torn());
                 let mut bytes = bytes;
                 bytes[length..].fill(0);
@@ -310,7 +315,7 @@ impl<D: Disk> Store<D> {
         Ok(log)
     }
 
-    /// Replaces the contents of a file atomically. Durable once the names are synced.
+    /// Replaces the contents of a file atomically. Durable once the directory is synced.
     #[cold]
     fn replace(&mut self, name: &str, bytes: &[u8]) -> Result<(), Error<D::Error>> {
         let new = format!("{name}{NEW}");
@@ -367,9 +372,12 @@ impl<D: Disk> Store<D> {
         Ok(first + 1)
     }
 
-    /// Writes down how far the volumes reach. After a power failure the file may be older than the
-    /// volumes, but never newer: they were synced before it is written. So it needs a sync only for new
-    /// files, whose loss it must show, and before records are removed, which it would miss.
+    /// Rewrites the extents file.
+    ///
+    /// The volumes are synced first, so after a power failure the file may lag behind them but is
+    /// never ahead. `sync` is therefore needed in only two cases: after creating a file, so that
+    /// its loss is detectable, and before deleting records, which stale extents would report as
+    /// missing.
     #[cold]
     fn write_extents(&mut self, sync: bool) -> Result<(), Error<D::Error>> {
         let Some(name) = extent::name(self.volumes) else {
@@ -433,7 +441,8 @@ impl<D: Disk> Store<D> {
         if names || longer || discards {
             self.write_extents(is_new || discards)?;
         }
-        // One at a time: the removal of a large file takes longer than a sync, and the next batch waits.
+        // Retire at most one segment per commit: deleting a large file takes longer than a sync,
+        // and delays the next batch.
         match self.unneeded.pop_front() {
             Some((name, length)) => self.retire(&name, length),
             None => self.erase_spare(batch),
@@ -458,7 +467,7 @@ impl<D: Disk> Store<D> {
         Ok(())
     }
 
-    /// Writes the zeros that are due after a batch to a spare.
+    /// Zeroes a part of a spare file, at a pace proportional to the bytes appended to logs.
     fn erase_spare(&mut self, batch: &Batch) -> Result<(), D::Error> {
         let logs = batch
             .parts
@@ -483,8 +492,8 @@ impl<D: Disk> Store<D> {
         self.logs.iter().map(files).sum()
     }
 
-    /// Writes a piece of a snapshot to the file that will replace the current one. Returns whether it has
-    /// replaced that.
+    /// Writes one chunk of a snapshot to a temporary file. After the final chunk, renames that file
+    /// over the current snapshot and returns true.
     #[cold]
     fn write_piece(&mut self, part: &Part) -> Result<bool, Error<D::Error>> {
         let Some(Piece { at, start }) = &part.piece else {
@@ -493,15 +502,15 @@ impl<D: Disk> Store<D> {
         let volume = &self.volumes[part.volume.index()];
         let (name, mut blocks) = (snapshot_name(volume), Vec::new());
         let new = format!("{name}{NEW}");
-        // After the header.
+        // The file's header occupies block 0.
         let mut offset = (1 + at) * BLOCK_SIZE;
         if *at == 1 {
-            // Space for what is written last.
+            // Reserve space for the header and the first block, which are written last.
             blocks.resize(offset, 0);
             offset = 0;
         }
         encode_blocks(1, &part.bytes, start.is_some(), &mut blocks);
-        { &mut self.disk }
+        self.disk
             .write(&new, offset as u64, &blocks)
             .map_err(Error::Disk)?;
         if let Some(start) = start {
@@ -518,14 +527,14 @@ impl<D: Disk> Store<D> {
         Ok(start.is_some())
     }
 
-    /// Writes the records of a log to its last segment. Returns whether that was created.
+    /// Writes the records of a log to its last segment. Returns whether a new segment was created.
     fn append(&mut self, part: &Part) -> Result<bool, Error<D::Error>> {
         let volume = &self.volumes[part.volume.index()];
         let log = &mut self.logs[part.volume.index()];
         debug_assert_eq!(log.next, part.first, "records are in order");
         log.next = part.last() + 1;
         let segment = match log.segments.back() {
-            // An empty segment has the name that a new one would get.
+            // Keep using an empty segment, because a new one would get the same name.
             Some(first) if log.open && (log.length < self.segment || *first == part.first) => {
                 *first
             }
@@ -561,7 +570,7 @@ impl<D: Disk> Store<D> {
         Ok(created)
     }
 
-    /// Adds the segments whose records were all discarded to `files`, except the last one.
+    /// Queues fully discarded segments for removal. The last segment is always kept.
     #[cold]
     fn discard(&mut self, volume: VolumeId, through: u64) {
         let log = &mut self.logs[volume.index()];
@@ -576,7 +585,7 @@ impl<D: Disk> Store<D> {
     }
 }
 
-/// Returns how many zeros are written at once for batches of this size.
+/// Returns how many bytes to preallocate for batches of this size, if any.
 fn reserve_for(bytes: u64) -> Option<u64> {
     RESERVES.into_iter().find(|reserve| bytes <= reserve / 4)
 }
@@ -597,7 +606,8 @@ fn snapshot_name(volume: &Volume) -> String {
     format!("{}.snapshot", volume.name)
 }
 
-/// Checks that a volume, whose last file has this name, has all records that it is known to have.
+/// Checks that recovery reached the end that the extents file records. `file` names the volume's
+/// last file in the error.
 fn check_end<E>(file: &str, next: u64, known: Extent) -> Result<(), Error<E>> {
     if next >= known.next {
         return Ok(());

@@ -1,5 +1,5 @@
 //! A small durable protocol for tests: a counter that acknowledges additions once they are stored,
-//! and defects to plant in it.
+//! with bugs that can be injected.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -37,12 +37,12 @@ const GRACE: Duration = Duration::from_millis(1_000);
 /// The configuration of a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CounterConfig {
-    /// After how many additions it stores a snapshot and discards the records it covers; 0 for
-    /// never.
+    /// After how many additions the counter stores a snapshot and discards the records it covers; 0
+    /// for never.
     pub snapshot_every: u64,
-    /// Whether it keeps the id of each addition, for checkers.
+    /// Whether the counter keeps the id of each addition, for checkers.
     pub keep_ids: bool,
-    /// The planted defect.
+    /// The injected bug.
     pub flaw: Flaw,
 }
 
@@ -56,18 +56,18 @@ impl Default for CounterConfig {
     }
 }
 
-/// A defect of a counter.
+/// A bug that can be injected into the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Flaw {
-    /// No defect.
+    /// No bug is injected.
     None,
-    /// It acknowledges an addition before that is stored.
+    /// The counter acknowledges an addition before it is durable.
     AcknowledgesEarly,
-    /// After a recovery it numbers its records too high.
+    /// After a recovery the counter numbers its records too high.
     Renumbers,
-    /// It also discards the first records that its snapshot does not cover.
+    /// The counter also discards the first records that its snapshot does not cover.
     DiscardsTooMuch,
-    /// It forgets which records its snapshot covers, and adds recovered ones again.
+    /// The counter forgets which records its snapshot covers, and adds recovered ones again.
     AddsTwice,
 }
 
@@ -134,7 +134,7 @@ impl Sum {
 /// An event of a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CounterEvent {
-    /// It started with this many recovered additions.
+    /// The counter started with this many recovered additions.
     Recovered(u64),
     /// This many more additions were stored.
     Stored(usize),

@@ -16,10 +16,10 @@ use time::{Duration, OffsetDateTime};
 
 /// The tolerated clock difference. A certificate is valid from this long before it is issued.
 const SKEW: Duration = Duration::minutes(5);
-/// The buffer size for an encoded key or signature of this curve, in bytes.
+/// The buffer size for an encoded P-256 key or signature, in bytes.
 const BUFFER_SIZE: usize = 512;
 
-/// Signs the certificates of one grid.
+/// A certificate authority for one grid (a cluster of servers) and its clients.
 ///
 /// Only its key has to be stored. Everything else follows from the grid's name.
 #[derive(Debug)]
@@ -49,7 +49,8 @@ impl fmt::Display for AuthorityError {
 
 impl std::error::Error for AuthorityError {}
 
-/// Describes a failure by what was done. The cause may quote a key.
+/// Returns a function for `map_err` that names the failed operation. It drops the cause, which
+/// could quote a private key.
 fn failed<E>(doing: &str) -> impl FnOnce(E) -> AuthorityError {
     move |_| AuthorityError(format!("cannot {doing}"))
 }
@@ -126,7 +127,7 @@ fn pem(kind: &str, der: &[u8]) -> String {
 fn params(name: &str, key: &Key, days: u32) -> Result<CertificateParams, AuthorityError> {
     let mut serial = [0; 16];
     graviola::random::fill(&mut serial).map_err(failed("draw a serial number"))?;
-    // Positive, and always of full length.
+    // Make the serial number positive and always 16 bytes long.
     serial[0] = serial[0] & 0x3f | 0x40;
     let now = OffsetDateTime::now_utc();
     let mut params = CertificateParams::default();
@@ -169,7 +170,7 @@ impl Authority {
     /// Loads the authority of a grid from its private key in PEM.
     ///
     /// # Errors
-    /// The key is invalid. The error says so as a verb phrase, whose subject is the file.
+    /// The key is invalid. The error's text is meant to follow the file's name, as in "is empty".
     pub fn read(grid: &str, key: &[u8]) -> Result<Self, AuthorityError> {
         let key: PrivateKeyDer<'_> = pem_file::first(key).map_err(AuthorityError)?;
         let key = SigningKey::from_pkcs8_der(key.secret_der()).map_err(|_| {
@@ -245,8 +246,8 @@ impl Authority {
     /// of them are in PEM.
     ///
     /// # Errors
-    /// `earlier` has no revocation list, or one of the others is not a certificate. The error says so
-    /// as a verb phrase, whose subject is the file.
+    /// `earlier` has no revocation list, or an entry of `certificates` is not a certificate. The
+    /// error's text is meant to follow the file's name, as in "is empty".
     pub fn revoke(
         &self,
         earlier: Option<&[u8]>,
@@ -292,8 +293,8 @@ impl Authority {
         Ok(pem("X509 CRL", signed.der()))
     }
 
-    /// Returns the authority's name in certificates. It differs for each key, because a revocation
-    /// list belongs to a name.
+    /// Returns the authority's name in certificates. It differs for each key, because revocation
+    /// lists are matched to authorities by name.
     fn name(&self) -> String {
         let hash = self.key.hash();
         let id: String = hash[..4].iter().map(|byte| format!("{byte:02x}")).collect();

@@ -28,7 +28,8 @@ pub struct Files {
     pub certificate: PathBuf,
     /// Its private key, as PKCS #8 or SEC 1.
     pub key: PathBuf,
-    /// The trusted roots: several while one replaces another.
+    /// The trusted root certificates. List both the old and the new one while rotating the
+    /// authority.
     pub roots: PathBuf,
     /// Revocation lists of the authorities. A certificate in any of them is refused.
     pub revoked: Option<PathBuf>,
@@ -79,8 +80,8 @@ impl Credentials {
     /// Verifies the certificate, which must belong to `own`, as a peer with the same `files` would.
     ///
     /// # Errors
-    /// It has expired, was revoked, is not signed by one of the trusted authorities, or belongs to
-    /// somebody else.
+    /// The certificate has expired, was revoked, is not signed by one of the trusted authorities,
+    /// or belongs to somebody else.
     pub fn verify(&self, files: &Files, own: &Identity) -> Result<(), CredentialsError> {
         self.current().verify(files, own)
     }
@@ -99,11 +100,13 @@ impl Credentials {
         Ok(())
     }
 
-    /// Replaces the nodes that DNS names identify; at first there are none. Existing connections
-    /// whose certificate now identifies somebody else, or nobody, are closed within a second.
+    /// Sets the mapping from DNS names in certificates to nodes, which is initially empty. Existing
+    /// connections whose certificate now has a different identity, or none, are closed within a
+    /// second.
     pub fn set_nodes(&self, nodes: NodeNames) {
         let mut current = self.lock();
-        // With another version, every connection is verified again.
+        // Replace the credentials only on a change, since that makes every connection be verified
+        // again.
         if *current.nodes != nodes {
             let nodes = nodes.into();
             *current = Arc::new(Current {
@@ -123,7 +126,7 @@ impl Credentials {
     /// Returns the identity in the server's own certificate.
     ///
     /// # Errors
-    /// It has none.
+    /// The certificate identifies neither a node nor a client.
     pub fn identity(&self) -> Result<Identity, Unidentified> {
         self.current().identity()
     }
@@ -131,7 +134,7 @@ impl Credentials {
     /// Returns the identity in a peer's certificate, which is in DER. Does not verify the signature.
     ///
     /// # Errors
-    /// It has none.
+    /// The certificate identifies neither a node nor a client.
     pub fn identify(&self, certificate: &[u8]) -> Result<Identity, Unidentified> {
         self.current().identify(certificate)
     }
@@ -143,8 +146,8 @@ impl Credentials {
         self.current().not_after
     }
 
-    /// Returns when a new revocation list is due: the earliest time among the authorities that have
-    /// lists. After it, certificates that were revoked since then are still accepted.
+    /// Returns the earliest time at which an authority's revocation list is due for an update. An
+    /// overdue list stays in use, so certificates revoked after it was issued are still accepted.
     #[must_use]
     pub fn next_revocation_list(&self) -> Option<SystemTime> {
         let current = self.current();
@@ -319,8 +322,8 @@ impl Revoked {
     }
 }
 
-/// Verifies the certificates of clients and of dialled servers alike. The latter name no host; their
-/// node id is checked after the handshake.
+/// Verifies the certificates of clients and of dialled servers alike. Host names are not checked
+/// here. A server's node id is checked after the handshake instead.
 #[derive(Debug)]
 struct Verifier {
     /// Builds and verifies chains. It consults only the first revocation list of each authority.

@@ -1,5 +1,6 @@
-//! Reads certificates, keys and revocation lists from PEM files as people have them, and names a
-//! file of another kind as what it is. No error contains a byte of the file.
+//! Reads certificates, keys and revocation lists from PEM files, tolerating common formatting
+//! mistakes. For a file of the wrong kind, the error says what it is. Errors never quote a file's
+//! contents, which may be secret.
 
 use crate::identity;
 use memchr::memmem;
@@ -17,7 +18,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
 
-/// What a file is read for.
+/// A kind of object that can be read from a PEM file.
 pub(crate) trait Item: PemObject {
     const NAME: &'static str;
 }
@@ -34,7 +35,7 @@ impl Item for CertificateRevocationListDer<'static> {
     const NAME: &'static str = "a revocation list";
 }
 
-/// Reads a file. The error is a verb phrase.
+/// Reads a file. The error's text is meant to follow the file's name.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| match file.metadata()?.len() {
@@ -52,7 +53,8 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Returns all items of one kind, of which there must be at least one. The error is a verb phrase.
+/// Returns all items of one kind, of which there must be at least one. The error's text is meant to
+/// follow the file's name.
 pub(crate) fn all<T: Item>(bytes: &[u8]) -> Result<Vec<T>, String> {
     let text = normalize(bytes);
     let found: Result<Vec<T>, Error> = T::pem_slice_iter(&text).collect();
@@ -63,7 +65,7 @@ pub(crate) fn all<T: Item>(bytes: &[u8]) -> Result<Vec<T>, String> {
     }
 }
 
-/// Returns the first item of one kind. The error is a verb phrase.
+/// Returns the first item of one kind. The error's text is meant to follow the file's name.
 pub(crate) fn first<T: Item>(bytes: &[u8]) -> Result<T, String> {
     let text = normalize(bytes);
     match T::from_pem_slice(&text) {
@@ -108,7 +110,8 @@ fn without_marks(line: &[u8]) -> Cow<'_, [u8]> {
     kept.into()
 }
 
-/// Describes why a section cannot be decoded. The error of the parser itself quotes the file.
+/// Describes why a section cannot be decoded. The parser's own error is not shown, because it
+/// quotes the file.
 fn damage(text: &[u8], error: &Error) -> &'static str {
     if memmem::find(text, b"\nProc-Type: 4,ENCRYPTED").is_some() {
         return ENCRYPTED;
@@ -233,8 +236,8 @@ fn der(bytes: &[u8]) -> Option<Der> {
     }
 }
 
-/// A file's path in an error. People also give the contents of a file instead of its name, which may
-/// be a private key.
+/// Displays a path in an error, unless it looks like a file's contents. Users sometimes pass a
+/// private key itself instead of its path, and it must not reach the logs.
 pub(crate) struct Shown<'a>(pub(crate) &'a Path);
 
 impl Shown<'_> {

@@ -2,8 +2,8 @@
 //!
 //! Identity is checked twice: the certificate must belong to the node that was dialled, or to any
 //! node on the link port, and the first line must name the same node. Certificates of open
-//! connections are checked again every half second; a link that this closes resumes with the new
-//! ones.
+//! connections are checked again every half second. A link that fails this check is closed, and
+//! reconnects with the current certificates.
 
 use crate::credentials::{self, Current};
 use crate::session::{Peer, Session, Side};
@@ -21,8 +21,9 @@ use std::time::SystemTime;
 
 /// The time limit for a handshake.
 pub const HANDSHAKE: Duration = Duration::from_millis(3000);
-/// The interval at which the certificates of open connections are checked again, and how much
-/// longer a check may wait for a timeout of the machine, so that an idle grid is not woken for it.
+/// The interval at which the certificates of open connections are verified again. A check may be
+/// delayed by up to [`REVIEW_LATE`] to coincide with a timeout of the inner machine, which saves an
+/// idle server a wake-up.
 const REVIEW: Duration = Duration::from_millis(400);
 const REVIEW_LATE: Duration = Duration::from_millis(100);
 
@@ -36,10 +37,12 @@ pub struct Rules {
     pub links: Option<ListenerId>,
     /// Returns the first line that the node with this id sends on each link, with its newline.
     pub greeting: fn(u32) -> String,
-    /// Returns whether a role may send a command that begins with this word. The machine has rules of
-    /// its own: both must allow a command. Not asked for administrators.
+    /// An additional filter: returns whether a role may send a command that begins with the given
+    /// word. A command runs only if both this filter and the machine allow it. Administrators
+    /// bypass the filter.
     pub allows: fn(Role, &[u8]) -> bool,
-    /// Without effect: the machine knows where its commands begin.
+    /// Ignored, and kept for compatibility. The inner machine splits its input into commands
+    /// itself.
     pub frames: bool,
 }
 
@@ -113,8 +116,8 @@ impl fmt::Display for Refusal {
 
 /// A machine whose connections are TLS sessions, or the plain machine if there is no [`Layer`].
 ///
-/// The machine learns what a client may do by [`Machine::handle_rights`]. If it refuses that call, only
-/// administrators are let in.
+/// The layer passes each client's permissions to [`Machine::handle_rights`]. If the machine does
+/// not support that call, only administrators may connect.
 ///
 /// Bytes count as sent once the transport has taken their ciphertext, so the machine's limits on
 /// unsent bytes keep working. Only decrypted bytes reach the machine: a peer whose ciphertext is
@@ -135,7 +138,7 @@ enum QueuedAction {
     Close(Conn),
 }
 
-/// The sessions of a [`Secured`] machine.
+/// The TLS state of a [`Secured`] machine: its credentials, rules and sessions.
 pub struct Layer {
     rules: Rules,
     credentials: Credentials,
@@ -264,12 +267,12 @@ impl Layer {
             (Side::Accepted { at, .. }, _) if Some(at) == *links => None,
             (Side::Accepted { .. }, Holder::Client(Role::Admin)) => Some(Peer::Trusted),
             (Side::Accepted { .. }, Holder::Client(role)) => client(role),
-            // A node may query another one.
+            // A node's certificate grants read access on a client port.
             (Side::Accepted { .. }, Holder::Node(_)) => client(Role::Read),
             (Side::Dialled(_), Holder::Client(_)) => None,
         };
         session.peer = peer.ok_or(Refusal::NotExpected(identity))?;
-        // The deadlines of completed handshakes would only cause timeouts.
+        // Drop the deadlines of completed handshakes, which would only cause needless wake-ups.
         while let Some(&(_, conn)) = self.handshakes.front()
             && self
                 .session(conn)

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 /// The number of bytes to encrypt ahead of the transport.
 const AHEAD: usize = 64 * 1024;
-/// The maximum number of pieces to combine in a TLS record.
+/// The maximum number of chunks to combine in a TLS record.
 const PIECES: usize = 16;
 /// The maximum size of a TLS record, in bytes of plaintext.
 const RECORD: usize = 16 * 1024;
@@ -31,13 +31,13 @@ pub enum Side {
 /// What is known about the peer.
 #[derive(Debug)]
 pub(crate) enum Peer {
-    /// Nothing yet.
+    /// The handshake is not complete.
     Unknown,
-    /// It must begin with this line, of which `received` bytes have arrived.
+    /// A node whose input must begin with this line, of which `received` bytes have arrived.
     MustIdentify { line: Vec<u8>, received: usize },
-    /// It may send anything.
+    /// The peer is authenticated, and its input passes to the machine unchecked.
     Trusted,
-    /// It may send anything, once the machine knows its rights.
+    /// An authenticated client whose permissions have yet to be reported to the machine.
     Client(Rights),
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Session {
     /// The identity in the peer's certificate, once it is known.
     pub(crate) identity: Option<Identity>,
     pub(crate) not_after: SystemTime,
-    /// Whether it was refused and its `Close` has not been polled yet.
+    /// Whether the connection was refused and its `Close` has not been polled yet.
     pub(crate) failed: bool,
     /// Whether the peer has finished sending.
     pub(crate) finished: bool,
@@ -61,7 +61,8 @@ pub(crate) struct Session {
     /// For each record that is not completely sent, its end in `out` and the length of its
     /// plaintext.
     records: VecDeque<(usize, usize)>,
-    /// The sum of these lengths.
+    /// The total plaintext length of `records`: bytes that are encrypted but not yet reported as
+    /// sent.
     encrypted: usize,
 }
 
