@@ -1,5 +1,5 @@
-//! Messages of any bytes arrive as they were sent, in order, and once, however the stream is cut and
-//! whenever the link breaks.
+//! Messages of any bytes arrive as they were sent, in order, and once, however the stream is cut
+//! and whenever the link breaks.
 
 use chatroom_core::{
     CloseReason, Config, Context, LINKS, Limits, MASTERS, NoEvent, Node, Protocol, Receipt, Run,
@@ -11,8 +11,8 @@ use chatroom_machine::{
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// Broadcasts each frame of a client and confirms it. Keeps what it receives, and how much of that came
-/// in runs.
+/// Broadcasts each frame of a client and confirms it. Keeps what it receives, and how much of that
+/// came in runs.
 #[derive(Clone, Debug, Hash)]
 struct Relay(Vec<Vec<u8>>, usize);
 
@@ -147,7 +147,7 @@ impl Pair {
             self.now = self.now + Duration::from_millis(10);
             self.servers
                 .iter_mut()
-                .for_each(|it| it.handle_timeout(self.now));
+                .for_each(|node| node.handle_timeout(self.now));
             self.drain();
         }
     }
@@ -221,7 +221,10 @@ fn receive(server: &mut Server, conn: Conn, bytes: &[u8]) -> Vec<Conn> {
 fn run_is_taken_in_part_and_ends_at_a_frame() {
     let (mut server, link, _) = linked();
     let mut bodies: Vec<_> = (0..6).map(|at| format!("the text number {at}")).collect();
-    let lines: String = bodies.iter().map(|it| format!("relay 1 {it}\n")).collect();
+    let lines: String = bodies
+        .iter()
+        .map(|body| format!("relay 1 {body}\n"))
+        .collect();
     // The frame looks like a message.
     let input = lines + "relay 1 \n25-relay 1 inside a frame\n!\n";
     bodies.push("relay 1 inside a frame\n!".into());

@@ -5,7 +5,7 @@ use chatroom_core::{
 };
 use chatroom_machine::{Action, Conn, Duration, Halt, Incoming, Instant, Machine};
 
-/// Is done when a client says anything.
+/// A protocol whose hand-over completes when a client sends any command.
 #[derive(Clone, Debug, Hash)]
 struct Leader;
 

@@ -1,4 +1,4 @@
-//! The clients, limits and failures of one service are no concern of the others on its node.
+//! The clients, limits and failures of one service do not affect the others on its node.
 
 use chatroom_core::{
     CloseReason, Config, ConfigError, Context, LINKS, Limits, MASTERS, NoEvent, Node, Protocol,
@@ -202,10 +202,10 @@ fn first_line_may_name_a_service() {
         for length in 1..=text.len() {
             let mut server = Server::new(1);
             let client = server.open();
-            for piece in text.as_bytes().chunks(length) {
-                let piece = str::from_utf8(piece).expect("ASCII");
+            for chunk in text.as_bytes().chunks(length) {
+                let chunk = str::from_utf8(chunk).expect("ASCII");
                 if !server.seen.contains("closed") {
-                    server.say(client, piece);
+                    server.say(client, chunk);
                 }
             }
             assert_eq!(server.take(), expected, "{text:?} in pieces of {length}");

@@ -62,9 +62,9 @@ impl<const RESUMES: bool> Protocol for Recorder<RESUMES> {
     }
 }
 
-/// Sends `pieces` on a link to server 0 and closes it. Returns the calls of server 0's protocol, and
-/// what it sent.
-fn calls<const RESUMES: bool>(incarnation: u64, pieces: &[&str]) -> (Vec<String>, String) {
+/// Sends `chunks` on a link to server 0 and closes it. Returns the calls of server 0's protocol,
+/// and what it sent.
+fn calls<const RESUMES: bool>(incarnation: u64, chunks: &[&str]) -> (Vec<String>, String) {
     let mut config = Config::new(0, 3);
     config.incarnation = incarnation;
     let node = Node::<Recorder<RESUMES>>::new(config).expect("within bounds");
@@ -76,9 +76,9 @@ fn calls<const RESUMES: bool>(incarnation: u64, pieces: &[&str]) -> (Vec<String>
     let conn = node
         .handle_accepted(now, LINKS, Incoming::default())
         .expect("there is room");
-    for piece in pieces {
+    for chunk in chunks {
         while node.poll().is_some() {}
-        node.handle_bytes(now, conn, piece.as_bytes())
+        node.handle_bytes(now, conn, chunk.as_bytes())
             .expect("the link is open");
     }
     while node.poll().is_some() {}
@@ -124,7 +124,7 @@ fn protocol_learns_the_version_of_each_peer_once() {
             &["say 2 a\nsay 2 b\n"],
             &["up 0", "version 0", "a 0", "b 0", "down 0"],
         ),
-        // The first one counts.
+        // Only the first `hello` counts.
         (
             &["ping 2\nsay 2 a\n", HELLO, " messages=8\n", "say 2 b\n"],
             &["up 0", "version 0", "a 0", "b 0", "down 0"],
@@ -135,14 +135,14 @@ fn protocol_learns_the_version_of_each_peer_once() {
             &["up 0", "version 0", "a 0", "down 0"],
         ),
     ];
-    for (pieces, expected) in cases {
+    for (chunks, expected) in cases {
         for incarnation in [0, 1] {
-            let (resuming, _) = calls::<true>(incarnation, pieces);
-            let (simple, _) = calls::<false>(incarnation, pieces);
-            assert_eq!(resuming, simple, "{pieces:?}");
+            let (resuming, _) = calls::<true>(incarnation, chunks);
+            let (simple, _) = calls::<false>(incarnation, chunks);
+            assert_eq!(resuming, simple, "{chunks:?}");
             // A server that sends no `hello` reads none.
             if incarnation > 0 {
-                assert_eq!(simple, expected, "{pieces:?}");
+                assert_eq!(simple, expected, "{chunks:?}");
             }
         }
     }

@@ -1,13 +1,11 @@
 //! Recordings replay, differences are reported, and damaged files are recognised.
 
-mod echo;
-
+use crate::echo::Echo;
 use chatroom_machine::Instant;
 use chatroom_machine::{
     ApiMisuse, Conn, Dialled, Disconnect, Incoming, ListenerId, Machine, Refused, Rights, Role,
 };
 use chatroom_record::{Failure, FormatError, Record, Recorder, Records, ReplayReport, replay};
-use echo::Echo;
 use proptest::prelude::*;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -287,11 +285,19 @@ fn roles_of_clients_replay() {
     drop(machine);
     let bytes = disk.bytes();
     assert_eq!(replay_echo(&bytes).unwrap().calls, 6);
-    // `Record` has no word for roles.
+    // `Record` has no variant for roles.
     let (all, _) = records(&bytes);
-    assert_eq!(all.iter().filter(|it| it.starts_with("Call")).count(), 2);
+    assert_eq!(
+        all.iter()
+            .filter(|record| record.starts_with("Call"))
+            .count(),
+        2
+    );
     // Another role would be another event.
-    let speak = bytes.windows(4).position(|it| it == [15, 0, 1, 1]).unwrap();
+    let speak = bytes
+        .windows(4)
+        .position(|window| window == [15, 0, 1, 1])
+        .unwrap();
     assert_eq!(bytes[speak + 4], Role::Read as u8);
 }
 

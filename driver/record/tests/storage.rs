@@ -1,12 +1,10 @@
 //! What a machine stores and recovers is recorded and replayed, and recordings older than storage
 //! still replay.
 
-mod echo;
-
+use crate::echo::Echo;
 use chatroom_machine::{Incoming, Instant, ListenerId, Machine, VolumeId};
 use chatroom_record::{Failure, Recorder, Records, replay};
 use chatroom_storage::testing::{ADDS, Counter, CounterConfig, Flaw, TOTAL};
-use echo::Echo;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
 
@@ -128,7 +126,7 @@ fn different_stored_records_are_reported() {
     );
 }
 
-/// Returns a recording with another version and all its sums recomputed as the format specifies.
+/// Returns a recording with another version, and with all its checksums recomputed.
 fn with_sums(recording: &[u8], version: u8) -> Vec<u8> {
     let mut sum: u32 = 0x811c_9dc5;
     let mut add = |bytes: &[u8]| {
@@ -154,7 +152,7 @@ fn with_sums(recording: &[u8], version: u8) -> Vec<u8> {
     out
 }
 
-/// Version 2 has no storage, and its sums do not cover the version.
+/// Version 2 has no storage, and its checksums do not cover the version.
 #[test]
 fn recordings_of_version_2_still_replay() {
     let file = MemoryFile::default();

@@ -1,9 +1,7 @@
 //! Tests that the layer keeps the contract of a machine on real sockets, with both runtimes: two
 //! servers communicate through it while every call is checked.
-#![cfg(unix)]
 
-mod credentials;
-
+use crate::credentials;
 use chatroom_chat::{ChatServer, Config, LINKS};
 use chatroom_driver::{Addresses, NoObserver, Outcome, Stop};
 use chatroom_machine::{Checked, Checks};

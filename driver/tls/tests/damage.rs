@@ -1,9 +1,7 @@
-//! Feeds the layer a client's bytes in pieces of any size, with records of any size, and with a
+//! Feeds the layer a client's bytes in chunks of any size, with records of any size, and with a
 //! flipped bit at any position. No input may cause a panic.
-#![cfg(unix)]
 
-mod credentials;
-
+use crate::credentials;
 use chatroom_chat::{ChatServer, Config, LINKS, MASTERS};
 use chatroom_machine::{Incoming, Instant, Machine};
 use chatroom_tls::rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
@@ -53,9 +51,9 @@ fn converse(record: usize, pieces: &[usize], flip: Option<usize>) -> String {
             sent += bytes.len();
             let mut rest = &bytes[..];
             while !rest.is_empty() {
-                let (piece, more) = rest.split_at(rest.len().min(*sizes.next().unwrap()));
+                let (chunk, more) = rest.split_at(rest.len().min(*sizes.next().unwrap()));
                 rest = more;
-                if server.handle_bytes(now, conn, piece).is_err() {
+                if server.handle_bytes(now, conn, chunk).is_err() {
                     return received;
                 }
                 while server.poll().is_some() {}
@@ -81,7 +79,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn input_may_arrive_in_any_pieces(
+    fn input_may_arrive_in_any_chunks(
         record in 32..2000_usize,
         pieces in prop::collection::vec(1..700_usize, 1..9),
     ) {

@@ -1,8 +1,6 @@
-//! Who is let in by a machine that knows nothing of rights.
-#![cfg(unix)]
+//! Tests which clients may connect to a machine that does not enforce permissions.
 
-mod credentials;
-
+use crate::credentials;
 use chatroom_machine::{
     Action, ApiMisuse, Conn, Dialled, Disconnect, Event, Incoming, Instant, Level, ListenerId,
     Machine, Refused, Timeout,

@@ -1,0 +1,8 @@
+//! Tests of a node in memory, with small protocols written for them.
+
+mod bytes;
+mod crash;
+mod hand_over;
+mod services;
+mod shutdown;
+mod versions;

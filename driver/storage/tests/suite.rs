@@ -1,0 +1,4 @@
+//! Tests of the storage format.
+
+mod format;
+mod fuzz_corpus;
