@@ -1,7 +1,7 @@
 //! Client connections and their reply queues. This module does not interpret commands, which is the
 //! protocol's job, and knows nothing about peers.
 
-mod places;
+mod connection_slots;
 
 use crate::config::Limits;
 use crate::error_code::ErrorCode;
@@ -18,17 +18,17 @@ use memchr::memchr_iter;
 
 /// Size in bytes at which a queued reply buffer stops growing and a new one is started. A buffer's
 /// memory is freed only after all of it has been sent.
-const PIECE: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 /// Estimated memory overhead of a queued item in bytes: its queue entry and its allocation.
 const OVERHEAD: usize = 64;
 /// How many bytes of errors may be queued for a connection that has sent no valid command, before
 /// it is no longer read from.
-const NEWCOMER_REPLIES: usize = 4 << 10;
+const UNIDENTIFIED_REPLY_LIMIT: usize = 4 << 10;
 
 /// Output that is queued for a client.
 #[derive(Clone, Debug, Hash)]
 enum Item {
-    Text(Vec<u8>),
+    Owned(Vec<u8>),
     /// A byte range that the protocol owns, such as a part of its log. It is sent without copying.
     Shared {
         from: u64,
@@ -39,7 +39,7 @@ enum Item {
 impl Item {
     fn len(&self) -> u64 {
         match self {
-            Self::Text(text) => text.len() as u64,
+            Self::Owned(text) => text.len() as u64,
             Self::Shared { from, to } => to - from,
         }
     }
@@ -55,13 +55,13 @@ pub(crate) struct Client {
     /// The client's permissions. `None`, as without TLS, allows every command.
     pub(crate) rights: Option<Rights>,
     /// Whether the client has asked for [`ErrorCode`]s.
-    coded: bool,
+    wants_error_codes: bool,
     /// Whether the rest of a line that was too long is being skipped.
     pub(crate) skipping: bool,
     /// Whether the client holds a connection slot, which it requests with its first valid command.
-    placed: bool,
+    has_connection_slot: bool,
     /// If the client is waiting for a connection slot, the time at which it is rejected.
-    place_deadline: Option<Instant>,
+    slot_deadline: Option<Instant>,
     /// Why the client is closed once its queued output is sent, and the deadline for that.
     dismissed: Option<(CloseReason, Instant)>,
     /// When the client last sent or read bytes, or when its reply queue last became non-empty.
@@ -70,7 +70,7 @@ pub(crate) struct Client {
     queued: VecDeque<Item>,
     /// How many bytes of the first item were sent.
     sent: u64,
-    queued_text: usize,
+    queued_owned: usize,
     queued_shared: u64,
     /// Whether the driver was told to stop reading.
     pub(crate) paused: bool,
@@ -79,14 +79,14 @@ pub(crate) struct Client {
     pub(crate) blocked: bool,
     /// Whether the protocol has suspended this client's commands with `Context::throttle`.
     throttled: bool,
-    /// Input that was read but cannot be handled yet. Bounded by one line, plus [`PIECE`] bytes,
-    /// plus one read of the driver.
+    /// Input that was read but cannot be handled yet. Bounded by one line, plus [`CHUNK_SIZE`]
+    /// bytes, plus one read of the driver.
     pub(crate) unprocessed: Vec<u8>,
     /// Whether the client has closed its sending side.
     pub(crate) finished: bool,
     /// Whether the client has closed its sending side while a reply from the protocol is
     /// outstanding.
-    pub(crate) owed: bool,
+    pub(crate) awaits_reply: bool,
     /// Whether the driver reported the connection as broken. No further action may use its handle.
     gone: bool,
     sending: bool,
@@ -100,11 +100,11 @@ impl Client {
 
     /// Returns the number of queued bytes.
     const fn queued_bytes(&self) -> u64 {
-        self.queued_text as u64 + self.queued_shared
+        self.queued_owned as u64 + self.queued_shared
     }
 
-    pub(crate) const fn waits_for_place(&self) -> bool {
-        self.place_deadline.is_some()
+    pub(crate) const fn waits_for_slot(&self) -> bool {
+        self.slot_deadline.is_some()
     }
 
     /// Returns whether the client is paused or has buffered input that was not handled yet.
@@ -127,7 +127,7 @@ impl Client {
             let length = item.len();
             if skip < length {
                 return match item {
-                    Item::Text(text) => &text[skip as usize..],
+                    Item::Owned(text) => &text[skip as usize..],
                     Item::Shared { from, to } => shared(from + skip, *to),
                 };
             }
@@ -152,7 +152,7 @@ impl Client {
         // Fast path: the socket accepted everything.
         if left == self.queued_bytes() {
             self.queued.clear();
-            (self.sent, self.queued_text, self.queued_shared) = (0, 0, 0);
+            (self.sent, self.queued_owned, self.queued_shared) = (0, 0, 0);
             return;
         }
         while left > 0
@@ -162,7 +162,7 @@ impl Client {
             left -= now;
             self.sent += now;
             match item {
-                Item::Text(_) => self.queued_text -= now as usize,
+                Item::Owned(_) => self.queued_owned -= now as usize,
                 Item::Shared { .. } => self.queued_shared -= now,
             }
             if self.sent == item.len() {
@@ -178,7 +178,8 @@ pub(crate) struct Clients {
     limits: Limits,
     /// The maximum length of a line in bytes.
     longest: usize,
-    /// Whether every reply is a frame: see [`Protocol::frames_replies`](crate::Protocol::frames_replies).
+    /// Whether every reply is a frame: see
+    /// [`Protocol::frames_replies`](crate::Protocol::frames_replies).
     pub(crate) frames_replies: bool,
     /// The code that an error reply carries if the protocol does not choose one.
     pub(crate) error_code: ErrorCode,
@@ -186,7 +187,7 @@ pub(crate) struct Clients {
     clients: Vec<Option<Client>>,
     count: usize,
     /// The number of connection slots in use, at most `limits.masters`.
-    placed: usize,
+    slots_in_use: usize,
     /// The subscribed clients, sorted by handle, so that publishing does not scan all clients.
     watchers: Vec<Conn>,
     /// Clients that are paused or wait for a connection slot. May contain stale entries until
@@ -205,7 +206,7 @@ impl Clients {
             error_code: ErrorCode::Rejected,
             clients: Vec::new(),
             count: 0,
-            placed: 0,
+            slots_in_use: 0,
             watchers: Vec::new(),
             waiting: Vec::new(),
             has_unthrottled: false,
@@ -220,7 +221,7 @@ impl Clients {
         self.longest
     }
 
-    pub(crate) const fn slots(&self) -> usize {
+    pub(crate) const fn table_len(&self) -> usize {
         self.clients.len()
     }
 
@@ -258,23 +259,23 @@ impl Clients {
             framer: Framer::new(self.longest),
             framed: None,
             rights: None,
-            coded: false,
+            wants_error_codes: false,
             skipping: false,
-            placed: false,
-            place_deadline: None,
+            has_connection_slot: false,
+            slot_deadline: None,
             dismissed: None,
             last_active: out.now,
             watching: false,
             queued: VecDeque::new(),
             sent: 0,
-            queued_text: 0,
+            queued_owned: 0,
             queued_shared: 0,
             paused: false,
             blocked: false,
             throttled: false,
             unprocessed: Vec::new(),
             finished: false,
-            owed: false,
+            awaits_reply: false,
             gone: false,
             sending: false,
         });
@@ -287,7 +288,7 @@ impl Clients {
             return;
         };
         self.count -= 1;
-        self.placed -= usize::from(client.placed);
+        self.slots_in_use -= usize::from(client.has_connection_slot);
         if client.watching {
             self.watchers.retain(|other| *other != client.conn);
         }
@@ -304,7 +305,7 @@ impl Clients {
     pub(crate) fn retire(&mut self, out: &mut Outputs) {
         for slot in 0..self.clients.len() {
             if let Some(client) = self.clients[slot].as_mut() {
-                client.place_deadline = None;
+                client.slot_deadline = None;
                 let conn = client.conn;
                 self.pause(out, conn);
             }
@@ -319,7 +320,7 @@ impl Clients {
         {
             client.paused = true;
             // A client that waits for a connection slot is in the list already.
-            if !client.waits_for_place() {
+            if !client.waits_for_slot() {
                 self.waiting.push(conn);
             }
             out.push(Action::Pause(conn));
@@ -352,7 +353,7 @@ impl Clients {
         let clients = &self.clients;
         self.waiting.retain(|conn| {
             let client = clients.get(conn.slot()).and_then(Option::as_ref);
-            client.is_some_and(|m| m.conn == *conn && m.is_held())
+            client.is_some_and(|client| client.conn == *conn && client.is_held())
         });
     }
 
@@ -361,7 +362,7 @@ impl Clients {
         let now = out.now;
         if let Some(client) = self.get_mut(conn) {
             client.last_active = now;
-            if !client.placed {
+            if !client.has_connection_slot {
                 out.gate(Owner::Clients).record_activity(now, conn);
             }
         }
@@ -371,24 +372,25 @@ impl Clients {
     /// limit is lower for clients without a connection slot: there may be far more of them, and
     /// they are sent only errors.
     fn reply_limit(&self, client: &Client) -> u64 {
-        let most = match client.placed {
-            true => self.limits.replies,
-            false => self.limits.replies.min(NEWCOMER_REPLIES),
+        let limit = if client.has_connection_slot {
+            self.limits.replies
+        } else {
+            self.limits.replies.min(UNIDENTIFIED_REPLY_LIMIT)
         };
-        most as u64
+        limit as u64
     }
 
     /// Returns whether so much output is queued for the client that its input must wait.
     pub(crate) fn backpressured(&self, conn: Conn) -> bool {
         let client = self.at(conn.slot());
-        client.is_some_and(|m| m.queue_cost() > self.reply_limit(m))
+        client.is_some_and(|client| client.queue_cost() > self.reply_limit(client))
     }
 
     /// Returns whether a client that was backpressured has to read more of its output before its
     /// input is handled again.
     pub(crate) fn is_behind(&self, conn: Conn) -> bool {
         let client = self.at(conn.slot());
-        client.is_some_and(|m| m.queue_cost() > self.reply_limit(m) / 2)
+        client.is_some_and(|client| client.queue_cost() > self.reply_limit(client) / 2)
     }
 
     pub(crate) const fn has_watchers(&self) -> bool {
@@ -410,14 +412,14 @@ impl Clients {
         if let Some(client) = self.get_mut(conn)
             && !text.is_empty()
         {
-            if let Some(Item::Text(last)) = client.queued.back_mut()
-                && last.len() < PIECE
+            if let Some(Item::Owned(last)) = client.queued.back_mut()
+                && last.len() < CHUNK_SIZE
             {
                 last.extend_from_slice(text);
             } else {
-                client.queued.push_back(Item::Text(text.to_vec()));
+                client.queued.push_back(Item::Owned(text.to_vec()));
             }
-            client.queued_text += text.len();
+            client.queued_owned += text.len();
             Self::send(out, client);
         }
     }
@@ -448,7 +450,7 @@ impl Clients {
     /// Handles the `codes` command: all later error replies to this client include an error code.
     pub(crate) fn send_codes(&mut self, out: &mut Outputs, conn: Conn) {
         if let Some(client) = self.get_mut(conn) {
-            client.coded = true;
+            client.wants_error_codes = true;
             self.queue_line(out, conn, b"codes\n");
         }
     }
@@ -464,12 +466,19 @@ impl Clients {
     }
 
     pub(crate) fn is_open(&self, conn: Conn) -> bool {
-        self.at(conn.slot()).is_some_and(|it| it.conn == conn)
+        self.at(conn.slot())
+            .is_some_and(|client| client.conn == conn)
     }
 
     fn queue_error(&mut self, out: &mut Outputs, conn: Conn, code: ErrorCode, reason: &str) {
-        let coded = self.get_mut(conn).is_some_and(|client| client.coded);
-        let (code, space) = if coded { (code.name(), " ") } else { ("", "") };
+        let wants_error_codes = self
+            .get_mut(conn)
+            .is_some_and(|client| client.wants_error_codes);
+        let (code, space) = if wants_error_codes {
+            (code.name(), " ")
+        } else {
+            ("", "")
+        };
         // The reason may quote the client's input, and must remain a single line.
         let reason = reason.replace('\n', " ");
         let line = format!("error {code}{space}{reason}\n");
@@ -478,9 +487,10 @@ impl Clients {
 
     /// Queues a line for a client, given with its newline; as a frame if it reads frames.
     fn queue_line(&mut self, out: &mut Outputs, conn: Conn, line: &[u8]) {
-        match self.frames_replies || self.is_framed(conn) {
-            true => self.queue_frame(out, conn, line),
-            false => self.queue(out, conn, line),
+        if self.frames_replies || self.is_framed(conn) {
+            self.queue_frame(out, conn, line)
+        } else {
+            self.queue(out, conn, line)
         }
     }
 
@@ -509,8 +519,8 @@ impl Clients {
         if self.watchers.is_empty() {
             return;
         }
-        let ends = line.iter().flat_map(|piece| memchr_iter(b'\n', piece));
-        let ended = line.last().is_some_and(|piece| piece.ends_with(b"\n"));
+        let ends = line.iter().flat_map(|chunk| memchr_iter(b'\n', chunk));
+        let ended = line.last().is_some_and(|chunk| chunk.ends_with(b"\n"));
         assert!(
             self.frames_replies || ended && ends.count() == 1,
             "a published line that is not one line"
@@ -526,18 +536,24 @@ impl Clients {
     /// Pushes an unsolicited line, given in chunks, to a client. Closes the client instead if its
     /// queue would exceed `Limits::watch`.
     fn push_line(&mut self, out: &mut Outputs, conn: Conn, line: &[&[u8]]) {
-        let queued = self.at(conn.slot()).map_or(0, |client| client.queued_text);
-        let length: usize = line.iter().map(|piece| piece.len()).sum();
+        let queued = self.at(conn.slot()).map_or(0, |client| client.queued_owned);
+        let length: usize = line.iter().map(|chunk| chunk.len()).sum();
         // Allow one line that alone exceeds the limit, so that it cannot close a client that keeps
         // up.
-        let most = self.limits.watch;
-        if queued + length > if length > most { most + length } else { most } {
+        let limit = self.limits.watch;
+        if queued + length
+            > if length > limit {
+                limit + length
+            } else {
+                limit
+            }
+        {
             self.end(out, conn, CloseReason::FellBehind, false);
         } else if self.is_framed(conn) {
             self.queue_frame(out, conn, &line.concat());
         } else {
-            for piece in line {
-                self.queue(out, conn, piece);
+            for chunk in line {
+                self.queue(out, conn, chunk);
             }
         }
     }
@@ -571,7 +587,7 @@ impl Clients {
             client.sending = false;
             if let Some((reason, _)) = client.dismissed {
                 self.end(out, conn, reason, false);
-            } else if client.finished && !client.owed && client.unprocessed.is_empty() {
+            } else if client.finished && !client.awaits_reply && client.unprocessed.is_empty() {
                 self.end(out, conn, CloseReason::Finished, false);
             }
         }
@@ -597,17 +613,17 @@ mod tests {
     }
 
     #[test]
-    fn small_replies_are_coalesced_up_to_a_piece() {
+    fn small_replies_are_coalesced_up_to_a_chunk() {
         let (mut clients, mut out) = new();
         let conn = clients.handle_accepted(&mut out, Incoming::default());
         clients.queue(&mut out, conn, b"one\n");
-        clients.queue(&mut out, conn, &[b'x'; PIECE - 5]);
+        clients.queue(&mut out, conn, &[b'x'; CHUNK_SIZE - 5]);
         clients.queue(&mut out, conn, b"\n");
-        assert_eq!(clients.pending(conn, 0, none).len(), PIECE);
+        assert_eq!(clients.pending(conn, 0, none).len(), CHUNK_SIZE);
         clients.queue(&mut out, conn, b"two\n");
-        assert_eq!(clients.pending(conn, 0, none).len(), PIECE);
+        assert_eq!(clients.pending(conn, 0, none).len(), CHUNK_SIZE);
         clients
-            .handle_sent(&mut out, conn, PIECE)
+            .handle_sent(&mut out, conn, CHUNK_SIZE)
             .expect("it was pending");
         assert_eq!(clients.pending(conn, 0, none), b"two\n");
     }
@@ -638,12 +654,12 @@ mod tests {
         }
         let client = clients.at(conn.slot()).expect("it is there");
         let capacity = |item: &Item| match item {
-            Item::Text(text) => text.capacity(),
+            Item::Owned(text) => text.capacity(),
             Item::Shared { .. } => 0,
         };
         let allocated: usize = client.queued.iter().map(capacity).sum();
         assert!(
-            allocated <= 4 * PIECE,
+            allocated <= 4 * CHUNK_SIZE,
             "{allocated} bytes are allocated for 6000"
         );
     }

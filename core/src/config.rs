@@ -378,46 +378,46 @@ impl<O> Config<O> {
         if self.clients.contains(char::is_whitespace) {
             return Err(ConfigError::Clients(self.clients.clone()));
         }
-        let l = &self.limits;
+        let limits = &self.limits;
         for (name, value, min, max) in [
-            ("text", l.text as u64, 1, 1 << 30),
-            ("unidentified", l.unidentified as u64, 1, 1 << 16),
-            ("masters", l.masters as u64, 1, 1 << 16),
-            ("accepts", u64::from(l.accepts), 1, 1 << 20),
-            ("high-water", l.high_water as u64, 1, 1 << 40),
-            ("lag", l.lag as u64, l.high_water as u64, 1 << 40),
-            ("replies", l.replies as u64, 1, 1 << 40),
-            ("watch", l.watch as u64, 1, 1 << 40),
+            ("text", limits.text as u64, 1, 1 << 30),
+            ("unidentified", limits.unidentified as u64, 1, 1 << 16),
+            ("masters", limits.masters as u64, 1, 1 << 16),
+            ("accepts", u64::from(limits.accepts), 1, 1 << 20),
+            ("high-water", limits.high_water as u64, 1, 1 << 40),
+            ("lag", limits.lag as u64, limits.high_water as u64, 1 << 40),
+            ("replies", limits.replies as u64, 1, 1 << 40),
+            ("watch", limits.watch as u64, 1, 1 << 40),
         ] {
             ConfigError::limit(name, value, min, max)?;
         }
-        let line = crate::wire::longest(word, l.text) as u64;
+        let line = crate::wire::longest(word, limits.text) as u64;
         for (name, value, other, least) in [
-            ("watch", l.watch as u64, "text", published as u64),
-            ("lag", l.lag as u64, "text", line),
+            ("watch", limits.watch as u64, "text", published as u64),
+            ("lag", limits.lag as u64, "text", line),
         ] {
             if value < least {
                 return Err(ConfigError::Conflict {
                     name,
                     value,
                     other,
-                    of: l.text as u64,
+                    of: limits.text as u64,
                     least,
                 });
             }
         }
-        let t = &self.times;
-        let beat = t.heartbeat.as_micros();
+        let times = &self.times;
+        let beat = times.heartbeat.as_micros();
         for (name, value, min) in [
             ("heartbeat", beat, 1),
-            ("suspicion", t.suspicion.as_micros(), beat + 1),
-            ("greeting", t.greeting.as_micros(), 1),
-            ("dial", t.dial.as_micros(), 1),
-            ("backoff-min", t.backoff_min.as_micros(), 1),
+            ("suspicion", times.suspicion.as_micros(), beat + 1),
+            ("greeting", times.greeting.as_micros(), 1),
+            ("dial", times.dial.as_micros(), 1),
+            ("backoff-min", times.backoff_min.as_micros(), 1),
             (
                 "backoff-max",
-                t.backoff_max.as_micros(),
-                t.backoff_min.as_micros(),
+                times.backoff_max.as_micros(),
+                times.backoff_min.as_micros(),
             ),
         ] {
             if value < min || value > 3_600_000_000 {
@@ -567,18 +567,22 @@ mod tests {
 
     #[test]
     fn default_times_detect_failures_within_a_second() {
-        let t = Times::default();
-        assert!(t.suspicion >= t.heartbeat.times(2));
-        assert!(t.suspicion + Duration::from_millis(100) <= Duration::from_millis(1000));
-        assert!(t.dial + t.backoff_max + Duration::from_millis(100) < Duration::from_millis(1000));
+        let times = Times::default();
+        assert!(times.suspicion >= times.heartbeat.times(2));
+        assert!(times.suspicion + Duration::from_millis(100) <= Duration::from_millis(1000));
         assert!(
-            t.greeting + t.backoff_max + Duration::from_millis(100) < Duration::from_millis(1000)
+            times.dial + times.backoff_max + Duration::from_millis(100)
+                < Duration::from_millis(1000)
+        );
+        assert!(
+            times.greeting + times.backoff_max + Duration::from_millis(100)
+                < Duration::from_millis(1000)
         );
         let wan = Times::wan();
         assert!(wan.dial + wan.backoff_max <= Duration::from_millis(1000));
         assert!(BACKOFF_RETURNING_PEER + Duration::from_millis(100) <= Duration::from_millis(1000));
         assert!(
-            BACKOFF_MANY_MISSING + t.dial + Duration::from_millis(100)
+            BACKOFF_MANY_MISSING + times.dial + Duration::from_millis(100)
                 <= Duration::from_millis(3000)
         );
     }
@@ -614,20 +618,26 @@ mod tests {
     fn limits_are_checked_at_both_bounds() {
         type Set = fn(&mut Limits, u64);
         let limits: [(&str, u64, u64, Set); 7] = [
-            ("text", 1, 1 << 30, |l, v| {
-                (l.text, l.watch, l.lag) = (v as usize, 1 << 40, 1 << 40);
+            ("text", 1, 1 << 30, |limits, v| {
+                (limits.text, limits.watch, limits.lag) = (v as usize, 1 << 40, 1 << 40);
             }),
-            ("unidentified", 1, 65_536, |l, v| {
-                l.unidentified = v as usize
+            ("unidentified", 1, 65_536, |limits, v| {
+                limits.unidentified = v as usize
             }),
-            ("masters", 1, 65_536, |l, v| l.masters = v as usize),
-            ("accepts", 1, 1_048_576, |l, v| l.accepts = v as u32),
-            ("high-water", 1, 1 << 40, |l, v| {
-                (l.high_water, l.lag) = (v as usize, 1 << 40);
+            ("masters", 1, 65_536, |limits, v| {
+                limits.masters = v as usize
+            }),
+            ("accepts", 1, 1_048_576, |limits, v| {
+                limits.accepts = v as u32
+            }),
+            ("high-water", 1, 1 << 40, |limits, v| {
+                (limits.high_water, limits.lag) = (v as usize, 1 << 40);
             }),
             // At least `high-water`.
-            ("lag", 1 << 20, 1 << 40, |l, v| l.lag = v as usize),
-            ("replies", 1, 1 << 40, |l, v| l.replies = v as usize),
+            ("lag", 1 << 20, 1 << 40, |limits, v| limits.lag = v as usize),
+            ("replies", 1, 1 << 40, |limits, v| {
+                limits.replies = v as usize
+            }),
         ];
         for (name, min, max, set) in limits {
             let error_for = |value| {
@@ -647,9 +657,11 @@ mod tests {
     fn conflicting_limits_are_named_together() {
         type Set = fn(&mut Limits, usize);
         let limits: [(&str, usize, Set); 2] = [
-            ("watch", "delivered 1023 \n".len(), |l, v| l.watch = v),
-            ("lag", "msg 1023 ".len(), |l, v| {
-                (l.lag, l.high_water) = (v, 1);
+            ("watch", "delivered 1023 \n".len(), |limits, v| {
+                limits.watch = v
+            }),
+            ("lag", "msg 1023 ".len(), |limits, v| {
+                (limits.lag, limits.high_water) = (v, 1);
             }),
         ];
         for (name, beside, set) in limits {
@@ -681,14 +693,14 @@ mod tests {
         const HOUR: u64 = 3_600_000_000;
         let us = |duration: &mut Duration, v| *duration = Duration::from_micros(v);
         let times: [(&str, u64, Field); 6] = [
-            ("heartbeat", 1, |t| &mut t.heartbeat),
+            ("heartbeat", 1, |times| &mut times.heartbeat),
             // Longer than a heartbeat.
-            ("suspicion", 450_001, |t| &mut t.suspicion),
-            ("greeting", 1, |t| &mut t.greeting),
-            ("dial", 1, |t| &mut t.dial),
-            ("backoff-min", 1, |t| &mut t.backoff_min),
+            ("suspicion", 450_001, |times| &mut times.suspicion),
+            ("greeting", 1, |times| &mut times.greeting),
+            ("dial", 1, |times| &mut times.dial),
+            ("backoff-min", 1, |times| &mut times.backoff_min),
             // At least `backoff-min`.
-            ("backoff-max", 10_000, |t| &mut t.backoff_max),
+            ("backoff-max", 10_000, |times| &mut times.backoff_max),
         ];
         for (name, min, time) in times {
             let error_for = |value| {

@@ -373,9 +373,10 @@ impl<E: Event> Event for NodeEvent<E> {
         match self {
             Self::Up { .. } | Self::Resized { .. } | Self::Ending => Level::Info,
             Self::Down { reason, .. } => {
-                match reason.is_fault() || *reason == CloseReason::FellBehind {
-                    true => Level::Warn,
-                    false => Level::Info,
+                if reason.is_fault() || *reason == CloseReason::FellBehind {
+                    Level::Warn
+                } else {
+                    Level::Info
                 }
             }
             Self::Closed { reason, .. } => {

@@ -57,7 +57,8 @@ impl Framer {
         }
     }
 
-    /// Returns the first bytes of the current line or frame, at most `count`, if `input` continues it.
+    /// Returns the first bytes of the current line or frame, at most `count`, if `input` continues
+    /// it.
     pub(crate) fn begin(&self, input: &[u8], count: usize) -> Vec<u8> {
         let all = self.rest.iter().chain(input);
         all.take(count).copied().collect()
@@ -113,13 +114,13 @@ impl Framer {
 
     /// Buffers a part of a line or frame. The capacity doubles as it grows, but never exceeds the
     /// larger of `max` and what is needed.
-    fn keep(&mut self, piece: &[u8]) {
-        let needed = self.rest.len() + piece.len();
+    fn keep(&mut self, chunk: &[u8]) {
+        let needed = self.rest.len() + chunk.len();
         if needed > self.rest.capacity() {
             let capacity = needed.max(self.max.min(2 * self.rest.capacity()));
             self.rest.reserve_exact(capacity - self.rest.len());
         }
-        self.rest.extend_from_slice(piece);
+        self.rest.extend_from_slice(chunk);
     }
 
     /// Takes the next frame from `input`. If it is incomplete, buffers all of `input` and returns
@@ -217,11 +218,11 @@ pub(crate) fn trimmed(mut line: &[u8]) -> &[u8] {
     line
 }
 
-/// Returns whether `bytes` are UTF-8, apart from a last character that is cut short. Then every complete
-/// line in them is.
+/// Returns whether `bytes` are UTF-8, apart from a last character that is cut short. Then every
+/// complete line in them is.
 pub(crate) fn has_valid_lines(bytes: &[u8]) -> bool {
     // `is_ascii` is several times faster than UTF-8 validation, so try it first.
-    bytes.is_ascii() || !core::str::from_utf8(bytes).is_err_and(|it| it.error_len().is_some())
+    bytes.is_ascii() || !core::str::from_utf8(bytes).is_err_and(|error| error.error_len().is_some())
 }
 
 #[cfg(test)]
@@ -231,11 +232,11 @@ mod tests {
     use proptest::collection::vec as vec_of;
     use proptest::prelude::*;
 
-    fn lines(max: usize, pieces: &[&[u8]]) -> Result<Vec<Vec<u8>>, TooLong> {
+    fn lines(max: usize, chunks: &[&[u8]]) -> Result<Vec<Vec<u8>>, TooLong> {
         let mut framer = Framer::new(max);
         let mut out = vec![];
-        for piece in pieces {
-            let mut input = *piece;
+        for chunk in chunks {
+            let mut input = *chunk;
             while let Some(line) = framer.next(&mut input)? {
                 out.push(line.to_vec());
                 framer.done();
@@ -256,11 +257,11 @@ mod tests {
 
     #[test]
     fn an_unfinished_line_costs_no_more_than_the_longest() {
-        for piece in [1, 10, 700, 999, 1000] {
+        for chunk in [1, 10, 700, 999, 1000] {
             let mut framer = Framer::new(1000);
-            for bytes in [b'x'; 1000].chunks(piece) {
+            for bytes in [b'x'; 1000].chunks(chunk) {
                 assert_eq!(framer.next(&mut &*bytes), Ok(None));
-                assert!(framer.rest.capacity() <= 1000, "{piece}");
+                assert!(framer.rest.capacity() <= 1000, "{chunk}");
             }
             assert_eq!(framer.next(&mut &b"\n"[..]), Ok(Some(&[b'x'; 1000][..])));
         }
@@ -278,11 +279,11 @@ mod tests {
     }
 
     /// Returns the frames and errors in a stream of frames of at most `max` bytes.
-    fn frames(max: usize, pieces: &[&[u8]]) -> Vec<Result<Vec<u8>, NoFrame>> {
+    fn frames(max: usize, chunks: &[&[u8]]) -> Vec<Result<Vec<u8>, NoFrame>> {
         let mut framer = Framer::new(max);
         let mut out = vec![];
-        for piece in pieces {
-            let mut input = *piece;
+        for chunk in chunks {
+            let mut input = *chunk;
             while framer.skip_frame(&mut input) {
                 match framer.next_frame(&mut input) {
                     Ok(Some(frame)) => {
@@ -333,9 +334,9 @@ mod tests {
                 stream.extend_from_slice(word);
             }
             stream.extend_from_slice(&rest);
-            let pieces: Vec<_> = stream.chunks(length).collect();
+            let chunks: Vec<_> = stream.chunks(length).collect();
             let whole = frames(9, &[&stream]);
-            prop_assert_eq!(&frames(9, &pieces), &whole);
+            prop_assert_eq!(&frames(9, &chunks), &whole);
             prop_assert!(whole.len() >= words.len());
         }
 
@@ -346,14 +347,14 @@ mod tests {
         ) {
             let mut cuts: Vec<usize> = cuts.into_iter().map(|c| c.min(stream.len())).collect();
             cuts.sort_unstable();
-            let mut pieces = vec![];
+            let mut chunks = vec![];
             let mut from = 0;
             for cut in cuts {
-                pieces.push(&stream[from..cut]);
+                chunks.push(&stream[from..cut]);
                 from = cut;
             }
-            pieces.push(&stream[from..]);
-            prop_assert_eq!(lines(200, &pieces), lines(200, &[&stream]));
+            chunks.push(&stream[from..]);
+            prop_assert_eq!(lines(200, &chunks), lines(200, &[&stream]));
         }
     }
 

@@ -16,39 +16,40 @@ const SECOND: Duration = Duration::from_millis(1000);
 
 /// A connection that has not identified itself.
 #[derive(Clone, Debug, Hash)]
-struct Newcomer {
+struct Unidentified {
     conn: Conn,
     source: u128,
     since: Instant,
     heard: Instant,
     /// Whether the client has sent a valid command and waits for a connection slot, which exempts
     /// it from eviction.
-    waits_for_place: bool,
+    waits_for_slot: bool,
     /// Whether the connection closes as soon as its queued output is sent.
     closing: bool,
 }
 
-impl Newcomer {
+impl Unidentified {
     /// Returns when the connection may be closed to make room; `None` while it waits for a
     /// connection slot. A closing connection has [`GRACE`] to read its output.
     fn evictable_at(&self, greeting: Duration) -> Option<Instant> {
         let silent = self.heard + GRACE;
-        let at = match self.closing {
-            true => silent,
-            false => silent.min(self.since + greeting),
+        let at = if self.closing {
+            silent
+        } else {
+            silent.min(self.since + greeting)
         };
-        (!self.waits_for_place).then_some(at)
+        (!self.waits_for_slot).then_some(at)
     }
 }
 
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Gate {
     listener: ListenerId,
-    max_newcomers: usize,
+    max_unidentified: usize,
     max_accepts: u32,
     greeting: Duration,
-    /// Oldest first; at most `max_newcomers`.
-    newcomers: VecDeque<Newcomer>,
+    /// Oldest first; at most `max_unidentified`.
+    unidentified: VecDeque<Unidentified>,
     /// The start of the current one-second rate window. `accepts` counts the connections in it.
     window: Instant,
     accepts: u32,
@@ -65,10 +66,10 @@ impl Gate {
     pub(crate) fn new(listener: ListenerId, times: &Times, limits: &Limits) -> Self {
         Self {
             listener,
-            max_newcomers: limits.unidentified,
+            max_unidentified: limits.unidentified,
             max_accepts: limits.accepts,
             greeting: times.greeting,
-            newcomers: VecDeque::new(),
+            unidentified: VecDeque::new(),
             window: Instant::ZERO,
             accepts: 0,
             accept_failed_at: None,
@@ -78,8 +79,8 @@ impl Gate {
         }
     }
 
-    pub(crate) fn newcomers(&self) -> usize {
-        self.newcomers.len()
+    pub(crate) fn unidentified(&self) -> usize {
+        self.unidentified.len()
     }
 
     /// Returns whether there is room for another connection. There is none only if the driver
@@ -95,37 +96,43 @@ impl Gate {
             self.accepts = 0;
         }
         self.accepts += 1;
-        self.newcomers.push_back(Newcomer {
+        self.unidentified.push_back(Unidentified {
             conn,
             source,
             since: now,
             heard: now,
-            waits_for_place: false,
+            waits_for_slot: false,
             closing: false,
         });
     }
 
     fn position(&self, conn: Conn) -> Option<usize> {
-        self.newcomers.iter().rposition(|n| n.conn == conn)
+        self.unidentified
+            .iter()
+            .rposition(|connection| connection.conn == conn)
     }
 
     pub(crate) fn record_activity(&mut self, now: Instant, conn: Conn) {
         if let Some(at) = self.position(conn) {
-            self.newcomers[at].heard = now;
+            self.unidentified[at].heard = now;
         }
     }
 
     pub(crate) fn mark_waiting(&mut self, conn: Conn) {
         if let Some(at) = self.position(conn) {
-            self.newcomers[at].waits_for_place = true;
+            self.unidentified[at].waits_for_slot = true;
         }
     }
 
     /// Marks a connection that is about to be closed, and no longer waits for a connection slot.
     pub(crate) fn mark_closing(&mut self, now: Instant, conn: Conn) {
         if let Some(at) = self.position(conn) {
-            let newcomer = &mut self.newcomers[at];
-            (newcomer.heard, newcomer.waits_for_place, newcomer.closing) = (now, false, true);
+            let connection = &mut self.unidentified[at];
+            (
+                connection.heard,
+                connection.waits_for_slot,
+                connection.closing,
+            ) = (now, false, true);
         }
     }
 
@@ -133,11 +140,11 @@ impl Gate {
     /// is set, the connection is refunded to the rate limit, which is meant only for connections
     /// that stay open without identifying themselves.
     pub(crate) fn remove(&mut self, conn: Conn, counts: bool) -> Option<u128> {
-        let newcomer = self.newcomers.remove(self.position(conn)?)?;
-        if !counts && newcomer.since >= self.window {
+        let connection = self.unidentified.remove(self.position(conn)?)?;
+        if !counts && connection.since >= self.window {
             self.accepts = self.accepts.saturating_sub(1);
         }
-        Some(newcomer.source)
+        Some(connection.source)
     }
 
     /// Records that an accept failed for lack of a resource. Returns whether to report it, which is
@@ -162,7 +169,7 @@ impl Gate {
     }
 
     fn is_full(&self) -> bool {
-        self.newcomers.len() >= self.max_newcomers
+        self.unidentified.len() >= self.max_unidentified
     }
 
     /// Returns when accepting may resume, if the rate or the lack of a resource paused it.
@@ -175,8 +182,8 @@ impl Gate {
         if self.closed || !self.is_full() {
             return None;
         }
-        let evictable = |n: &Newcomer| n.evictable_at(self.greeting);
-        self.newcomers.iter().filter_map(evictable).min()
+        let evictable = |connection: &Unidentified| connection.evictable_at(self.greeting);
+        self.unidentified.iter().filter_map(evictable).min()
     }
 
     /// Returns the action for the driver, if accepting has to pause or resume.
@@ -200,18 +207,32 @@ impl Gate {
         if !self.is_full() {
             return Vec::new();
         }
-        let mut sources: Vec<u128> = self.newcomers.iter().map(|n| n.source).collect();
+        let mut sources: Vec<u128> = self
+            .unidentified
+            .iter()
+            .map(|connection| connection.source)
+            .collect();
         sources.sort_unstable();
         let count_of = |source| {
-            sources.partition_point(|&s| s <= source) - sources.partition_point(|&s| s < source)
+            sources.partition_point(|&other| other <= source)
+                - sources.partition_point(|&other| other < source)
         };
-        let mut evictable: Vec<_> = (self.newcomers.iter())
-            .filter(|n| n.evictable_at(self.greeting).is_some_and(|at| at <= now))
-            .map(|n| (core::cmp::Reverse(count_of(n.source)), n.conn))
+        let mut evictable: Vec<_> = (self.unidentified.iter())
+            .filter(|connection| {
+                connection
+                    .evictable_at(self.greeting)
+                    .is_some_and(|at| at <= now)
+            })
+            .map(|connection| {
+                (
+                    core::cmp::Reverse(count_of(connection.source)),
+                    connection.conn,
+                )
+            })
             .collect();
         // The sort is stable, so that the oldest of a source come first.
         evictable.sort_by_key(|&(count, _)| count);
-        let excess = self.newcomers.len() - self.max_newcomers / 2;
+        let excess = self.unidentified.len() - self.max_unidentified / 2;
         evictable.truncate(excess.max(1));
         evictable.into_iter().map(|(_, conn)| conn).collect()
     }

@@ -82,9 +82,9 @@
 //!
 //! # Time
 //! An [`Instant`](chatroom_machine::Instant) is a number of microseconds since an origin that the
-//! driver chooses. The driver delivers what has arrived, reading its clock after each input, and only then
-//! calls [`handle_timeout`](chatroom_machine::Machine::handle_timeout), so that no peer is
-//! suspected while its bytes wait in a socket.
+//! driver chooses. The driver delivers what has arrived, reading its clock after each input, and
+//! only then calls [`handle_timeout`](chatroom_machine::Machine::handle_timeout), so that no peer
+//! is suspected while its bytes wait in a socket.
 //! [`Timeout::suspects_at`](chatroom_machine::Timeout::suspects_at) is the moment from which that
 //! order matters.
 //!
@@ -123,12 +123,12 @@ extern crate std;
 mod clients;
 mod config;
 mod counters;
-mod defects;
 mod error_code;
 mod event;
 mod foreign;
 mod frame;
 mod gate;
+mod injected_bugs;
 mod link;
 mod mesh;
 mod node;
@@ -136,6 +136,7 @@ mod outputs;
 mod protocol;
 mod refusal;
 mod rng;
+mod rollback;
 mod run;
 mod send_log;
 mod service_event;
@@ -145,7 +146,6 @@ mod timers;
 mod volumes;
 mod warning;
 mod wire;
-mod witness;
 
 pub use config::*;
 pub use counters::{Counters, Gauges, NamedGauge, ProtocolGauge, Session};

@@ -65,9 +65,9 @@ pub(crate) const NO_LINE: &[u8] = b"\n";
 
 /// The number of sent bytes from which [`Link::unicast`] is compacted. Compaction copies the unsent
 /// rest, so it also waits until at least half of the buffer has been sent.
-const SENT_MAX: usize = 64 << 10;
+const COMPACT_AT: usize = 64 << 10;
 /// The capacity that [`Link::unicast`] keeps when everything was sent.
-const KEPT_MAX: usize = 1 << 20;
+const MAX_IDLE_CAPACITY: usize = 1 << 20;
 
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Link {
@@ -89,7 +89,7 @@ pub(crate) struct Link {
     pub(crate) skipped: u64,
     /// Lines for this link alone, in sending order: heartbeats, and messages to one peer. They
     /// count towards the peer's lag, whose limit bounds them. The buffer keeps a capacity of up to
-    /// [`KEPT_MAX`] when all are sent.
+    /// [`MAX_IDLE_CAPACITY`] when all are sent.
     unicast: Vec<u8>,
     /// How many bytes of `unicast` were sent.
     unicast_sent: usize,
@@ -115,9 +115,9 @@ pub(crate) struct Link {
     /// The version of the peer's messages, once its second line has arrived.
     pub(crate) messages: Option<u32>,
     /// The largest message, in bytes, that may take the fast path without a check of peer limits.
-    pub(crate) plain: usize,
+    pub(crate) fast_path_max: usize,
     /// The peer's suspicion timeout, if that is known. The longer one applies to the link.
-    pub(crate) patience: Duration,
+    pub(crate) peer_suspicion: Duration,
     /// After how many bytes the peer's broadcasts are acknowledged at once.
     pub(crate) ack_every: u64,
     /// The send-log offset at which broadcasts began on this link.
@@ -132,8 +132,8 @@ pub(crate) struct Link {
     pub(crate) progress: Instant,
     /// When the peer last finished reading [`PROGRESS_STEP`] bytes. The next field counts the bytes
     /// sent since.
-    stepped: Instant,
-    taken_since: u64,
+    last_step_at: Instant,
+    sent_since_step: u64,
     /// How long the peer took to answer this server's greeting, once it has.
     pub(crate) round_trip: Option<Duration>,
     /// The end of the grace period after this process was suspended. Until then the peer is not
@@ -174,15 +174,15 @@ impl Link {
             has_hello: false,
             resumes: Resumes::Unknown,
             messages: None,
-            plain: 0,
-            patience: Duration::ZERO,
+            fast_path_max: 0,
+            peer_suspicion: Duration::ZERO,
             ack_every: ACK_EVERY,
             began: 0,
             refused: None,
             unconfirmed: None,
             progress: now,
-            stepped: now,
-            taken_since: 0,
+            last_step_at: now,
+            sent_since_step: 0,
             round_trip: None,
             grace_until: None,
             unprocessed: Vec::new(),
@@ -228,7 +228,7 @@ impl Link {
         // The usual case: nothing is queued for this link alone.
         if self.is_streaming() && self.marks.is_empty() {
             return match self.offset + skip as u64 {
-                at if at < log.end() => log.piece(at),
+                at if at < log.end() => log.chunk(at),
                 _ => &[],
             };
         }
@@ -240,8 +240,8 @@ impl Link {
         for mark in &self.marks {
             let before = mark.at.saturating_sub(offset) as usize;
             if skip < before {
-                let piece = log.piece(offset + skip as u64);
-                return &piece[..piece.len().min(before - skip)];
+                let chunk = log.chunk(offset + skip as u64);
+                return &chunk[..chunk.len().min(before - skip)];
             }
             skip -= before;
             offset += before as u64;
@@ -251,9 +251,10 @@ impl Link {
             skip -= mark.left;
             sent += mark.left;
         }
-        match self.is_streaming() {
-            true => log.piece(offset + skip as u64),
-            false => &[],
+        if self.is_streaming() {
+            log.chunk(offset + skip as u64)
+        } else {
+            &[]
         }
     }
 
@@ -273,16 +274,17 @@ impl Link {
     fn restart_progress(&mut self, now: Instant) {
         self.sending = true;
         self.progress = now;
-        self.stepped = now;
-        self.taken_since = 0;
+        self.last_step_at = now;
+        self.sent_since_step = 0;
     }
 
     /// Returns how many received bytes of the peer's broadcasts have not been acknowledged; 0 if
     /// the peer expects no acknowledgements.
     pub(crate) const fn unacknowledged(&self) -> u64 {
-        match self.has_from {
-            true => self.received.offset - self.acknowledged,
-            false => 0,
+        if self.has_from {
+            self.received.offset - self.acknowledged
+        } else {
+            0
         }
     }
 
@@ -293,14 +295,14 @@ impl Link {
         if !near {
             return until;
         }
-        until.max((self.stepped + PROGRESS_TIMEOUT).min(self.heard + overdue))
+        until.max((self.last_step_at + PROGRESS_TIMEOUT).min(self.heard + overdue))
     }
 
     /// Returns when the peer is suspected if nothing more arrives. This is always after the moment
     /// at which the session began, because the link may have waited unread until then.
     pub(crate) fn suspected_at(&self, suspicion: Duration) -> Instant {
-        let at =
-            (self.heard + suspicion.max(self.patience)).max(self.since + Duration::from_micros(1));
+        let at = (self.heard + suspicion.max(self.peer_suspicion))
+            .max(self.since + Duration::from_micros(1));
         self.grace_until.map_or(at, |until| until.max(at))
     }
 
@@ -313,9 +315,10 @@ impl Link {
     /// Returns the number of pending bytes.
     pub(crate) const fn queued(&self, log: &SendLog) -> u64 {
         let unicast = self.unicast_left() as u64;
-        match self.is_streaming() {
-            true => unicast + log.end() - self.offset,
-            false => unicast,
+        if self.is_streaming() {
+            unicast + log.end() - self.offset
+        } else {
+            unicast
         }
     }
 
@@ -338,7 +341,7 @@ impl Link {
         let at = if self.is_streaming() { log.end() } else { 0 };
         let before = self.unicast.len();
         line.iter()
-            .for_each(|piece| self.unicast.extend_from_slice(piece));
+            .for_each(|chunk| self.unicast.extend_from_slice(chunk));
         let left = self.unicast.len() - before;
         match self.marks.back_mut() {
             Some(last) if last.at == at => last.left += left,
@@ -352,11 +355,11 @@ impl Link {
         self.progress = now;
         // Ignore bytes sent right after a step. They are the tail of a burst that only fills kernel
         // buffers, and do not show that the peer is reading.
-        if now.since(self.stepped) >= STALL {
-            self.taken_since += count as u64;
-            if self.taken_since >= u64::from(PROGRESS_STEP) {
-                self.stepped = now;
-                self.taken_since = 0;
+        if now.since(self.last_step_at) >= STALL {
+            self.sent_since_step += count as u64;
+            if self.sent_since_step >= u64::from(PROGRESS_STEP) {
+                self.last_step_at = now;
+                self.sent_since_step = 0;
             }
         }
         // The usual case: nothing is queued for this link alone.
@@ -381,7 +384,8 @@ impl Link {
                     }
                 }
                 next => {
-                    let now = next.map_or(left as u64, |it| (it.at - self.offset).min(left as u64));
+                    let now =
+                        next.map_or(left as u64, |mark| (mark.at - self.offset).min(left as u64));
                     left -= now as usize;
                     self.offset += now;
                 }
@@ -389,9 +393,9 @@ impl Link {
         }
         if self.marks.is_empty() {
             self.unicast.clear();
-            self.unicast.shrink_to(KEPT_MAX);
+            self.unicast.shrink_to(MAX_IDLE_CAPACITY);
             self.unicast_sent = 0;
-        } else if self.unicast_sent >= SENT_MAX.max(self.unicast.len() / 2) {
+        } else if self.unicast_sent >= COMPACT_AT.max(self.unicast.len() / 2) {
             self.unicast.drain(..self.unicast_sent);
             self.unicast_sent = 0;
         }
@@ -405,8 +409,8 @@ mod tests {
 
     fn read(link: &Link, log: &SendLog) -> Vec<u8> {
         let mut all = Vec::new();
-        while let piece @ [_, ..] = link.pending(all.len(), log) {
-            all.extend_from_slice(piece);
+        while let chunk @ [_, ..] = link.pending(all.len(), log) {
+            all.extend_from_slice(chunk);
         }
         all
     }
@@ -448,11 +452,11 @@ mod tests {
         }
         let mut copies = 0;
         while link.unicast_left() > 0 {
-            link.mark_sent(SENT_MAX, Instant::ZERO);
+            link.mark_sent(COMPACT_AT, Instant::ZERO);
             copies += usize::from(link.unicast_sent == 0);
         }
         assert!(copies < 10, "{copies}");
-        assert!(link.unicast.capacity() <= KEPT_MAX);
+        assert!(link.unicast.capacity() <= MAX_IDLE_CAPACITY);
     }
 
     #[test]
@@ -466,6 +470,6 @@ mod tests {
                 link.mark_sent(1000, Instant::ZERO);
             }
         }
-        assert!(link.unicast.len() <= SENT_MAX + 10_000);
+        assert!(link.unicast.len() <= COMPACT_AT + 10_000);
     }
 }

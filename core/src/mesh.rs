@@ -5,14 +5,14 @@
 //! ("Unreliable failure detectors", 1996), the detector is complete because every silent link is
 //! dropped, and accurate as long as a live peer's bytes arrive within the suspicion timeout.
 
-mod contest;
 mod dial;
+mod duplicates;
 mod lines;
+mod peer_limits;
 mod resize;
 mod resume;
 mod send;
 mod suspension;
-mod terms;
 
 use crate::config::{Config, Limits, SETTLED, Times};
 use crate::event::{CloseReason, NodeEvent};
@@ -20,11 +20,11 @@ use crate::frame::Framer;
 use crate::link::{Link, Role, Stream};
 use crate::outputs::Outputs;
 use crate::rng::Rng;
+use crate::rollback::RollbackDetector;
 use crate::send_log::SendLog;
 use crate::slots::Owner;
 use crate::timers::Timer;
 use crate::wire::{self, Position};
-use crate::witness::Witness;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -36,17 +36,17 @@ use chatroom_machine::{Duration, Instant};
 pub(crate) enum Report {
     /// A session with this peer began.
     Up(u32),
-    /// The version of a peer's messages is now known: `(peer, version)`.
-    Version(u32, u32),
-    /// Broadcasts from a peer were lost: `(peer, count)`.
-    Lost(u32, u64),
+    /// The version of a peer's messages is now known.
+    Version { peer: u32, version: u32 },
+    /// Broadcasts from a peer were lost.
+    Lost { peer: u32, count: u64 },
     /// The session with this peer ended.
     Down(u32),
     /// A peer announced a new epoch, so the rollback detector's state must be persisted.
-    Age,
+    PeerEpochChanged,
     /// This peer has seen a newer state of this server's disk than the server recovered: the disk
     /// was rolled back.
-    Outdated(u32),
+    RolledBack(u32),
     /// This duplicate link succeeds the peer's previous link, so its buffered input must be handled
     /// now.
     Promoted(Conn),
@@ -84,19 +84,19 @@ struct Peer {
     received: Option<Position>,
     /// Whether the peer's next broadcast exceeds this server's size limit, and must be skipped on
     /// reconnecting.
-    skips: bool,
+    skips_oversized: bool,
     /// The send-log offset from which broadcasts are retained for that incarnation.
     retained_from: Option<u64>,
     /// The send-log offset at which the latest session with a `hello` began. Until a restarted peer
     /// answers with `from`, `retained_from` can be lower, on behalf of its previous incarnation.
     began: u64,
     /// Whether the peer takes part in rollback detection by announcing its disk version.
-    sends_age: bool,
+    sends_disk_version: bool,
     /// Whether this server sent its `hello` before its new epoch was durable, and so still has to
     /// announce that epoch to the peer.
     lacks_epoch: bool,
     /// The largest message that the peer accepts, in bytes, if known.
-    takes: Option<usize>,
+    max_message: Option<usize>,
     suspicion: Option<Duration>,
     /// Whether the peer's last `hello` named another protocol or another grid.
     incompatible: bool,
@@ -116,12 +116,12 @@ impl Peer {
             sends_hello: false,
             incarnation: 0,
             received: None,
-            skips: false,
+            skips_oversized: false,
             retained_from: None,
             began: 0,
-            sends_age: false,
+            sends_disk_version: false,
             lacks_epoch: false,
-            takes: None,
+            max_message: None,
             suspicion: None,
             incompatible: false,
             redial: None,
@@ -143,7 +143,7 @@ pub(crate) struct Mesh {
     resumes: bool,
     /// Detects that the disk was restored from an old copy. `None` if rollback detection is off, as
     /// on a server that stores nothing.
-    pub(crate) witness: Option<Witness>,
+    pub(crate) rollback: Option<RollbackDetector>,
     /// The first word of the protocol's messages.
     word: &'static str,
     /// Whether messages may contain arbitrary bytes instead of one line of UTF-8.
@@ -156,11 +156,11 @@ pub(crate) struct Mesh {
     limits: Limits,
     /// The effective size limit for client messages, in bytes: the lowest of this server's limit
     /// and its peers' limits.
-    pub(crate) text: usize,
+    pub(crate) max_client_message: usize,
     /// Indexed by slot; `None` if the slot does not hold a link.
     links: Vec<Option<Link>>,
     /// The number of links made so far.
-    made: u64,
+    links_created: u64,
     /// Indexed by id; this server's own entry is unused.
     peers: Vec<Peer>,
     log: SendLog,
@@ -194,7 +194,7 @@ pub(crate) struct Mesh {
 }
 
 /// The constants of a [`Protocol`](crate::Protocol) that determine what is sent on links.
-pub(crate) struct Dialect {
+pub(crate) struct WireOptions {
     pub(crate) word: &'static str,
     pub(crate) version: u32,
     pub(crate) bytes: bool,
@@ -204,7 +204,7 @@ pub(crate) struct Dialect {
 impl Mesh {
     /// Creates a mesh without links. `has_files` says whether the protocol has persistent state
     /// that needs rollback detection.
-    pub(crate) fn new<O>(config: &Config<O>, dialect: &Dialect, has_files: bool) -> Self {
+    pub(crate) fn new<O>(config: &Config<O>, wire_options: &WireOptions, has_files: bool) -> Self {
         let stores = has_files && !config.ephemeral && config.incarnation != 0;
         Self {
             id: config.id,
@@ -212,17 +212,17 @@ impl Mesh {
             grid: config.grid.clone(),
             clients: config.clients.clone(),
             incarnation: config.incarnation,
-            resumes: dialect.resumes && config.incarnation != 0,
-            word: dialect.word,
-            bytes: dialect.bytes,
-            messages: dialect.version,
+            resumes: wire_options.resumes && config.incarnation != 0,
+            word: wire_options.word,
+            bytes: wire_options.bytes,
+            messages: wire_options.version,
             announces_limits: true,
-            witness: stores.then(Witness::default),
+            rollback: stores.then(RollbackDetector::default),
             times: config.times.clone(),
             limits: config.limits.clone(),
-            text: config.limits.text,
+            max_client_message: config.limits.text,
             links: Vec::new(),
-            made: 0,
+            links_created: 0,
             peers: (0..config.servers)
                 .map(|_| Peer::new(&config.times))
                 .collect(),
@@ -236,7 +236,7 @@ impl Mesh {
             lagging: 0,
             up: 0,
             dialled_up: 0,
-            prefix: wire::prefix(dialect.word, config.id),
+            prefix: wire::prefix(wire_options.word, config.id),
             ping: wire::ping(config.id),
             rng: Rng::new(config.seed ^ u64::from(config.id).rotate_left(32)),
             left: false,
@@ -249,7 +249,7 @@ impl Mesh {
     pub(crate) fn up(&self) -> impl Iterator<Item = u32> {
         (0..)
             .zip(&self.peers)
-            .filter_map(|(id, p)| p.link.map(|_| id))
+            .filter_map(|(id, peer)| peer.link.map(|_| id))
     }
 
     /// Returns this server's id and those of the peers that are up, in ascending order.
@@ -273,13 +273,15 @@ impl Mesh {
 
     /// Returns the number of a link, in the order in which links were made.
     fn number(&self, conn: Conn) -> u64 {
-        self.links[conn.slot()].as_ref().map_or(0, |l| l.number)
+        self.links[conn.slot()]
+            .as_ref()
+            .map_or(0, |link| link.number)
     }
 
     fn insert(&mut self, mut link: Link) {
         let slot = link.conn.slot();
-        self.made += 1;
-        link.number = self.made;
+        self.links_created += 1;
+        link.number = self.links_created;
         if self.links.len() <= slot {
             self.links.resize_with(slot + 1, || None);
         }
@@ -395,7 +397,7 @@ impl Mesh {
         self.peers[peer as usize].link = Some(conn);
         if !self.peers[peer as usize].contenders.is_empty() {
             // The next duplicate link now waits for this one.
-            self.set_contest_timer(out);
+            self.set_duplicate_timer(out);
         }
         self.up += 1;
         self.dialled_up += u32::from(peer < self.id);
@@ -448,13 +450,15 @@ impl Mesh {
                 entry.link = None;
                 if link.has_from {
                     entry.received = Some(link.received);
-                    entry.skips = reason == CloseReason::TooLong;
+                    entry.skips_oversized = reason == CloseReason::TooLong;
                 }
-                let took_nothing = matches!(reason, CloseReason::Silent | CloseReason::FellBehind);
-                self.unfinished |= self.left && took_nothing && has_queued;
-                let contenders = match self.left {
-                    true => core::mem::take(&mut entry.contenders),
-                    false => VecDeque::new(),
+                let stopped_reading =
+                    matches!(reason, CloseReason::Silent | CloseReason::FellBehind);
+                self.unfinished |= self.left && stopped_reading && has_queued;
+                let contenders = if self.left {
+                    core::mem::take(&mut entry.contenders)
+                } else {
+                    VecDeque::new()
                 };
                 let settled = out.now.since(link.since) >= SETTLED;
                 if settled {
@@ -539,12 +543,12 @@ impl Mesh {
                 let late = waits(link) && link.greeting_deadline(greeting) <= now;
                 late.then_some(CloseReason::NoGreeting)
             });
-            let next = self.links.iter().flatten().filter(|l| waits(l));
-            let next = next.map(|l| l.greeting_deadline(greeting)).min();
+            let next = self.links.iter().flatten().filter(|link| waits(link));
+            let next = next.map(|link| link.greeting_deadline(greeting)).min();
             out.timers.set(Timer::Greeting, next);
         }
-        if out.timers.fired(Timer::Contest, now) {
-            self.resolve_contests(out);
+        if out.timers.fired(Timer::DuplicateLink, now) {
+            self.resolve_duplicates(out);
         }
         if out.timers.fired(Timer::Hello, now) {
             self.handle_hello_timeout(out);
@@ -556,8 +560,8 @@ impl Mesh {
                 let late = dials(link) && link.since + dial <= now;
                 late.then_some(CloseReason::DialTimeout)
             });
-            let next = self.links.iter().flatten().filter(|l| dials(l));
-            let next = next.map(|l| l.since + dial).min();
+            let next = self.links.iter().flatten().filter(|link| dials(link));
+            let next = next.map(|link| link.since + dial).min();
             out.timers.set(Timer::Dial, next);
         }
         if out.timers.fired(Timer::Redial, now) {
@@ -566,13 +570,16 @@ impl Mesh {
                     self.dial(out, peer);
                 }
             }
-            let next = self.peers.iter().filter_map(|p| p.redial).min();
+            let next = self.peers.iter().filter_map(|peer| peer.redial).min();
             out.timers.set(Timer::Redial, next);
         }
         if out.timers.fired(Timer::Heartbeat, now) {
             self.log.free_spares();
             for slot in 0..self.links.len() {
-                let Some(link) = self.links[slot].as_mut().filter(|l| l.peer().is_some()) else {
+                let Some(link) = self.links[slot]
+                    .as_mut()
+                    .filter(|link| link.peer().is_some())
+                else {
                     continue;
                 };
                 // Queued bytes replace the heartbeat: they are a sign of life too, once they
@@ -592,8 +599,14 @@ impl Mesh {
 
     /// Sets the timer to the earliest moment at which a peer may be suspected.
     fn set_silence_timer(&self, out: &mut Outputs) {
-        let sessions = self.links.iter().flatten().filter(|l| l.peer().is_some());
-        let next = sessions.map(|l| l.suspected_at(self.times.suspicion)).min();
+        let sessions = self
+            .links
+            .iter()
+            .flatten()
+            .filter(|link| link.peer().is_some());
+        let next = sessions
+            .map(|link| link.suspected_at(self.times.suspicion))
+            .min();
         out.timers.set(Timer::Silence, next);
     }
 
@@ -636,7 +649,7 @@ impl Mesh {
         let message = wire::longest(self.word, self.limits.text);
         match self.incarnation {
             0 => message,
-            _ => message.max(wire::CONTROL),
+            _ => message.max(wire::MAX_CONTROL_LINE),
         }
     }
 

@@ -13,14 +13,14 @@ use crate::clients::Clients;
 use crate::config::{Config, ConfigError, Limits};
 use crate::counters::{Counters, Gauges, Session};
 use crate::event::NodeEvent;
-use crate::mesh::{Dialect, Mesh};
+use crate::mesh::{Mesh, WireOptions};
 use crate::outputs::Outputs;
 use crate::protocol::Protocol;
 use crate::refusal::Refusal;
+use crate::rollback::ROLLBACK_VOLUME;
 use crate::volumes::Volumes;
 use crate::warning::Warning;
 use crate::wire;
-use crate::witness::WITNESS;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{Action, ListenerId, Machine, Memory, Volume, forward};
@@ -32,20 +32,20 @@ pub const LINKS: ListenerId = ListenerId(0);
 pub const MASTERS: ListenerId = ListenerId(1);
 
 /// The highest valid message size limit, in bytes.
-const TEXT_MAX: usize = 1 << 30;
+const MAX_MESSAGE_LIMIT: usize = 1 << 30;
 
 /// A server of a grid that runs the protocol `P`. See [`Machine`](chatroom_machine::Machine) for
 /// how to drive it.
 ///
-/// It can be cloned and hashed, so that a state explorer can return to an earlier state and
-/// recognise states that it has seen.
+/// A node can be cloned and hashed, so that a model checker can backtrack and recognise states that
+/// it has already visited.
 #[derive(Clone, Debug, Hash)]
 pub struct Node<P: Protocol> {
     inner: Inner<Typed<P>>,
 }
 
-/// A node whose protocol is a trait object. The node's logic is written for this type, so that it is
-/// compiled once, and not again for each protocol in each crate that uses one.
+/// A node whose protocol is a trait object. The node's logic is written for this type, so that it
+/// is compiled once, and not again for each protocol in each crate that uses one.
 type AnyNode<'p> = Inner<dyn AnyProtocol + 'p>;
 
 #[derive(Clone, Debug, Hash)]
@@ -70,8 +70,8 @@ struct Inner<P: ?Sized> {
 struct AllVolumes<P>(P);
 
 impl<P: Protocol> AllVolumes<P> {
-    const FEW: &'static [Volume; 8] = &with_witness(P::VOLUMES);
-    const MANY: &'static [Volume; 256] = &with_witness(P::VOLUMES);
+    const FEW: &'static [Volume; 8] = &with_rollback_volume(P::VOLUMES);
+    const MANY: &'static [Volume; 256] = &with_rollback_volume(P::VOLUMES);
     /// The volumes as a slice of the smaller array that fits. Only that array ends up in the
     /// binary.
     const LIST: &'static [Volume] = match P::VOLUMES.len() {
@@ -82,8 +82,8 @@ impl<P: Protocol> AllVolumes<P> {
 
 /// Copies `volumes` into an array of length `N`, and fills the rest with the volume for rollback
 /// detection.
-const fn with_witness<const N: usize>(volumes: &[Volume]) -> [Volume; N] {
-    let mut all = [WITNESS; N];
+const fn with_rollback_volume<const N: usize>(volumes: &[Volume]) -> [Volume; N] {
+    let mut all = [ROLLBACK_VOLUME; N];
     let mut at = 0;
     while at < volumes.len() && at < N {
         all[at] = volumes[at];
@@ -108,7 +108,7 @@ impl<P: Protocol> Node<P> {
     pub fn new(config: Config<P::Options>) -> Result<Self, ConfigError> {
         const { assert!(wire::is_word(P::WORD), "this word cannot begin messages") };
         Self::check(&config)?;
-        let dialect = Dialect {
+        let wire_options = WireOptions {
             word: P::WORD,
             version: P::VERSION,
             bytes: P::BYTES,
@@ -119,7 +119,7 @@ impl<P: Protocol> Node<P> {
         let inner = Inner {
             id: config.id,
             out: Outputs::new(&config),
-            mesh: Mesh::new(&config, &dialect, has_files),
+            mesh: Mesh::new(&config, &wire_options, has_files),
             clients: Clients::new(
                 &config.limits,
                 P::longest_command(&config.limits),
@@ -148,7 +148,12 @@ impl<P: Protocol> Node<P> {
     pub fn check(config: &Config<P::Options>) -> Result<(), ConfigError> {
         config.check(P::WORD, P::longest_published(&config.limits))?;
         let least = P::longest_message() as u64;
-        ConfigError::limit("text", config.limits.text as u64, least, TEXT_MAX as u64)?;
+        ConfigError::limit(
+            "text",
+            config.limits.text as u64,
+            least,
+            MAX_MESSAGE_LIMIT as u64,
+        )?;
         P::check(&config.protocol)
     }
 
@@ -174,13 +179,13 @@ impl<P: Protocol> Node<P> {
     #[doc(hidden)]
     #[must_use]
     pub fn without_witness(mut self) -> Self {
-        self.inner.mesh.witness = None;
+        self.inner.mesh.rollback = None;
         self.inner.mesh.messages = 0;
         self
     }
 
-    /// Makes the server announce no limits in its `hello`, like release 0.1.0, so that recordings of that
-    /// release can be replayed. Must be called before anything else.
+    /// Makes the server announce no limits in its `hello`, like release 0.1.0, so that recordings
+    /// of that release can be replayed. Must be called before anything else.
     #[doc(hidden)]
     #[must_use]
     pub fn without_limits(mut self) -> Self {
@@ -191,7 +196,7 @@ impl<P: Protocol> Node<P> {
     /// Configures this node to run as a service inside a host node, which detects failures for it.
     /// Must be called before any other method.
     pub(crate) const fn hosted(mut self) -> Self {
-        self.inner.mesh.rely_on_others();
+        self.inner.mesh.disable_failure_detection();
         self
     }
 
@@ -224,7 +229,7 @@ impl<P: Protocol> Node<P> {
     pub fn gauges(&self) -> Gauges {
         Gauges {
             peers: self.inner.mesh.up_count(),
-            unidentified: self.inner.out.gates()[0].newcomers(),
+            unidentified: self.inner.out.gates()[0].unidentified(),
             masters: self.inner.clients.count(),
             lag_bytes: self.inner.mesh.lag(),
             queued_bytes: self.inner.clients.queued_bytes(),
@@ -255,7 +260,7 @@ impl<P: Protocol> Node<P> {
             .volumes
             .is_stalled()
             .then_some(Warning::DiskStalled);
-        let own = disk.into_iter().chain(self.inner.mesh.differences());
+        let own = disk.into_iter().chain(self.inner.mesh.limit_warnings());
         own.chain(self.inner.protocol.state.warnings()).collect()
     }
 
@@ -285,7 +290,7 @@ impl<P: Protocol> Machine for Node<P> {
     fn volumes(&self) -> &'static [Volume] {
         if self.inner.volumes.is_ephemeral() {
             &[]
-        } else if self.inner.mesh.witness.is_some() {
+        } else if self.inner.mesh.rollback.is_some() {
             AllVolumes::<P>::LIST
         } else {
             P::VOLUMES

@@ -16,15 +16,16 @@ pub(crate) struct Outputs {
     /// The latest time that the driver has passed.
     pub(crate) now: Instant,
     /// The actions for the driver. They are drained after every call, so their number is bounded by
-    /// what one call can cause. `NodeEvent::Protocol(())` stands for the next event in the protocol's own
-    /// queue, so that no layer depends on the type of its events.
+    /// what one call can cause. `NodeEvent::Protocol(())` stands for the next event in the
+    /// protocol's own queue, so that no layer depends on the type of its events.
     pub(crate) actions: VecDeque<Action<NodeEvent<()>>>,
     pub(crate) slots: Slots,
     pub(crate) timers: Timers,
     pub(crate) counters: Counters,
-    /// Indexed by listener.
+    /// Admission control for each listener, indexed by its id.
     gates: [Gate; 2],
-    /// Whether a gate may have changed since the last [`update_gates`](Self::update_gates).
+    /// Whether a listener's admission state may have changed since the last
+    /// [`update_gates`](Self::update_gates).
     gates_changed: bool,
     pub(crate) observe: bool,
     /// Whether the protocol requested a crash in this call.
@@ -87,17 +88,18 @@ impl Outputs {
         &self.gates
     }
 
-    /// Makes the next [`update_gates`](Self::update_gates) check the gates.
+    /// Makes the next [`update_gates`](Self::update_gates) reconsider which listeners to pause.
     pub(crate) const fn recheck_gates(&mut self) {
         self.gates_changed = true;
     }
 
-    /// Returns whether a gate changed, or a shutdown was requested.
+    /// Returns whether a listener's admission state changed, or a shutdown was requested.
     pub(crate) const fn has_changes(&self) -> bool {
         self.gates_changed || self.shutdown
     }
 
-    /// Tells the driver which listeners to pause or resume, and sets the timers of the gates.
+    /// Tells the driver which listeners to pause or resume, and sets the timers for resuming them
+    /// and for evicting unidentified connections.
     pub(crate) fn update_gates(&mut self) {
         if core::mem::take(&mut self.gates_changed) {
             self.update_changed_gates();

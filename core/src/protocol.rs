@@ -31,9 +31,9 @@ use core::hash::Hash;
 /// On each link, messages arrive whole and in the order in which they were sent, and only between
 /// the [`peer_up`](Protocol::peer_up) and the [`peer_down`](Protocol::peer_down) of a session.
 pub trait Protocol: Sized {
-    /// The first word of every message between servers: `WORD SENDER BODY`. Not empty, without white
-    /// space, and not the word of another line (`ping`, `hello`, `from`, `ack`). The compiler checks
-    /// this.
+    /// The first word of every message between servers: `WORD SENDER BODY`. Not empty, without
+    /// white space, and not the word of another line (`ping`, `hello`, `from`, `ack`). The compiler
+    /// checks this.
     const WORD: &'static str;
 
     /// The version of the protocol's messages, which the server announces in its `hello`. Increase
@@ -77,9 +77,10 @@ pub trait Protocol: Sized {
 
     /// Whether messages between servers may contain any bytes, instead of one line of UTF-8.
     ///
-    /// Peers whose protocol does not set this know only such lines, and close the link after anything
-    /// else. So a protocol that sets it in a later release increases its [`VERSION`](Self::VERSION), and
-    /// sends other bytes only if [`Context::version_of`] each receiver is that version or later.
+    /// Peers whose protocol does not set this know only such lines, and close the link after
+    /// anything else. So a protocol that sets it in a later release increases its
+    /// [`VERSION`](Self::VERSION), and sends other bytes only if [`Context::version_of`] each
+    /// receiver is that version or later.
     const BYTES: bool = false;
 
     /// Whether the node calls [`flush`](Self::flush) after each batch of events.
@@ -130,8 +131,8 @@ pub trait Protocol: Sized {
         1
     }
 
-    /// Returns whether every reply is a frame, `LENGTH-REPLY` without a newline, also to clients that
-    /// send lines. Errors are then framed too.
+    /// Returns whether every reply is a frame, `LENGTH-REPLY` without a newline, also to clients
+    /// that send lines. Errors are then framed too.
     #[must_use]
     fn frames_replies(options: &Self::Options) -> bool {
         let _ = options;
@@ -211,10 +212,10 @@ pub trait Protocol: Sized {
         let _ = (cx, peer);
     }
 
-    /// Handles the [version](Self::VERSION) of `peer`'s messages. Called once in each session, after
-    /// [`peer_up`](Self::peer_up) and before the peer's second message: when its `hello` arrives,
-    /// usually together with the line that began the session, or else with its next line, which
-    /// shows that there is no `hello`.
+    /// Handles the [version](Self::VERSION) of `peer`'s messages. Called once in each session,
+    /// after [`peer_up`](Self::peer_up) and before the peer's second message: when its `hello`
+    /// arrives, usually together with the line that began the session, or else with its next line,
+    /// which shows that there is no `hello`.
     ///
     /// Until this call, the peer is treated as version 0, which is always safe. Send any initial
     /// messages that need a newer version from here.
@@ -369,9 +370,10 @@ pub trait Protocol: Sized {
         None
     }
 
-    /// Called when the driver asks for a shutdown. Returns whether the protocol first hands work over to its
-    /// peers. It is then [flushed](Self::flush), and the node goes on as usual until [`Context::shut_down`] is
-    /// called, or for [`HAND_OVER`](crate::HAND_OVER) at most, unless the protocol [prolongs](Self::prolongs_hand_over) that.
+    /// Called when the driver asks for a shutdown. Returns whether the protocol first hands work
+    /// over to its peers. It is then [flushed](Self::flush), and the node goes on as usual until
+    /// [`Context::shut_down`] is called, or for [`HAND_OVER`](crate::HAND_OVER) at most, unless the
+    /// protocol [prolongs](Self::prolongs_hand_over) that.
     fn hand_over(&mut self) -> bool {
         false
     }
@@ -458,9 +460,10 @@ pub enum Receipt {
 
 /// Returns why a server is not ready. A stalled disk makes it unready regardless of the protocol.
 pub(crate) fn unready<P: Protocol>(protocol: &P, mesh: &Mesh, volumes: &Volumes) -> Option<String> {
-    match volumes.is_stalled() {
-        true => Some(format!("{}", Warning::DiskStalled)),
-        false => protocol.unready(mesh.up_count() as u32 + 1, mesh.servers()),
+    if volumes.is_stalled() {
+        Some(format!("{}", Warning::DiskStalled))
+    } else {
+        protocol.unready(mesh.up_count() as u32 + 1, mesh.servers())
     }
 }
 
@@ -512,8 +515,8 @@ impl<E> Context<'_, E> {
     /// handshake, just before [`Protocol::peer_version`] is called.
     #[must_use]
     pub fn has_lost_files(&self) -> bool {
-        let witness = self.mesh.witness.as_ref();
-        witness.is_some_and(|it| it.has_lost_files)
+        let rollback = self.mesh.rollback.as_ref();
+        rollback.is_some_and(|detector| detector.has_lost_files)
     }
 
     /// Returns a message size in bytes that every peer accepts, whatever its configuration. Split
@@ -521,7 +524,7 @@ impl<E> Context<'_, E> {
     /// handshake, just before [`Protocol::peer_version`] is called.
     #[must_use]
     pub fn safe_text(&self) -> usize {
-        self.mesh.safe_text()
+        self.mesh.safe_message_size()
     }
 
     /// Returns the status fields that every server has: `id=0 servers=3 version=0.1.0 up=[0,1,2]
@@ -535,8 +538,8 @@ impl<E> Context<'_, E> {
         status(self.mesh, self.now())
     }
 
-    /// Returns the status field ` unready=REASON` with the answer of [`Protocol::unready`], in which
-    /// `%20` stands for a space and `%25` for `%`. Empty if the server is ready.
+    /// Returns the status field ` unready=REASON` with the answer of [`Protocol::unready`], in
+    /// which `%20` stands for a space and `%25` for `%`. Empty if the server is ready.
     #[must_use]
     pub fn readiness<P: Protocol>(&self, protocol: &P) -> String {
         let Some(reason) = unready(protocol, self.mesh, self.volumes) else {
@@ -554,17 +557,16 @@ impl<E> Context<'_, E> {
     /// broadcasts is not read from while peers lag too far.
     ///
     /// # Panics
-    /// If `body` is empty, longer than [`Limits::message`], or contains a newline, after which the rest
-    /// would be another message. With debug assertions, also if it is not UTF-8: the receiver would
-    /// close the link. Both are allowed if the protocol sends [any bytes](Protocol::BYTES).
+    /// If `body` is empty, longer than [`Limits::message`], or contains a newline, after which the
+    /// rest would be another message. With debug assertions, also if it is not UTF-8: the receiver
+    /// would close the link. Both are allowed if the protocol sends [any bytes](Protocol::BYTES).
     pub fn broadcast(&mut self, body: &[u8]) {
         let frame;
-        let body = match self.mesh.is_line(body) {
-            true => body,
-            false => {
-                frame = self.mesh.frame(body);
-                &frame
-            }
+        let body = if self.mesh.is_line(body) {
+            body
+        } else {
+            frame = self.mesh.frame(body);
+            &frame
         };
         self.out.counters.broadcasts += 1;
         self.mesh.broadcast(self.out, body);
@@ -574,15 +576,15 @@ impl<E> Context<'_, E> {
     /// which [`Protocol::peer_down`] has reported.
     ///
     /// # Panics
-    /// As [`broadcast`](Self::broadcast), and if the protocol [resumes](Protocol::RESUMES) sessions.
+    /// As [`broadcast`](Self::broadcast), and if the protocol [resumes](Protocol::RESUMES)
+    /// sessions.
     pub fn send(&mut self, peer: u32, body: &[u8]) {
         let frame;
-        let body = match self.mesh.is_line(body) {
-            true => body,
-            false => {
-                frame = self.mesh.frame(body);
-                &frame
-            }
+        let body = if self.mesh.is_line(body) {
+            body
+        } else {
+            frame = self.mesh.frame(body);
+            &frame
         };
         self.mesh.send(self.out, peer, body);
     }
@@ -620,8 +622,8 @@ impl<E> Context<'_, E> {
         self.out.send_to_peers_last();
     }
 
-    /// Returns whether a client is still connected. One that has only closed its sending side is, as
-    /// long as the protocol [owes](Protocol::owes) it a reply.
+    /// Returns whether a client is still connected. One that has only closed its sending side is,
+    /// as long as the protocol [owes](Protocol::owes) it a reply.
     #[must_use]
     pub fn is_open(&self, client: Conn) -> bool {
         self.clients.is_open(client)
@@ -655,8 +657,8 @@ impl<E> Context<'_, E> {
         self.clients.is_framed(client)
     }
 
-    /// Sends the bytes from `from` to `to` (exclusive) of the protocol's own store to a client,
-    /// without copying them: see [`Protocol::shared`].
+    /// Sends a client the byte range `from..to` of a buffer that the protocol owns, such as its
+    /// log, without copying. The node reads the bytes later through [`Protocol::shared`].
     pub fn reply_shared(&mut self, client: Conn, from: u64, to: u64) {
         self.clients.queue_shared(self.out, client, from, to);
     }

@@ -21,8 +21,9 @@ pub struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// Returns the run at the start of `bytes`, which ends before the first line that is not `prefix`
-    /// and a body of 1 to `longest` bytes. It may end earlier. `None` if the prefix is too long.
+    /// Returns the run at the start of `bytes`, which ends before the first line that is not
+    /// `prefix` and a body of 1 to `longest` bytes. It may end earlier. `None` if the prefix is too
+    /// long.
     pub(crate) fn new(bytes: &'a [u8], prefix: &[u8], longest: usize) -> Option<Self> {
         let (mut padded, mut mask) = ([0; 16], [0; 16]);
         padded.get_mut(..prefix.len())?.copy_from_slice(prefix);
@@ -44,8 +45,9 @@ impl<'a> Run<'a> {
         self.rest.len()
     }
 
-    /// Takes messages for as long as they have `length` bytes and fit into `out`, and writes each there after
-    /// a `separator`. Returns their number. What follows them in `out` may be overwritten.
+    /// Takes messages for as long as they have `length` bytes and fit into `out`, and writes each
+    /// there after a `separator`. Returns their number. What follows them in `out` may be
+    /// overwritten.
     pub fn join_into(&mut self, length: usize, separator: u8, out: &mut [u8]) -> usize {
         let mut count = 0;
         for entry in out.chunks_exact_mut(length.saturating_add(1)) {
@@ -110,7 +112,7 @@ mod tests {
             longest in 100..1_001usize,
             room in 0..6usize,
         ) {
-            let body = |at: usize| Vec::from_iter((at..at + length).map(|it| b'a' + it as u8 % 26));
+            let body = |at: usize| Vec::from_iter((at..at + length).map(|index| b'a' + index as u8 % 26));
             let mut lines = [0, 1, 2, 3].map(|at| [b"m 10 ", &body(at)[..], b"\n"].concat()).concat();
             if let Some((at, byte)) = damage {
                 *at.get_mut(&mut lines) = byte;

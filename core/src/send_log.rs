@@ -59,8 +59,8 @@ impl SendLog {
                 self.end += length as u64;
             }
             _ => {
-                for piece in [prefix, body, b"\n"] {
-                    self.append(piece);
+                for chunk in [prefix, body, b"\n"] {
+                    self.append(chunk);
                 }
             }
         }
@@ -93,7 +93,7 @@ impl SendLog {
     }
 
     /// Returns the first contiguous chunk from `offset`; empty at the end of the log and beyond.
-    pub(crate) fn piece(&self, offset: u64) -> &[u8] {
+    pub(crate) fn chunk(&self, offset: u64) -> &[u8] {
         let from = (offset - self.base) as usize;
         let block = self.blocks.get(from / BLOCK);
         block.and_then(|b| b.get(from % BLOCK..)).unwrap_or(&[])
@@ -146,10 +146,10 @@ mod tests {
     fn read(log: &SendLog, mut offset: u64) -> Vec<u8> {
         let mut out = vec![];
         while offset < log.end() {
-            let piece = log.piece(offset);
-            assert!(!piece.is_empty());
-            out.extend_from_slice(piece);
-            offset += piece.len() as u64;
+            let chunk = log.chunk(offset);
+            assert!(!chunk.is_empty());
+            out.extend_from_slice(chunk);
+            offset += chunk.len() as u64;
         }
         out
     }
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(read(&log, offset), whole[offset as usize..]);
         log.trim(log.end());
         assert_eq!(log.retained(), 0);
-        assert_eq!(log.piece(log.end()), b"");
+        assert_eq!(log.chunk(log.end()), b"");
         let from = log.end();
         log.append(b"more");
         assert_eq!(read(&log, from), b"more");
@@ -194,11 +194,11 @@ mod tests {
     fn reading_continues_across_a_block_boundary() {
         let mut log = SendLog::default();
         log.append(&vec![1; BLOCK]);
-        assert_eq!(log.piece(BLOCK as u64), b"");
+        assert_eq!(log.chunk(BLOCK as u64), b"");
         log.append(b"x");
-        assert_eq!(log.piece(BLOCK as u64), b"x");
+        assert_eq!(log.chunk(BLOCK as u64), b"x");
         log.trim(BLOCK as u64);
         assert_eq!((log.retained(), log.blocks.len()), (1, 1));
-        assert_eq!(log.piece(BLOCK as u64), b"x");
+        assert_eq!(log.chunk(BLOCK as u64), b"x");
     }
 }

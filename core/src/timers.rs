@@ -18,9 +18,9 @@ pub(crate) enum Timer {
     /// An unidentified connection may be closed to make room for the next.
     Evict,
     /// A link that names a peer which is already up is to be accepted or closed.
-    Contest,
+    DuplicateLink,
     /// A client that waits for a connection slot, or that is being closed, has run out of time.
-    Place,
+    ConnectionSlot,
     /// A link has waited long enough for a `hello` before broadcasts are sent on it.
     Hello,
     /// Heartbeats are to be sent.
@@ -41,7 +41,7 @@ pub(crate) enum Timer {
 
 /// The first timer that does not act on a connection's inactivity. Before any earlier variant
 /// fires, the driver must read all connections and retry blocked writes.
-const FIRST_HARMLESS: Timer = Timer::Heartbeat;
+const FIRST_ROUTINE: Timer = Timer::Heartbeat;
 
 impl Timer {
     pub(crate) const ALL: [Self; 14] = [
@@ -49,8 +49,8 @@ impl Timer {
         Self::Greeting,
         Self::Stall,
         Self::Evict,
-        Self::Contest,
-        Self::Place,
+        Self::DuplicateLink,
+        Self::ConnectionSlot,
         Self::Hello,
         Self::Heartbeat,
         Self::Disk,
@@ -73,8 +73,8 @@ impl Timer {
             Self::Stall => "stall",
             Self::Shutdown => "shutdown",
             Self::Evict => "evict",
-            Self::Contest => "contest",
-            Self::Place => "place",
+            Self::DuplicateLink => "contest",
+            Self::ConnectionSlot => "place",
             Self::Hello => "hello",
             Self::Protocol => "protocol",
         }
@@ -136,10 +136,10 @@ impl Timers {
     /// Returns the earliest deadline with its timer, and separately the earliest deadline among the
     /// timers that act on inactive connections.
     pub(crate) fn next_and_suspicion(&self) -> (Option<(Instant, Timer)>, Option<Instant>) {
-        let (judging, harmless) = self.0.split_at(FIRST_HARMLESS as usize);
+        let (inactivity, routine) = self.0.split_at(FIRST_ROUTINE as usize);
         let earliest = |first, all: &[u64]| all.iter().fold(first, |first: u64, &at| first.min(at));
-        let suspicion = earliest(UNSET, judging);
-        let next = earliest(suspicion, harmless);
+        let suspicion = earliest(UNSET, inactivity);
+        let next = earliest(suspicion, routine);
         (parse(next), parse(suspicion).map(|(at, _)| at))
     }
 

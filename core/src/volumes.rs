@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use chatroom_machine::{Action, ApiMisuse, Duration, Instant, RECORD_MAX, Volume, VolumeId};
 
 /// The cap on the disk's stall timeout, unless the suspicion timeout is longer.
-const PATIENCE_MAX: Duration = Duration::from_millis(60_000);
+const MAX_STALL_TIMEOUT: Duration = Duration::from_millis(60_000);
 
 /// Estimated memory overhead of a queued record in bytes: its queue entry and its allocation.
 const OVERHEAD: usize = 64;
@@ -16,23 +16,23 @@ const OVERHEAD: usize = 64;
 /// An unsaved record.
 #[derive(Clone, Debug, Hash)]
 enum Record {
-    Awaited(Vec<u8>),
+    Foreground(Vec<u8>),
     /// A background record, which does not count towards backpressure.
-    Aside(Arc<Vec<u8>>),
+    Background(Arc<Vec<u8>>),
 }
 
 impl Record {
     fn bytes(&self) -> &[u8] {
         match self {
-            Self::Awaited(bytes) => bytes,
-            Self::Aside(bytes) => bytes,
+            Self::Foreground(bytes) => bytes,
+            Self::Background(bytes) => bytes,
         }
     }
 
     const fn cost(&self) -> usize {
         match self {
-            Self::Awaited(bytes) => bytes.len() + OVERHEAD,
-            Self::Aside(_) => 0,
+            Self::Foreground(bytes) => bytes.len() + OVERHEAD,
+            Self::Background(_) => 0,
         }
     }
 }
@@ -63,26 +63,26 @@ pub(crate) struct Volumes {
     /// How long the disk may make no progress before it counts as stalled. Starts at the suspicion
     /// timeout and doubles after each stall, so that a grid whose disks are all slow still makes
     /// progress. Fast writes lower it again.
-    patience: Duration,
+    stall_timeout: Duration,
     suspicion: Duration,
     /// Whether the disk has exceeded the stall timeout and completed no write since.
     stalled: bool,
     /// The estimated write latency. It jumps to a slower sample, and moves halfway towards a faster
     /// one.
-    took: Duration,
+    latency: Duration,
 }
 
 impl Volumes {
     pub(crate) fn new(list: &'static [Volume], ephemeral: bool, suspicion: Duration) -> Self {
         Self {
             since: None,
-            patience: suspicion,
+            stall_timeout: suspicion,
             suspicion,
             stalled: false,
             ephemeral,
             volumes: list.iter().map(|_| Unsaved::default()).collect(),
             cost: 0,
-            took: Duration::ZERO,
+            latency: Duration::ZERO,
         }
     }
 
@@ -109,7 +109,7 @@ impl Volumes {
     /// Returns the estimated write latency, or the age of the outstanding write if that is greater.
     pub(crate) fn storing_time(&self, now: Instant) -> Duration {
         let waits = self.since.map(|since| now.since(since));
-        waits.unwrap_or_default().max(self.took)
+        waits.unwrap_or_default().max(self.latency)
     }
 
     /// Sets the number of the next record of a volume after its recovery.
@@ -135,7 +135,7 @@ impl Volumes {
         record: impl AsRef<[u8]> + Into<Vec<u8>>,
     ) -> u64 {
         let length = record.as_ref().len();
-        self.push(out, volume, length, || Record::Awaited(record.into()))
+        self.push(out, volume, length, || Record::Foreground(record.into()))
     }
 
     /// Queues a background record, which causes no backpressure, and returns its number.
@@ -145,7 +145,7 @@ impl Volumes {
         volume: VolumeId,
         record: Arc<Vec<u8>>,
     ) -> u64 {
-        self.push(out, volume, record.len(), || Record::Aside(record))
+        self.push(out, volume, record.len(), || Record::Background(record))
     }
 
     fn push(
@@ -171,7 +171,7 @@ impl Volumes {
         if self.cost == 0 && record.cost() > 0 {
             self.since = Some(out.now);
             out.timers
-                .set_at_latest(Timer::Disk, out.now + self.patience);
+                .set_at_latest(Timer::Disk, out.now + self.stall_timeout);
         }
         self.cost += record.cost();
         unsaved.records.push_back(record);
@@ -200,15 +200,15 @@ impl Volumes {
         for record in unsaved.records.drain(..count) {
             self.cost -= record.cost();
         }
-        let took = self.since.map_or(Duration::ZERO, |since| now.since(since));
+        let latency = self.since.map_or(Duration::ZERO, |since| now.since(since));
         // Volumes that were synced together are reported at the same instant. Only the first is a
         // latency sample.
-        if took > Duration::ZERO {
-            let mean = (self.took + took).as_micros() / 2;
-            self.took = took.max(Duration::from_micros(mean));
-            if took.times(4) < self.patience {
-                let half = Duration::from_micros(self.patience.as_micros() / 2);
-                self.patience = half.max(self.suspicion);
+        if latency > Duration::ZERO {
+            let mean = (self.latency + latency).as_micros() / 2;
+            self.latency = latency.max(Duration::from_micros(mean));
+            if latency.times(4) < self.stall_timeout {
+                let half = Duration::from_micros(self.stall_timeout.as_micros() / 2);
+                self.stall_timeout = half.max(self.suspicion);
             }
         }
         self.since = (self.cost > 0).then_some(now);
@@ -218,16 +218,20 @@ impl Volumes {
 
 impl Volumes {
     /// Checks the stall timeout, and returns true if the disk has newly become stalled.
-    pub(crate) fn stalls(&mut self, out: &mut Outputs) -> bool {
+    pub(crate) fn detect_stall(&mut self, out: &mut Outputs) -> bool {
         let Some(since) = self.since.filter(|_| !self.stalled) else {
             return false;
         };
-        if out.now < since + self.patience {
-            out.timers.set_at_latest(Timer::Disk, since + self.patience);
+        if out.now < since + self.stall_timeout {
+            out.timers
+                .set_at_latest(Timer::Disk, since + self.stall_timeout);
             return false;
         }
         self.stalled = true;
-        self.patience = self.patience.times(2).min(PATIENCE_MAX.max(self.suspicion));
+        self.stall_timeout = self
+            .stall_timeout
+            .times(2)
+            .min(MAX_STALL_TIMEOUT.max(self.suspicion));
         true
     }
 
@@ -236,7 +240,7 @@ impl Volumes {
     }
 
     /// Clears the stall after a completed write. Returns whether the disk was stalled.
-    pub(crate) const fn recovers(&mut self) -> bool {
+    pub(crate) const fn clear_stall(&mut self) -> bool {
         core::mem::replace(&mut self.stalled, false)
     }
 }
@@ -327,11 +331,11 @@ mod tests {
         ] {
             volumes.store(&mut out, LOG, b"a");
             out.now = out.now + ms(waits);
-            assert_eq!(volumes.stalls(&mut out), reported, "{waits}");
-            assert!(!volumes.stalls(&mut out));
-            assert_eq!(volumes.recovers(), reported);
+            assert_eq!(volumes.detect_stall(&mut out), reported, "{waits}");
+            assert!(!volumes.detect_stall(&mut out));
+            assert_eq!(volumes.clear_stall(), reported);
             volumes.stored(out.now, LOG, 1).expect("there is one");
-            assert!(!volumes.recovers());
+            assert!(!volumes.clear_stall());
         }
     }
 

@@ -24,8 +24,8 @@ pub enum Warning {
         /// The peer's suspicion timeout.
         suspicion: Duration,
     },
-    /// A peer does not run one of this server's [services](crate::Services), or another protocol under
-    /// its name.
+    /// A peer does not run one of this server's [services](crate::Services), or another protocol
+    /// under its name.
     NoService {
         /// The peer's id.
         peer: u32,

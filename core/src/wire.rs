@@ -1,8 +1,8 @@
-//! Parses and encodes the lines between servers. Knows the grammar, the protocol's word and the
+//! Parses and encodes the lines between servers. Knows the grammar, the protocol's name and the
 //! size of the grid, but nothing about connections.
 
 use crate::event::CloseReason;
-use crate::witness::{Age, Claim};
+use crate::rollback::{DiskVersion, VersionReport};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -13,14 +13,14 @@ use chatroom_machine::Duration;
 pub(crate) enum Line<'a> {
     /// `ping SENDER`
     Ping(u32),
-    /// `WORD SENDER BODY`, with the protocol's word.
+    /// `WORD SENDER BODY`: a protocol message, where `WORD` is the protocol's name.
     Message(u32, &'a str),
     /// `hello WORD VERSION N INCARNATION [CAPABILITY…]`
     Hello(Hello<'a>),
     /// `from COUNT OFFSET`: the position at which the broadcasts on this link begin.
     From(Position),
     /// `age CURRENT/RECOVERED`: the sender's disk versions, for rollback detection.
-    Age(Claim),
+    DiskVersion(VersionReport),
     /// `ack OFFSET`: how many bytes of the other side's broadcasts the sender has received.
     Ack(u64),
     /// Anything else.
@@ -41,23 +41,23 @@ pub(crate) struct Hello<'a> {
     /// The version of its protocol's messages: the capability `messages=VERSION`, or 0 without it.
     pub(crate) messages: u32,
     /// Its limits: the capability `limits=TEXT.LAG.SUSPICION`.
-    pub(crate) terms: Option<Terms>,
+    pub(crate) peer_limits: Option<PeerLimits>,
     /// Whether its sessions resume: the capability `resume`.
     pub(crate) resumes: bool,
     /// The sender's disk versions, from `age=CURRENT/RECOVERED`. The next field, from
     /// `seen=VERSION`, is the newest version of the receiver's disk that the sender has seen.
-    pub(crate) age: Option<Claim>,
-    pub(crate) seen: Option<Age>,
+    pub(crate) disk_version: Option<VersionReport>,
+    pub(crate) seen: Option<DiskVersion>,
     /// How far the sender has received the broadcasts of the given incarnation of the receiver:
     /// `resume=INCARNATION.COUNT.OFFSET`.
-    pub(crate) has: Option<(u64, Position)>,
+    pub(crate) resume_at: Option<(u64, Position)>,
 }
 
 /// The limits of a server that concern its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Terms {
+pub(crate) struct PeerLimits {
     /// The largest message that the server accepts, in bytes.
-    pub(crate) text: usize,
+    pub(crate) max_message: usize,
     /// The most bytes that the server queues or retains for one peer.
     pub(crate) lag: u64,
     /// Its suspicion timeout.
@@ -74,7 +74,7 @@ pub(crate) struct Position {
 }
 
 /// The largest valid broadcast offset: more bytes than any server will ever broadcast.
-const MOST: u64 = 1 << 60;
+const MAX_OFFSET: u64 = 1 << 60;
 
 /// The version of the protocol between servers.
 const VERSION: u32 = 1;
@@ -83,7 +83,7 @@ const VERSION: u32 = 1;
 const ID_DIGITS: usize = 4;
 
 /// The maximum length of a line that is not a message.
-pub(crate) const CONTROL: usize = 256;
+pub(crate) const MAX_CONTROL_LINE: usize = 256;
 
 /// Returns whether a protocol's messages may begin with `word`.
 pub(crate) const fn is_word(word: &str) -> bool {
@@ -138,12 +138,12 @@ pub(crate) fn parse<'a>(line: &'a [u8], word: &str, servers: u32) -> Result<Line
         // Lines that a later version has extended are treated as lines of unknown kinds.
         "hello" => Ok(rest.and_then(hello).map_or(Line::Unknown, Line::Hello)),
         "from" => {
-            let at = rest.and_then(|rest| position(rest.split_once(' ')?));
+            let at = rest.and_then(|rest| position(rest, ' '));
             Ok(at.map_or(Line::Unknown, Line::From))
         }
         "age" => {
-            let claim = rest.and_then(|rest| rest.parse().ok());
-            Ok(claim.map_or(Line::Unknown, Line::Age))
+            let report = rest.and_then(|rest| rest.parse().ok());
+            Ok(report.map_or(Line::Unknown, Line::DiskVersion))
         }
         "ack" => {
             let offset = rest.and_then(|rest| rest.parse().ok());
@@ -163,47 +163,49 @@ fn hello(rest: &str) -> Option<Hello<'_>> {
         incarnation: words.next()?.parse().ok().filter(|&i| i != 0)?,
         grid: None,
         messages: 0,
-        terms: None,
+        peer_limits: None,
         resumes: false,
-        age: None,
+        disk_version: None,
         seen: None,
-        has: None,
+        resume_at: None,
     };
     for capability in words {
         if capability == "resume" {
             hello.resumes = true;
-        } else if let Some(has) = capability.strip_prefix("resume=") {
-            let (incarnation, at) = has.split_once('.')?;
+        } else if let Some(resume_at) = capability.strip_prefix("resume=") {
+            let (incarnation, at) = resume_at.split_once('.')?;
             hello.resumes = true;
-            hello.has = Some((incarnation.parse().ok()?, position(at.split_once('.')?)?));
-        } else if let Some(claim) = capability.strip_prefix("age=") {
-            hello.age = claim.parse().ok();
-        } else if let Some(age) = capability.strip_prefix("seen=") {
-            hello.seen = age.parse().ok();
+            hello.resume_at = Some((incarnation.parse().ok()?, position(at, '.')?));
+        } else if let Some(report) = capability.strip_prefix("age=") {
+            hello.disk_version = report.parse().ok();
+        } else if let Some(disk_version) = capability.strip_prefix("seen=") {
+            hello.seen = disk_version.parse().ok();
         } else if let Some(name) = capability.strip_prefix("grid=") {
             hello.grid = Some(name);
         } else if let Some(version) = capability.strip_prefix("messages=") {
             hello.messages = version.parse().ok()?;
         } else if let Some(limits) = capability.strip_prefix("limits=") {
-            hello.terms = Some(terms(limits)?);
+            hello.peer_limits = Some(peer_limits(limits)?);
         }
     }
     Some(hello)
 }
 
 /// Parses limits. A later version may have more of them.
-fn terms(limits: &str) -> Option<Terms> {
+fn peer_limits(limits: &str) -> Option<PeerLimits> {
     let mut limits = limits.split('.');
-    Some(Terms {
-        text: limits.next()?.parse().ok()?,
+    Some(PeerLimits {
+        max_message: limits.next()?.parse().ok()?,
         lag: limits.next()?.parse().ok()?,
         suspicion: Duration::from_micros(limits.next()?.parse().ok()?),
     })
 }
 
-fn position((count, offset): (&str, &str)) -> Option<Position> {
+/// Parses `COUNT` and `OFFSET` with `separator` between them.
+fn position(text: &str, separator: char) -> Option<Position> {
+    let (count, offset) = text.split_once(separator)?;
     let (count, offset) = (count.parse().ok()?, offset.parse().ok()?);
-    let valid = count <= offset && offset <= MOST;
+    let valid = count <= offset && offset <= MAX_OFFSET;
     valid.then_some(Position { count, offset })
 }
 
@@ -218,7 +220,7 @@ pub(crate) fn push_hello(out: &mut Vec<u8>, hello: &Hello<'_>) {
     if hello.resumes {
         out.extend_from_slice(b" resume");
     }
-    if let Some((incarnation, at)) = hello.has {
+    if let Some((incarnation, at)) = hello.resume_at {
         out.push(b'=');
         push_number(out, incarnation);
         for number in [at.count, at.offset] {
@@ -226,11 +228,11 @@ pub(crate) fn push_hello(out: &mut Vec<u8>, hello: &Hello<'_>) {
             push_number(out, number);
         }
     }
-    if let Some(claim) = hello.age {
-        out.extend_from_slice(format!(" age={claim}").as_bytes());
+    if let Some(report) = hello.disk_version {
+        out.extend_from_slice(format!(" age={report}").as_bytes());
     }
-    if let Some(age) = hello.seen {
-        out.extend_from_slice(format!(" seen={age}").as_bytes());
+    if let Some(disk_version) = hello.seen {
+        out.extend_from_slice(format!(" seen={disk_version}").as_bytes());
     }
     if let Some(name) = hello.grid {
         out.extend_from_slice(b" grid=");
@@ -240,10 +242,10 @@ pub(crate) fn push_hello(out: &mut Vec<u8>, hello: &Hello<'_>) {
         out.extend_from_slice(b" messages=");
         push_number(out, hello.messages.into());
     }
-    if let Some(terms) = hello.terms {
+    if let Some(peer_limits) = hello.peer_limits {
         out.extend_from_slice(b" limits=");
-        push_number(out, terms.text as u64);
-        for number in [terms.lag, terms.suspicion.as_micros()] {
+        push_number(out, peer_limits.max_message as u64);
+        for number in [peer_limits.lag, peer_limits.suspicion.as_micros()] {
             out.push(b'.');
             push_number(out, number);
         }
@@ -281,14 +283,15 @@ pub(crate) fn parse_id(digits: &[u8], servers: u32) -> Result<u32, CloseReason> 
             .saturating_mul(10)
             .saturating_add(u32::from(digit - b'0'));
     }
-    match id < servers {
-        true => Ok(id),
-        false => Err(CloseReason::OutsideGrid),
+    if id < servers {
+        Ok(id)
+    } else {
+        Err(CloseReason::OutsideGrid)
     }
 }
 
-/// Returns what precedes the body of a message that is a frame: a newline, and the length of the body
-/// with the newline after it.
+/// Returns what precedes the body of a message that is a frame: a newline, and the length of the
+/// body with the newline after it.
 pub(crate) fn frame_start(length: usize) -> String {
     format!("\n{}-", length + 1)
 }
@@ -399,26 +402,26 @@ mod tests {
         #[test]
         fn longest_hello_is_no_longer_than_any_server_takes(short in any::<bool>()) {
             let most = |number: u64| if short { 1 } else { number };
-            let at = Position { count: most(MOST), offset: most(MOST) };
+            let at = Position { count: most(MAX_OFFSET), offset: most(MAX_OFFSET) };
             let hello = Hello {
                 word: "paxos-commit",
                 servers: 1024,
                 grid: Some("a-name-of-sixty-three-bytes-a-name-of-sixty-three-bytes-a-name-"),
                 incarnation: most(u64::MAX),
                 messages: most(99) as u32,
-                terms: Some(Terms {
-                    text: most(1 << 30) as usize,
+                peer_limits: Some(PeerLimits {
+                    max_message: most(1 << 30) as usize,
                     lag: most(1 << 40),
                     suspicion: Duration::from_micros(most(3_600_000_000)),
                 }),
                 resumes: true,
-                age: None,
+                disk_version: None,
                 seen: None,
-                has: Some((most(u64::MAX), at)),
+                resume_at: Some((most(u64::MAX), at)),
             };
             let mut line = Vec::new();
             push_hello(&mut line, &hello);
-            prop_assert!(line.len() <= CONTROL, "{}", line.len());
+            prop_assert!(line.len() <= MAX_CONTROL_LINE, "{}", line.len());
             let parsed = parse(&line[..line.len() - 1], "msg", 3);
             prop_assert_eq!(parsed, Ok(Line::Hello(hello)));
         }

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The maximum number of bytes read in one call.
-const READ: usize = 64 * 1024;
+const READ_BUFFER_SIZE: usize = 64 * 1024;
 /// The time limit for a whole graceful shutdown, from the stop request until peers have received
 /// all output. It includes the time that the machine needs to flush its queues.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1750);
@@ -204,7 +204,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             resumed: VecDeque::new(),
             lingering: LingeringClose::new(),
             changes: Vec::new(),
-            buffer: vec![0; READ].into_boxed_slice(),
+            buffer: vec![0; READ_BUFFER_SIZE].into_boxed_slice(),
             next_inspection: Instant::ZERO,
             stopping: None,
             outcome: None,
@@ -391,7 +391,11 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             .sweep(&mut self.system, self.now, &mut self.buffer);
         self.resume_listeners();
         self.report_remotes();
-        let Some(timeout) = self.machine.poll_timeout().filter(|t| t.at <= self.now) else {
+        let Some(timeout) = self
+            .machine
+            .poll_timeout()
+            .filter(|timeout| timeout.at <= self.now)
+        else {
             return;
         };
         if timeout.suspects_at.is_some_and(|at| at <= self.now) {

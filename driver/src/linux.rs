@@ -312,9 +312,9 @@ impl Unacknowledged {
 fn diag_request(here: SocketAddr, there: SocketAddr) -> [u8; REQUEST_LEN] {
     let mut bytes = [0; REQUEST_LEN];
     let mut at = 0;
-    let mut put = |piece: &[u8]| {
-        bytes[at..at + piece.len()].copy_from_slice(piece);
-        at += piece.len();
+    let mut put = |chunk: &[u8]| {
+        bytes[at..at + chunk.len()].copy_from_slice(chunk);
+        at += chunk.len();
     };
     let family = match here {
         SocketAddr::V4(_) => AddressFamily::INET,

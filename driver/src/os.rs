@@ -173,9 +173,10 @@ impl System for Os {
         let blocks = self.reads == ReadMode::Blocking;
         let ready =
             socket::configure(socket).is_ok() && (!blocks || socket.set_nonblocking(false).is_ok());
-        match ready {
-            true => Attempt::Done(()),
-            false => Attempt::Broken,
+        if ready {
+            Attempt::Done(())
+        } else {
+            Attempt::Broken
         }
     }
 

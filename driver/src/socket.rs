@@ -209,7 +209,7 @@ pub(crate) fn send(socket: &TcpStream, pieces: &[IoSlice<'_>]) -> Attempt<usize>
     let flags = system::SEND;
     loop {
         let sent = match pieces {
-            [piece] => rustix::net::send(socket, piece, flags),
+            [chunk] => rustix::net::send(socket, chunk, flags),
             _ => rustix::net::sendmsg(socket, pieces, &mut SendAncillaryBuffer::default(), flags),
         };
         match sent {

@@ -330,8 +330,8 @@ pub trait Event: fmt::Debug + fmt::Display {
     #[must_use]
     fn level(&self) -> Level;
 
-    /// Returns what kind of event it is, and which peer it concerns. Logs count events as repetitions if
-    /// both are the same.
+    /// Returns what kind of event it is, and which peer it concerns. Logs count events as
+    /// repetitions if both are the same.
     #[must_use]
     fn kind(&self) -> (&'static str, Option<u32>) {
         ("event", None)

@@ -5,7 +5,8 @@
 //! `handle_*`, performs each [`Action`] that [`Machine::poll`] returns, and waits until the moment
 //! that [`Machine::poll_timeout`] returns.
 //!
-//! A driver calls the machine, then performs its actions. Here the transport takes everything at once:
+//! A driver calls the machine, then performs its actions. Here the transport takes everything at
+//! once:
 //!
 //! ```
 //! use chatroom_machine::{Action, ApiMisuse, Conn, Instant, Machine, gather};

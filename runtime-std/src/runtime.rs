@@ -1,6 +1,6 @@
 //! The threads, and the state that they share under a lock.
 
-use crate::waiting::{BATCH, Waiting, stays, until_readable};
+use crate::waiting::{BATCH, Waiting, is_level_triggered, until_readable};
 use chatroom_driver::{
     self as driver, Change, Driver, Error, Events, Files, Interest, Observer, Outcome, Progress,
     Stop, Token,
@@ -15,19 +15,19 @@ use std::thread::Scope;
 /// The stack size of a thread: enough for the machine's calls, including an observer's formatting.
 /// Only touched pages use memory.
 const STACK: usize = 256 * 1024;
-/// How many consecutive read events, each less than [`PAUSE`] after the previous one, make a
+/// How many consecutive read events, each less than [`BUSY_GAP`] after the previous one, make a
 /// connection busy enough for its own thread.
 ///
 /// A handshake causes fewer events, and a thread that runs less often would wake up with cold CPU
 /// caches. A connection also gets a thread as soon as its input fills the read buffer, or produces
 /// records that this thread could commit.
-const BUSY: u32 = 10;
-const PAUSE: Duration = Duration::from_millis(1);
+const BUSY_EVENTS: u32 = 10;
+const BUSY_GAP: Duration = Duration::from_millis(1);
 /// The time between two attempts to start a reader for a connection.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a reader thread may block in a disk commit before the polling thread takes over its
 /// connection.
-const PATIENCE: Duration = Duration::from_millis(50);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(50);
 const NEVER: Instant = Instant::from_micros(u64::MAX);
 
 /// The state that all threads share.
@@ -92,12 +92,12 @@ struct Polled {
 impl Polled {
     /// Records an event. Returns whether the connection is busy.
     fn record(&mut self, now: Instant) -> bool {
-        if now.since(self.last) >= PAUSE {
+        if now.since(self.last) >= BUSY_GAP {
             self.events = 0;
         }
         self.events += 1;
         self.last = now;
-        self.events >= BUSY
+        self.events >= BUSY_EVENTS
     }
 }
 
@@ -196,7 +196,7 @@ where
                 }
             }
             state.driver.expire();
-            self.relieve_reader(&mut state);
+            self.take_over_from_reader(&mut state);
         };
         state.ended = true;
         self.stores.notify_one();
@@ -250,7 +250,7 @@ where
         if state.files.is_none() {
             return true;
         }
-        let until = state.driver.clock().now() + PATIENCE;
+        let until = state.driver.clock().now() + TAKEOVER_TIMEOUT;
         state.committing = Some((conn, until));
         self.wake_by(state, until);
         self.commit(state);
@@ -259,7 +259,7 @@ where
 
     /// Moves a connection back to the polling thread if its reader has been committing for too
     /// long. The disk may be hung, and the connection must still be served.
-    fn relieve_reader(&self, state: &mut State<M, O>) {
+    fn take_over_from_reader(&self, state: &mut State<M, O>) {
         let clock = state.driver.clock();
         if let Some((conn, _)) = state.committing.take_if(|(_, until)| *until <= clock.now())
             && let Some(watched) = state.watched(conn)
@@ -281,7 +281,7 @@ where
         let Some(watched) = state.watched(conn) else {
             return;
         };
-        if !stays(watched.armed) {
+        if !is_level_triggered(watched.armed) {
             watched.armed = Interest::NONE;
         }
         if watched.writes && (event.broken || event.ready.write) {
@@ -290,7 +290,8 @@ where
             self.settle(state);
         }
         let watched = state.watched(conn);
-        let polls = watched.is_some_and(|it| matches!(it.reader, Reader::PollingThread(_)));
+        let polls =
+            watched.is_some_and(|watched| matches!(watched.reader, Reader::PollingThread(_)));
         if (event.broken || event.ready.read) && polls {
             let progress = state.driver.readable(conn);
             self.apply_changes(state);
@@ -313,11 +314,11 @@ where
     }
 
     /// Runs the reader thread of a connection.
-    fn read(&self, conn: Conn, socket: &TcpStream, gate: &Condvar) {
+    fn read(&self, conn: Conn, socket: &TcpStream, resumed: &Condvar) {
         loop {
-            let sound = until_readable(socket);
+            let is_intact = until_readable(socket);
             let mut state = self.state.lock();
-            if !sound {
+            if !is_intact {
                 state.driver.abandon(conn);
                 self.settle(&mut state);
                 return;
@@ -338,7 +339,7 @@ where
                     Progress::Wait => break,
                     Progress::Idle => {
                         while state.driver.is_paused(conn) {
-                            gate.wait(&mut state);
+                            resumed.wait(&mut state);
                         }
                     }
                     Progress::Over => return,
@@ -353,7 +354,8 @@ where
         self.wake_others(state);
     }
 
-    /// Wakes the storage thread if there is something to store, and the polling thread at the deadline.
+    /// Wakes the storage thread if there is something to store, and the polling thread at the
+    /// deadline.
     fn wake_others(&self, state: &mut State<M, O>) {
         if std::mem::take(&mut state.store_due) {
             self.stores.notify_one();
@@ -361,15 +363,15 @@ where
         let deadline = match state.failure {
             Some(_) => Instant::ZERO,
             None => {
-                let relief = state.committing.map_or(NEVER, |(_, until)| until);
-                state.driver.deadline().min(relief)
+                let takeover_at = state.committing.map_or(NEVER, |(_, until)| until);
+                state.driver.deadline().min(takeover_at)
             }
         };
         self.wake_by(state, deadline);
     }
 
-    /// Sets the timer of the polling thread if the deadline has become earlier. A later deadline costs
-    /// at most one unnecessary wake-up, which is cheaper than setting the timer.
+    /// Sets the timer of the polling thread if the deadline has become earlier. A later deadline
+    /// costs at most one unnecessary wake-up, which is cheaper than setting the timer.
     fn wake_by(&self, state: &mut State<M, O>, deadline: Instant) {
         if deadline < state.armed {
             match self.waiting.set_timer(state.driver.clock().until(deadline)) {
@@ -403,9 +405,9 @@ where
             }
             // The reading thread finds out with its next call.
             Change::Paused(_) => {}
-            Change::Resumed(conn) => match state.watched(conn).map(|w| &w.reader) {
-                Some(Reader::OwnThread(gate)) => {
-                    gate.notify_one();
+            Change::Resumed(conn) => match state.watched(conn).map(|watched| &watched.reader) {
+                Some(Reader::OwnThread(resumed)) => {
+                    resumed.notify_one();
                 }
                 Some(Reader::PollingThread(_)) => self.watch(state, conn),
                 Some(Reader::Unassigned) | None => {}
@@ -415,8 +417,8 @@ where
                     && let Some(watched) = state.watched[conn.slot()].take()
                 {
                     self.waiting.unwatch(conn, &watched.socket);
-                    if let Reader::OwnThread(gate) = watched.reader {
-                        gate.notify_one();
+                    if let Reader::OwnThread(resumed) = watched.reader {
+                        resumed.notify_one();
                     }
                 }
             }
@@ -472,13 +474,13 @@ where
         if polled.retry.is_some_and(|at| now < at) {
             return;
         }
-        let gate = Arc::new(Condvar::new());
-        let reader_gate = Arc::clone(&gate);
+        let resumed = Arc::new(Condvar::new());
+        let reader_resumed = Arc::clone(&resumed);
         let started = std::thread::Builder::new()
             .stack_size(STACK)
-            .spawn_scoped(scope, move || self.read(conn, &socket, &reader_gate));
+            .spawn_scoped(scope, move || self.read(conn, &socket, &reader_resumed));
         if started.is_ok() {
-            watched.reader = Reader::OwnThread(gate);
+            watched.reader = Reader::OwnThread(resumed);
             return;
         }
         watched.reader = Reader::PollingThread(Polled {
@@ -496,10 +498,14 @@ where
 
 #[test]
 fn connection_is_busy_after_events_without_a_pause() {
-    let pause = PAUSE.as_micros();
-    for (apart, busy_after) in [(pause - 1, Some(BUSY)), (pause, None), (pause + 1, None)] {
+    let pause = BUSY_GAP.as_micros();
+    for (apart, busy_after) in [
+        (pause - 1, Some(BUSY_EVENTS)),
+        (pause, None),
+        (pause + 1, None),
+    ] {
         let mut polled = Polled::default();
         let is_busy = |event: &u32| polled.record(Instant::from_micros(u64::from(*event) * apart));
-        assert_eq!((1..=2 * BUSY).find(is_busy), busy_after);
+        assert_eq!((1..=2 * BUSY_EVENTS).find(is_busy), busy_after);
     }
 }

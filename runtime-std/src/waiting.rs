@@ -57,7 +57,7 @@ impl Waiting {
     }
 
     /// Registers `interest` for `socket`, replacing any earlier one. The registration is one-shot
-    /// unless [`stays`] returns true.
+    /// unless [`is_level_triggered`] returns true.
     pub(crate) fn watch(
         &self,
         conn: Conn,
@@ -65,9 +65,10 @@ impl Waiting {
         interest: Interest,
     ) -> io::Result<()> {
         let key = Token::Conn(conn).key();
-        let mode = match stays(interest) {
-            true => PollMode::Level,
-            false => PollMode::Oneshot,
+        let mode = if is_level_triggered(interest) {
+            PollMode::Level
+        } else {
+            PollMode::Oneshot
         };
         match self.poller.modify(socket, key, interest, mode) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -77,7 +78,8 @@ impl Waiting {
         }
     }
 
-    /// Stops waiting for a connection. Its socket may linger, and would be reported again and again.
+    /// Stops waiting for a connection. Its socket may linger, and would be reported again and
+    /// again.
     pub(crate) fn unwatch(&self, conn: Conn, socket: &Arc<TcpStream>) {
         // This fails only if it was never watched.
         let _ = self.poller.delete(socket, Token::Conn(conn).key());
@@ -106,7 +108,7 @@ impl Waiting {
 
 /// Returns whether `interest` stays registered after an event. Read-only interest does, which saves
 /// a system call to re-arm it after each heartbeat or occasional message.
-pub(crate) fn stays(interest: Interest) -> bool {
+pub(crate) fn is_level_triggered(interest: Interest) -> bool {
     interest == Interest::READ
 }
 

@@ -30,8 +30,8 @@ fn max_pause(missing: u32) -> Duration {
         .min(BACKOFF_MANY_MISSING)
 }
 
-/// Returns the pause that follows `pause` if the next dial fails too. A peer that was up is expected
-/// back soon, so from [`BACKOFF_RETURNING_PEER`] its pauses grow slowly.
+/// Returns the pause that follows `pause` if the next dial fails too. A peer that was up is
+/// expected back soon, so from [`BACKOFF_RETURNING_PEER`] its pauses grow slowly.
 fn longer_pause(pause: Duration, was_up: bool) -> Duration {
     let doubled = pause.times(2);
     if was_up {

@@ -9,8 +9,8 @@ use crate::wire::{self, Line};
 use chatroom_machine::Conn;
 
 impl Mesh {
-    /// Handles one line. Returns the message that it carries, if any; without a body if that follows
-    /// as a frame. `is_clean` returns whether the line is known to be valid UTF-8.
+    /// Handles one line. Returns the message that it carries, if any; without a body if that
+    /// follows as a frame. `is_clean` returns whether the line is known to be valid UTF-8.
     pub(crate) fn handle_line<'a>(
         &mut self,
         out: &mut Outputs,
@@ -23,7 +23,7 @@ impl Mesh {
         };
         if let Role::Peer(peer) = link.role
             && let Some(body @ [_, ..]) = line.strip_prefix(&link.expected_prefix[..])
-            && body.len() <= link.plain
+            && body.len() <= link.fast_path_max
             && is_clean()
         {
             link.received.count += 1;
@@ -48,10 +48,14 @@ impl Mesh {
         }
         let before_ack = link.ack_at.checked_sub(link.received.offset + 1)?;
         let bytes = &bytes[..before_ack.min(bytes.len() as u64) as usize];
-        Some((peer, Run::new(bytes, &link.expected_prefix, link.plain)?))
+        Some((
+            peer,
+            Run::new(bytes, &link.expected_prefix, link.fast_path_max)?,
+        ))
     }
 
-    /// Records that `count` messages of a [run](Self::run) were taken, in lines of `length` bytes in all.
+    /// Records that `count` messages of a [run](Self::run) were taken, in lines of `length` bytes
+    /// in all.
     pub(crate) fn record_run(&mut self, conn: Conn, count: u64, length: usize) {
         if let Some(link) = self.links[conn.slot()].as_mut() {
             link.received.count += count;
@@ -91,7 +95,11 @@ impl Mesh {
         };
         let sender = match line {
             Line::Ping(sender) | Line::Message(sender, _) => sender,
-            Line::Hello(_) | Line::From(_) | Line::Age(_) | Line::Ack(_) | Line::Unknown => {
+            Line::Hello(_)
+            | Line::From(_)
+            | Line::DiskVersion(_)
+            | Line::Ack(_)
+            | Line::Unknown => {
                 self.handle_control(out, conn, &line)?;
                 return Ok(None);
             }
@@ -195,24 +203,27 @@ impl Mesh {
                 }
                 // Check for a rollback first: a server that has lost promises must not act on this
                 // peer's messages.
-                if let Some((witness, seen)) = self.witness.as_mut().zip(hello.seen) {
-                    if witness.is_outdated(seen) {
-                        self.reports.push_back(Report::Outdated(peer));
+                if let Some((rollback, seen)) = self.rollback.as_mut().zip(hello.seen) {
+                    if rollback.is_rolled_back(seen) {
+                        self.reports.push_back(Report::RolledBack(peer));
                         return Ok(());
                     }
-                    witness.remind(seen);
+                    rollback.detect_lost_disk(seen);
                 }
                 if !known {
                     self.identify(out, conn, peer)?;
                 }
-                self.peers[peer as usize].sends_age = false;
-                if let Some(claim) = hello.age {
-                    self.handle_age(peer, claim);
+                self.peers[peer as usize].sends_disk_version = false;
+                if let Some(report) = hello.disk_version {
+                    self.handle_disk_version(peer, report);
                     // If the epoch became durable before this `hello` arrived, the peer missed its
                     // announcement.
-                    let has_epoch = self.witness.as_ref().is_some_and(|it| it.has_epoch());
+                    let has_epoch = self
+                        .rollback
+                        .as_ref()
+                        .is_some_and(|detector| detector.has_epoch());
                     if core::mem::take(&mut self.peers[peer as usize].lacks_epoch) && has_epoch {
-                        self.send_age(out);
+                        self.send_disk_version(out);
                     }
                 }
                 self.accept_hello(out, conn, peer, hello)
@@ -221,8 +232,8 @@ impl Mesh {
             Line::From(at) if link.resumes == Resumes::Yes => {
                 self.handle_from(out, conn, peer, *at)
             }
-            Line::Age(claim) if self.witness.is_some() => {
-                self.handle_age(peer, *claim);
+            Line::DiskVersion(report) if self.rollback.is_some() => {
+                self.handle_disk_version(peer, *report);
                 Ok(())
             }
             Line::Ack(offset) if link.resumes == Resumes::Yes => {
@@ -232,7 +243,7 @@ impl Mesh {
             | Line::Message(..)
             | Line::Hello(_)
             | Line::From(_)
-            | Line::Age(_)
+            | Line::DiskVersion(_)
             | Line::Ack(_)
             | Line::Unknown => {
                 link.skipped += 1;

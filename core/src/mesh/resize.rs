@@ -39,7 +39,7 @@ impl Mesh {
         self.peers
             .resize_with(servers as usize, || Peer::new(times));
         self.trim();
-        self.update_text();
+        self.update_message_limit();
         out.emit(NodeEvent::Resized { before, servers });
         // Peers that were incompatible because of their grid size may match now, so redial them
         // promptly.

@@ -14,10 +14,10 @@ use crate::config::{HELLO_TIMEOUT, LATE_HELLO_TIMEOUT};
 use crate::event::{CloseReason, NodeEvent};
 use crate::link::{Resumes, Role, Stream};
 use crate::outputs::Outputs;
+use crate::rollback::{RollbackDetector, VersionReport};
 use crate::send_log::BLOCK;
 use crate::timers::Timer;
 use crate::wire::{self, Hello, Position};
-use crate::witness::{Claim, Witness};
 use alloc::format;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
@@ -30,11 +30,17 @@ impl Mesh {
     /// Returns the `ping` and the `hello` that this server sends first on a link with `peer`.
     pub(super) fn greeting(&mut self, peer: u32) -> Vec<u8> {
         if let Some(known) = self.peers.get_mut(peer as usize) {
-            known.lacks_epoch |= self.witness.as_ref().is_some_and(|it| !it.has_epoch());
+            known.lacks_epoch |= self
+                .rollback
+                .as_ref()
+                .is_some_and(|detector| !detector.has_epoch());
         }
         let mut lines = self.ping.clone();
         if self.incarnation != 0 {
-            let known = self.peers.get(peer as usize).filter(|known| !known.skips);
+            let known = self
+                .peers
+                .get(peer as usize)
+                .filter(|known| !known.skips_oversized);
             let received = known.and_then(|known| Some((known.incarnation, known.received?)));
             let hello = Hello {
                 word: self.word,
@@ -42,11 +48,14 @@ impl Mesh {
                 grid: (!self.grid.is_empty()).then_some(&*self.grid),
                 incarnation: self.incarnation,
                 messages: self.messages,
-                terms: self.announces_limits.then(|| self.terms()),
+                peer_limits: self.announces_limits.then(|| self.peer_limits()),
                 resumes: self.resumes,
-                age: self.witness.as_ref().map(Witness::claim),
-                seen: self.witness.as_ref().and_then(|it| it.age_of(peer)),
-                has: received,
+                disk_version: self.rollback.as_ref().map(RollbackDetector::report),
+                seen: self
+                    .rollback
+                    .as_ref()
+                    .and_then(|detector| detector.disk_version_of(peer)),
+                resume_at: received,
             };
             wire::push_hello(&mut lines, &hello);
         }
@@ -117,22 +126,22 @@ impl Mesh {
     }
 
     /// Records the disk version that a peer announced, for rollback detection.
-    pub(super) fn handle_age(&mut self, peer: u32, claim: Claim) {
-        self.peers[peer as usize].sends_age = true;
-        if let Some(witness) = &mut self.witness
-            && witness.observe(peer, claim)
+    pub(super) fn handle_disk_version(&mut self, peer: u32, report: VersionReport) {
+        self.peers[peer as usize].sends_disk_version = true;
+        if let Some(rollback) = &mut self.rollback
+            && rollback.observe(peer, report)
         {
-            self.reports.push_back(Report::Age);
+            self.reports.push_back(Report::PeerEpochChanged);
         }
     }
 
     /// Announces this server's disk version to the peers that take part in rollback detection.
-    pub(crate) fn send_age(&mut self, out: &mut Outputs) {
-        let Some(claim) = self.witness.as_ref().map(Witness::claim) else {
+    pub(crate) fn send_disk_version(&mut self, out: &mut Outputs) {
+        let Some(report) = self.rollback.as_ref().map(RollbackDetector::report) else {
             return;
         };
-        let line = format!("age {claim}\n");
-        for peer in self.peers.iter().filter(|peer| peer.sends_age) {
+        let line = format!("age {report}\n");
+        for peer in self.peers.iter().filter(|peer| peer.sends_disk_version) {
             let link = peer.link.and_then(|conn| self.links[conn.slot()].as_mut());
             if let Some(link) = link.filter(|link| link.unicast_left() < UNREAD_MAX) {
                 self.unicast += link.send(out, &[line.as_bytes()], &self.log);
@@ -149,7 +158,7 @@ impl Mesh {
         peer: u32,
         hello: &Hello<'_>,
     ) -> Result<(), CloseReason> {
-        self.settle(conn, peer, Some(hello));
+        self.adopt_peer_limits(conn, peer, Some(hello));
         if !(self.resumes && hello.resumes) {
             self.continue_without_hello(out, conn, peer);
             return Ok(());
@@ -167,13 +176,13 @@ impl Mesh {
         link.resumes = Resumes::Yes;
         link.expected_prefix = wire::prefix(self.word, peer);
         let (began, stream) = (link.began, link.stream);
-        let has = hello
-            .has
+        let resume_at = hello
+            .resume_at
             .filter(|(of, at)| *of == self.incarnation && (oldest..=began).contains(&at.offset));
-        match (stream, has) {
-            (Stream::Waiting { count, .. }, has) => {
+        match (stream, resume_at) {
+            (Stream::Waiting { count, .. }, resume_at) => {
                 let offset = began;
-                let at = has.map_or(Position { count, offset }, |(_, at)| at);
+                let at = resume_at.map_or(Position { count, offset }, |(_, at)| at);
                 self.begin_stream(out, conn, at);
                 // Broadcasts that the previous incarnation lacks are retained until the new one has
                 // answered.
@@ -191,7 +200,7 @@ impl Mesh {
 
     /// Continues a session whose peer sends no `hello`, or one that does not support resuming.
     pub(super) fn continue_without_hello(&mut self, out: &mut Outputs, conn: Conn, peer: u32) {
-        self.settle(conn, peer, None);
+        self.adopt_peer_limits(conn, peer, None);
         let known = &mut self.peers[peer as usize];
         (known.sends_hello, known.incompatible) = (false, false);
         known.incarnation = 0;
@@ -220,11 +229,13 @@ impl Mesh {
             return Stream::Running;
         }
         let known = &self.peers[peer as usize];
-        let owed = known.retained_from.is_some_and(|at| at < self.log.end());
-        let until = match known.sends_hello {
-            true => Instant::from_micros(u64::MAX),
-            false if owed => out.now + self.times.patience(LATE_HELLO_TIMEOUT),
-            false => out.now + self.times.patience(HELLO_TIMEOUT),
+        let has_retained = known.retained_from.is_some_and(|at| at < self.log.end());
+        let until = if known.sends_hello {
+            Instant::from_micros(u64::MAX)
+        } else if has_retained {
+            out.now + self.times.patience(LATE_HELLO_TIMEOUT)
+        } else {
+            out.now + self.times.patience(HELLO_TIMEOUT)
         };
         out.timers.set_at_latest(Timer::Hello, until);
         let count = self.count;
@@ -282,9 +293,10 @@ impl Mesh {
         };
         let known = &mut self.peers[peer as usize];
         let is_new = known.incarnation != link.incarnation;
-        let before = match link.has_from {
-            true => Some(link.received),
-            false => known.received.filter(|_| !is_new),
+        let before = if link.has_from {
+            Some(link.received)
+        } else {
+            known.received.filter(|_| !is_new)
         };
         let expected = before.unwrap_or(at);
         if at.count < expected.count || at.offset < expected.offset {
@@ -292,7 +304,7 @@ impl Mesh {
         }
         let lost = at.count - expected.count;
         if lost > 0 {
-            self.reports.push_back(Report::Lost(peer, lost));
+            self.reports.push_back(Report::Lost { peer, count: lost });
         }
         out.emit(NodeEvent::StreamStarted {
             peer,
@@ -301,7 +313,8 @@ impl Mesh {
             resumed: before.is_some(),
             lost,
         });
-        // If the peer dialled, this server greeted second, and this line is the answer.
+        // If the peer dialled, this `from` line answers this server's `hello` and completes a round
+        // trip.
         link.round_trip.get_or_insert(out.now.since(link.since));
         link.received = at;
         link.has_from = true;
@@ -374,9 +387,10 @@ impl Mesh {
             let known = &self.peers[peer as usize];
             if known.retained_from.is_some_and(|kept| end - kept > lag) {
                 let link = known.link.and_then(|conn| self.links[conn.slot()].as_ref());
-                let from = match end - known.began <= lag {
-                    true => Some(known.began),
-                    false => link.map(|link| link.offset),
+                let from = if end - known.began <= lag {
+                    Some(known.began)
+                } else {
+                    link.map(|link| link.offset)
                 };
                 self.retain_from(peer, from);
             }

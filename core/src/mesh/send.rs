@@ -47,7 +47,7 @@ impl Mesh {
     /// Sends `body` to one peer, if it is up.
     pub(crate) fn send(&mut self, out: &mut Outputs, peer: u32, body: &[u8]) {
         assert!(!self.resumes, "a message to one peer cannot be sent again");
-        let link = self.peers.get(peer as usize).and_then(|p| p.link);
+        let link = self.peers.get(peer as usize).and_then(|peer| peer.link);
         let Some(link) = link.and_then(|conn| self.links[conn.slot()].as_mut()) else {
             return;
         };

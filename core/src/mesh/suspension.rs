@@ -45,7 +45,7 @@ impl Mesh {
 
     /// Effectively disables heartbeats and timeouts. Used for a hosted service, whose links are
     /// multiplexed over those of a host node that detects failures itself.
-    pub(crate) const fn rely_on_others(&mut self) {
+    pub(crate) const fn disable_failure_detection(&mut self) {
         self.times.heartbeat = Duration::from_millis(1_800_000);
         self.times.suspicion = Duration::from_millis(3_600_000);
         self.times.greeting = self.times.suspicion;

@@ -37,9 +37,9 @@ impl AnyNode<'_> {
             return self.crash();
         }
         let (servers, incarnation) = (self.mesh.servers(), self.mesh.incarnation());
-        if let Some(witness) = &mut self.mesh.witness {
-            witness.start(servers, incarnation, self.volumes.durable());
-            self.store_witness();
+        if let Some(rollback) = &mut self.mesh.rollback {
+            rollback.start(servers, incarnation, self.volumes.durable());
+            self.store_rollback_state();
         }
         self.mesh.start(&mut self.out);
         self.with(AnyProtocol::start);
@@ -117,7 +117,7 @@ impl AnyNode<'_> {
     ) -> Result<(), ApiMisuse> {
         self.set_now(now);
         let owner = self.owner(conn)?;
-        let failed = self.fails();
+        let failed = self.fail_if_stalled();
         match owner {
             Owner::Mesh if failed => {}
             Owner::Mesh => {
@@ -157,7 +157,7 @@ impl AnyNode<'_> {
     ) -> Result<(), ApiMisuse> {
         self.set_now(now);
         match self.owner(conn)? {
-            Owner::Mesh if self.fails() => {}
+            Owner::Mesh if self.fail_if_stalled() => {}
             Owner::Mesh => {
                 self.mesh.handle_sent(&mut self.out, conn, count)?;
                 // The link has room again, so hosted services may send more.
@@ -217,11 +217,11 @@ impl AnyNode<'_> {
         record: &[u8],
     ) {
         self.set_now(now);
-        let is_witness = volume == self.witness_volume();
-        match &mut self.mesh.witness {
-            Some(witness) if is_witness => {
-                witness.recover(record);
-                let (before, servers) = (witness.servers, self.mesh.servers());
+        let is_rollback_volume = volume == self.rollback_volume();
+        match &mut self.mesh.rollback {
+            Some(rollback) if is_rollback_volume => {
+                rollback.recover(record);
+                let (before, servers) = (rollback.servers, self.mesh.servers());
                 if !self.features.grows && before != 0 && before != servers {
                     self.refusal.refuse(format!(
                         "the files are from a grid of {before} servers, and this grid has \
@@ -249,22 +249,22 @@ impl AnyNode<'_> {
         count: usize,
     ) -> Result<(), ApiMisuse> {
         self.set_now(now);
-        self.fails();
-        let recovered = self.volumes.recovers();
+        self.fail_if_stalled();
+        let recovered = self.volumes.clear_stall();
         let next = self.volumes.stored(self.out.now, volume, count)?;
         if self.phase == Phase::Halted {
             return Ok(());
         }
-        let is_witness = volume == self.witness_volume();
-        if let Some(witness) = &mut self.mesh.witness {
-            if is_witness {
-                witness.stored();
+        let is_rollback_volume = volume == self.rollback_volume();
+        if let Some(rollback) = &mut self.mesh.rollback {
+            if is_rollback_volume {
+                rollback.stored();
             }
-            if witness.advance(self.out.now, self.volumes.durable()) {
-                self.mesh.send_age(&mut self.out);
+            if rollback.advance(self.out.now, self.volumes.durable()) {
+                self.mesh.send_disk_version(&mut self.out);
             }
         }
-        if !is_witness {
+        if !is_rollback_volume {
             self.with(|protocol, cx| protocol.stored(cx, volume, next));
         }
         if recovered && self.features.fail_stop && !self.features.hosts {
@@ -310,7 +310,7 @@ impl AnyNode<'_> {
         if self.phase == Phase::Halted {
             return;
         }
-        self.fails();
+        self.fail_if_stalled();
         let now = self.out.now;
         if self.out.timers.next().is_none_or(|(at, _)| at > now) {
             return self.finish_call();
@@ -324,8 +324,8 @@ impl AnyNode<'_> {
         self.mesh.handle_timeout(&mut self.out);
         self.dispatch();
         // A promoted duplicate link may itself be overdue, and be replaced by the next one at once.
-        while self.phase != Phase::Halted && self.out.timers.fired(Timer::Contest, now) {
-            self.mesh.resolve_contests(&mut self.out);
+        while self.phase != Phase::Halted && self.out.timers.fired(Timer::DuplicateLink, now) {
+            self.mesh.resolve_duplicates(&mut self.out);
             self.dispatch();
         }
         let out = &mut self.out;
@@ -339,8 +339,8 @@ impl AnyNode<'_> {
                 }
             }
         }
-        if out.timers.fired(Timer::Place, now) {
-            self.clients.handle_place_timeout(out);
+        if out.timers.fired(Timer::ConnectionSlot, now) {
+            self.clients.handle_slot_timeout(out);
         }
         // A link that was read above may have caused a timeout that is due already.
         let due = self.protocol.next_timeout().is_some_and(|at| at <= now);
@@ -440,7 +440,10 @@ impl AnyNode<'_> {
         conn: Conn,
         disconnect: Disconnect,
     ) -> Result<(), ApiMisuse> {
-        let is_finished = self.clients.get_mut(conn).is_some_and(|c| c.finished);
+        let is_finished = self
+            .clients
+            .get_mut(conn)
+            .is_some_and(|client| client.finished);
         if is_finished && disconnect == Disconnect::Finished {
             return Err(ApiMisuse::WrongState);
         }
@@ -452,16 +455,16 @@ impl AnyNode<'_> {
                 return Ok(());
             }
         }
-        let owed = self.protocol.owes(conn);
+        let awaits_reply = self.protocol.owes(conn);
         let (out, clients) = (&mut self.out, &mut self.clients);
         let waits = |client: &&mut Client| {
-            owed || client.queue_cost() > 0 || !client.unprocessed.is_empty()
+            awaits_reply || client.queue_cost() > 0 || !client.unprocessed.is_empty()
         };
         match clients.get_mut(conn).filter(waits) {
             _ if gone => clients.end(out, conn, CloseReason::Broken, true),
             Some(client) => {
-                client.owed = owed;
-                if owed {
+                client.awaits_reply = awaits_reply;
+                if awaits_reply {
                     // Paused clients are checked again after every call.
                     clients.pause(out, conn);
                 }

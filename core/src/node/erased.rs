@@ -46,16 +46,16 @@ impl Features {
 }
 
 /// The parts of a node that its protocol uses during a call.
-pub(super) struct Layers<'a> {
-    pub(super) limits: &'a Limits,
-    pub(super) out: &'a mut Outputs,
-    pub(super) mesh: &'a mut Mesh,
-    pub(super) clients: &'a mut Clients,
-    pub(super) volumes: &'a mut Volumes,
+pub(super) struct Layers<'action> {
+    pub(super) limits: &'action Limits,
+    pub(super) out: &'action mut Outputs,
+    pub(super) mesh: &'action mut Mesh,
+    pub(super) clients: &'action mut Clients,
+    pub(super) volumes: &'action mut Volumes,
 }
 
-impl<'a> Layers<'a> {
-    const fn context<E>(self, events: &'a mut VecDeque<E>) -> Context<'a, E> {
+impl<'action> Layers<'action> {
+    const fn context<E>(self, events: &'action mut VecDeque<E>) -> Context<'action, E> {
         Context {
             out: self.out,
             events,
@@ -68,25 +68,25 @@ impl<'a> Layers<'a> {
 
 /// One line or frame from a client. A line has no white space at its ends.
 #[derive(Clone, Copy)]
-pub(super) enum Input<'a> {
-    Line(&'a str),
+pub(super) enum Input<'action> {
+    Line(&'action str),
     /// A line that is not UTF-8.
-    Garbled(&'a [u8]),
-    Frame(&'a [u8]),
+    NotUtf8(&'action [u8]),
+    Frame(&'action [u8]),
 }
 
-impl<'a> Input<'a> {
-    pub(super) const fn bytes(self) -> &'a [u8] {
+impl<'action> Input<'action> {
+    pub(super) const fn bytes(self) -> &'action [u8] {
         match self {
             Self::Line(line) => line.as_bytes(),
-            Self::Garbled(bytes) | Self::Frame(bytes) => bytes,
+            Self::NotUtf8(bytes) | Self::Frame(bytes) => bytes,
         }
     }
 }
 
-pub(super) struct Request<'a> {
+pub(super) struct Request<'action> {
     pub(super) client: Conn,
-    pub(super) input: Input<'a>,
+    pub(super) input: Input<'action>,
     /// `None` without TLS, when every client may do everything.
     pub(super) rights: Option<Rights>,
 }
@@ -98,7 +98,7 @@ pub(super) enum Unhandled {
     /// The client's role does not allow the request, for this reason.
     Forbidden(String),
     /// The client must wait for a connection slot. The request is then tried again.
-    NoPlace,
+    NoConnectionSlot,
 }
 
 /// A protocol and its event queue: the only part of a node that depends on the protocol's type.
@@ -122,10 +122,13 @@ impl<P: Protocol> Typed<P> {
     }
 
     #[inline]
-    fn parse<'a>(limits: &Limits, input: Input<'a>) -> Result<P::Command<'a>, String> {
+    fn parse<'action>(
+        limits: &Limits,
+        input: Input<'action>,
+    ) -> Result<P::Command<'action>, String> {
         match input {
             Input::Line(line) => P::parse(limits, line),
-            Input::Garbled(_) => Err("the line is not UTF-8".into()),
+            Input::NotUtf8(_) => Err("the line is not UTF-8".into()),
             Input::Frame(frame) => P::parse_frame(limits, frame),
         }
     }
@@ -133,7 +136,8 @@ impl<P: Protocol> Typed<P> {
 
 /// The methods of [`Protocol`] that a running node calls, without its associated types.
 pub(super) trait AnyProtocol {
-    /// Parses a request, checks that its client may make it now, and passes it to [`Protocol::command`].
+    /// Parses a request, checks that its client may make it now, and passes it to
+    /// [`Protocol::command`].
     fn request(&mut self, cx: Layers<'_>, request: Request<'_>) -> Result<(), Unhandled>;
 
     /// Returns whether `input` would be a valid request under these limits.
@@ -187,8 +191,8 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
         {
             return Err(Unhandled::Forbidden(reason));
         }
-        if !cx.clients.request_place(cx.out, client) {
-            return Err(Unhandled::NoPlace);
+        if !cx.clients.request_slot(cx.out, client) {
+            return Err(Unhandled::NoConnectionSlot);
         }
         let cx = &mut cx.context(&mut self.events);
         self.state.command(cx, client, command);

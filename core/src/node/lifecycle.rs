@@ -1,4 +1,5 @@
-//! The phases of a node: the work at the end of each call, failing and reviving, shutting down and crashing.
+//! The phases of a node: the work at the end of each call, failing and reviving, shutting down and
+//! crashing.
 
 use super::erased::{AnyProtocol, Layers};
 use super::{AnyNode, Phase};
@@ -23,14 +24,14 @@ impl<'p> AnyNode<'p> {
     }
 
     /// Returns the id of the volume for rollback detection, which follows the protocol's volumes.
-    pub(super) const fn witness_volume(&self) -> VolumeId {
+    pub(super) const fn rollback_volume(&self) -> VolumeId {
         VolumeId(self.features.volumes)
     }
 
-    pub(super) fn store_witness(&mut self) {
-        if let Some(witness) = &self.mesh.witness {
-            let record = witness.record().into_bytes();
-            let volume = self.witness_volume();
+    pub(super) fn store_rollback_state(&mut self) {
+        if let Some(rollback) = &self.mesh.rollback {
+            let record = rollback.record().into_bytes();
+            let volume = self.rollback_volume();
             self.volumes.store(&mut self.out, volume, record);
         }
     }
@@ -38,7 +39,7 @@ impl<'p> AnyNode<'p> {
     /// Enforces fail-stop behaviour, if the protocol requires it: after a stall long enough for
     /// peers to suspect this server, closes all links and returns true. Must be called before
     /// handling any input that arrived during the stall.
-    pub(super) fn fails(&mut self) -> bool {
+    pub(super) fn fail_if_stalled(&mut self) -> bool {
         let fails = self.features.fail_stop
             && self.phase == Phase::Running
             && self.mesh.may_be_suspected(&self.out);
@@ -69,7 +70,7 @@ impl<'p> AnyNode<'p> {
 
     /// Checks whether the disk has stored nothing for too long.
     pub(super) fn check_disk(&mut self) {
-        if self.volumes.stalls(&mut self.out) {
+        if self.volumes.detect_stall(&mut self.out) {
             self.needs_flush = true;
             // A host does not fail here, because each of its services detects the stall itself.
             if self.features.fail_stop && !self.features.hosts && self.phase == Phase::Running {
@@ -117,7 +118,8 @@ impl<'p> AnyNode<'p> {
     pub(super) fn crash(&mut self) {
         // Events from before the crash are still emitted, but nothing more is sent.
         let out = &mut self.out;
-        out.actions.retain(|a| matches!(a, Action::Event(_)));
+        out.actions
+            .retain(|action| matches!(action, Action::Event(_)));
         out.timers.clear();
         out.slots = Slots::default();
         out.push(Action::Halt(Halt::Crash));
@@ -192,9 +194,10 @@ impl<'p> AnyNode<'p> {
                 // This may queue more output, which is sent before the node halts.
                 self.with(AnyProtocol::ending);
                 if self.clients.queued_bytes() == 0 && self.phase == Phase::Ending {
-                    self.halt(match self.mesh.is_unfinished() {
-                        true => Halt::Unfinished,
-                        false => Halt::Done,
+                    self.halt(if self.mesh.is_unfinished() {
+                        Halt::Unfinished
+                    } else {
+                        Halt::Done
                     });
                 }
             }
@@ -233,11 +236,11 @@ impl<'p> AnyNode<'p> {
     /// Handles a rollback of this server's disk that `peer` has revealed: closes all connections,
     /// persists the evidence, and then halts.
     #[cold]
-    pub(super) fn withdraw(&mut self, peer: u32) {
-        if let Some(witness) = &mut self.mesh.witness {
-            witness.exposed_by = Some(peer);
+    pub(super) fn halt_after_rollback(&mut self, peer: u32) {
+        if let Some(rollback) = &mut self.mesh.rollback {
+            rollback.detected_by = Some(peer);
         }
-        self.store_witness();
+        self.store_rollback_state();
         if self.phase == Phase::Running {
             self.begin_shutdown();
         }
@@ -246,7 +249,7 @@ impl<'p> AnyNode<'p> {
     }
 
     fn close_clients(&mut self) {
-        for slot in 0..self.clients.slots() {
+        for slot in 0..self.clients.table_len() {
             if let Some(client) = self.clients.at(slot) {
                 let conn = client.conn;
                 self.clients
@@ -259,9 +262,9 @@ impl<'p> AnyNode<'p> {
     pub(super) fn halt(&mut self, how: Halt) {
         if let Some(reason) = self
             .mesh
-            .witness
+            .rollback
             .as_ref()
-            .and_then(|witness| witness.refusal())
+            .and_then(|rollback| rollback.refusal())
         {
             self.refusal.refuse(reason);
             return self.crash();

@@ -21,17 +21,17 @@ impl AnyNode<'_> {
         {
             match report {
                 Report::Up(peer) => self.with(|protocol, cx| protocol.peer_up(cx, peer)),
-                Report::Version(peer, version) => {
+                Report::Version { peer, version } => {
                     self.with(|protocol, cx| protocol.peer_version(cx, peer, version));
                 }
-                Report::Lost(peer, count) => {
+                Report::Lost { peer, count } => {
                     let missed = &mut self.out.counters.missed;
                     *missed = missed.saturating_add(count);
                     self.with(|protocol, cx| protocol.lost(cx, peer, count));
                 }
                 Report::Down(peer) => self.with(|protocol, cx| protocol.peer_down(cx, peer)),
-                Report::Age => self.store_witness(),
-                Report::Outdated(peer) => self.withdraw(peer),
+                Report::PeerEpochChanged => self.store_rollback_state(),
+                Report::RolledBack(peer) => self.halt_after_rollback(peer),
                 Report::Promoted(conn) => {
                     let unprocessed = self.mesh.unprocessed(conn);
                     self.read_link(conn, &unprocessed);
@@ -55,14 +55,15 @@ impl AnyNode<'_> {
             let (within, rest) = (reader.framer.is_empty(), bytes);
             let is_frame = any_bytes && reader.framer.is_frame_next;
             let mut fault = CloseReason::TooLong;
-            let next = match is_frame {
-                true => reader.framer.next_frame(&mut bytes).map_err(|no| {
-                    if no == NoFrame::NoLength {
+            let next = if is_frame {
+                reader.framer.next_frame(&mut bytes).map_err(|error| {
+                    if error == NoFrame::NoLength {
                         fault = CloseReason::Malformed;
                     }
                     TooLong
-                }),
-                false => reader.framer.next(&mut bytes),
+                })
+            } else {
+                reader.framer.next(&mut bytes)
             };
             let line = match next {
                 Ok(Some(line)) => line,
@@ -88,9 +89,10 @@ impl AnyNode<'_> {
                 }
             }
             let is_clean = || any_bytes || within && are_clean(rest);
-            let result = match is_frame {
-                true => self.mesh.handle_frame(&mut self.out, conn, line),
-                false => (self.mesh).handle_line(&mut self.out, conn, line, is_clean),
+            let result = if is_frame {
+                self.mesh.handle_frame(&mut self.out, conn, line)
+            } else {
+                (self.mesh).handle_line(&mut self.out, conn, line, is_clean)
             };
             match result {
                 Ok(message) => {

@@ -1,7 +1,7 @@
 //! Passes the requests of clients to the protocol, and applies backpressure to the clients.
 
 use super::erased::{Input, Request, Unhandled};
-use super::{AnyNode, Phase, TEXT_MAX};
+use super::{AnyNode, MAX_MESSAGE_LIMIT, Phase};
 use crate::config::Limits;
 use crate::error_code::ErrorCode;
 use crate::event::CloseReason;
@@ -40,7 +40,7 @@ impl AnyNode<'_> {
         let mut framer = core::mem::take(&mut client.framer);
         let mut skipping = client.skipping;
         let (broadcasts, cost) = (self.out.counters.broadcasts, self.volumes.cost());
-        self.limits.text = self.mesh.text;
+        self.limits.text = self.mesh.max_client_message;
         // One check of the whole input is several times faster than one for each line.
         let text = if framed {
             ""
@@ -49,9 +49,10 @@ impl AnyNode<'_> {
         };
         loop {
             if skipping {
-                skipping = match framed {
-                    true => !framer.skip_frame(&mut bytes),
-                    false => !framer.skip(&mut bytes),
+                skipping = if framed {
+                    !framer.skip_frame(&mut bytes)
+                } else {
+                    !framer.skip(&mut bytes)
                 };
                 if skipping {
                     break;
@@ -63,11 +64,12 @@ impl AnyNode<'_> {
                 }
                 break;
             }
-            let next = match framed {
-                true => framer.next_frame(&mut bytes),
-                false => framer
+            let next = if framed {
+                framer.next_frame(&mut bytes)
+            } else {
+                framer
                     .next(&mut bytes)
-                    .map_err(|TooLong| NoFrame::TooLong(0)),
+                    .map_err(|TooLong| NoFrame::TooLong(0))
             };
             let input = match next {
                 Ok(Some(input)) => input,
@@ -78,9 +80,10 @@ impl AnyNode<'_> {
                         return self.clients.end(out, conn, CloseReason::Http, false);
                     }
                     let most = self.clients.longest();
-                    let reason = match framed {
-                        true => format!("a frame of {length} bytes: expected at most {most}"),
-                        false => format!("a line longer than {most} bytes"),
+                    let reason = if framed {
+                        format!("a frame of {length} bytes: expected at most {most}")
+                    } else {
+                        format!("a line longer than {most} bytes")
                     };
                     self.refuse(conn, ErrorCode::TooLong, &reason);
                     skipping = true;
@@ -100,13 +103,14 @@ impl AnyNode<'_> {
                 line(trimmed(input), text)
             };
             if !self.handle_request(conn, request, rights) {
-                let unprocessed = match framed {
-                    true => [format!("{}-", input.len()).as_bytes(), input, bytes].concat(),
-                    false => [input, b"\n", bytes].concat(),
+                let unprocessed = if framed {
+                    [format!("{}-", input.len()).as_bytes(), input, bytes].concat()
+                } else {
+                    [input, b"\n", bytes].concat()
                 };
                 framer.done();
                 if let Some(client) = self.clients.get_mut(conn)
-                    && client.waits_for_place()
+                    && client.waits_for_slot()
                 {
                     client.unprocessed = unprocessed;
                 }
@@ -143,7 +147,7 @@ impl AnyNode<'_> {
                 self.refuse(conn, ErrorCode::Forbidden, &reason);
                 return true;
             }
-            if !self.clients.request_place(&mut self.out, conn) {
+            if !self.clients.request_slot(&mut self.out, conn) {
                 return false;
             }
             self.with(|protocol, cx| protocol.status(cx, conn));
@@ -160,7 +164,7 @@ impl AnyNode<'_> {
                 self.after_protocol();
                 self.dispatch();
             }
-            Err(Unhandled::NoPlace) => return false,
+            Err(Unhandled::NoConnectionSlot) => return false,
             Err(Unhandled::Forbidden(reason)) => self.refuse(conn, ErrorCode::Forbidden, &reason),
             Err(Unhandled::Invalid(_)) if foreign::is_http_request(input.bytes()) => {
                 self.clients
@@ -190,16 +194,17 @@ impl AnyNode<'_> {
     #[cold]
     fn explain(&self, input: Input<'_>, reason: String) -> (ErrorCode, String) {
         let parses = |limits: &Limits| self.protocol.parses(limits, input);
-        if let Some((limits, reason)) = self.mesh.reason_for_text()
+        if let Some((limits, reason)) = self.mesh.peer_limit_error()
             && parses(&limits)
         {
             return (ErrorCode::TooLong, reason);
         }
         let mut limits = self.limits.clone();
-        limits.text = TEXT_MAX;
-        match parses(&limits) {
-            true => (ErrorCode::TooLong, reason),
-            false => (ErrorCode::Invalid, reason),
+        limits.text = MAX_MESSAGE_LIMIT;
+        if parses(&limits) {
+            (ErrorCode::TooLong, reason)
+        } else {
+            (ErrorCode::Invalid, reason)
         }
     }
 
@@ -215,7 +220,8 @@ impl AnyNode<'_> {
         while let Some(&conn) = self.clients.waiting.get(next) {
             next += 1;
             let client = self.clients.at(conn.slot());
-            let Some(client) = client.filter(|c| c.conn == conn && c.is_held()) else {
+            let Some(client) = client.filter(|client| client.conn == conn && client.is_held())
+            else {
                 continue;
             };
             if client.is_dismissed() {
@@ -232,7 +238,7 @@ impl AnyNode<'_> {
             {
                 continue;
             }
-            if client.waits_for_place() && !self.clients.request_place(&mut self.out, conn) {
+            if client.waits_for_slot() && !self.clients.request_slot(&mut self.out, conn) {
                 continue;
             }
             if let Some(client) = self.clients.get_mut(conn) {
@@ -246,12 +252,12 @@ impl AnyNode<'_> {
             until = self.mesh.congested_until();
             let backpressured = self.must_wait(conn);
             if let Some(client) = self.clients.get_mut(conn) {
-                client.owed = client.finished && self.protocol.owes(conn);
+                client.awaits_reply = client.finished && self.protocol.owes(conn);
                 if client.blocked {
                     waits = true;
-                } else if client.is_dismissed() || client.waits_for_place() {
+                } else if client.is_dismissed() || client.waits_for_slot() {
                 } else if client.finished
-                    && !client.owed
+                    && !client.awaits_reply
                     && client.unprocessed.is_empty()
                     && client.queue_cost() == 0
                 {
@@ -271,9 +277,9 @@ impl AnyNode<'_> {
 
 /// Converts a line to an [`Input`]. UTF-8 validation is skipped if the line lies within `text`,
 /// which is already validated.
-fn line<'a>(line: &'a [u8], text: &'a str) -> Input<'a> {
+fn line<'action>(line: &'action [u8], text: &'action str) -> Input<'action> {
     let start = line.as_ptr().addr().wrapping_sub(text.as_ptr().addr());
     let checked = text.get(start..start.wrapping_add(line.len()));
     let valid = checked.or_else(|| str::from_utf8(line).ok());
-    valid.map_or(Input::Garbled(line), Input::Line)
+    valid.map_or(Input::NotUtf8(line), Input::Line)
 }

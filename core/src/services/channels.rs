@@ -7,7 +7,7 @@
 //! - `open NUMBER SERVICE` and `end NUMBER`: open and close a channel.
 //! - `NUMBER BYTES`: what a service sends.
 
-use super::{Cx, End, Services, expect};
+use super::{Cx, Endpoint, Services, expect};
 use crate::event::CloseReason;
 use crate::node::LINKS;
 use crate::warning::Warning;
@@ -20,10 +20,10 @@ use chatroom_machine::{Conn, Dialled, Disconnect, Incoming, gather};
 use memchr::memchr;
 
 /// How many bytes a service may send before it is the next one's turn.
-const TURN: usize = 16 << 10;
+const BYTES_PER_TURN: usize = 16 << 10;
 /// Services stop sending on a link while this many bytes are queued on it. A service therefore
 /// waits at most for this backlog plus one turn of each other service.
-const QUEUED: u64 = 64 << 10;
+const MAX_QUEUED: u64 = 64 << 10;
 
 /// The state of the channels to one peer.
 #[derive(Default)]
@@ -41,23 +41,27 @@ pub(super) struct Peer {
 
 impl Services {
     /// Sends a peer the list of running services.
-    pub(super) fn meet(&self, cx: &mut Cx<'_>, peer: u32) {
+    pub(super) fn send_service_list(&self, cx: &mut Cx<'_>, peer: u32) {
         let mut text = String::from("has");
-        for service in self.services.iter().filter(|it| it.ended.is_none()) {
+        for service in self
+            .services
+            .iter()
+            .filter(|service| service.ended.is_none())
+        {
             text += &format!(" {} {}", service.name, service.node.word());
         }
         cx.send(peer, text.as_bytes());
     }
 
     /// Tells all peers which services there are.
-    pub(super) fn introduce(&self, cx: &mut Cx<'_>) {
+    pub(super) fn broadcast_service_list(&self, cx: &mut Cx<'_>) {
         for peer in 0..cx.servers() {
-            self.meet(cx, peer);
+            self.send_service_list(cx, peer);
         }
     }
 
     /// Reports all channels to a peer as broken to their services.
-    pub(super) fn part(&mut self, cx: &mut Cx<'_>, peer: u32) {
+    pub(super) fn disconnect_peer(&mut self, cx: &mut Cx<'_>, peer: u32) {
         let channels = core::mem::take(&mut self.peers[peer as usize]).channels;
         for (index, conn) in channels.into_values() {
             self.disconnect(cx, index, conn, Disconnect::Broken);
@@ -67,9 +71,9 @@ impl Services {
     /// Tells a service that a channel has ended.
     fn disconnect(&mut self, cx: &mut Cx<'_>, index: usize, conn: Conn, how: Disconnect) {
         let service = &mut self.services[index];
-        service.set_end(conn, None);
+        service.set_endpoint(conn, None);
         expect(service.node.handle_disconnected(cx.now(), conn, how));
-        self.settle(cx, index);
+        self.drain_outputs(cx, index);
     }
 
     /// Opens a channel for a link that a service dials, as soon as the peer has that service.
@@ -83,7 +87,7 @@ impl Services {
         let number = peer.next;
         peer.next += 1;
         peer.channels.insert(number, (index, conn));
-        service.set_end(conn, Some(End::Channel(to, number)));
+        service.set_endpoint(conn, Some(Endpoint::Channel { peer: to, number }));
         cx.send(to, format!("open {number} {}", service.name).as_bytes());
         let outcome = Dialled::Connected;
         expect(service.node.handle_dialled(cx.now(), conn, outcome));
@@ -117,7 +121,9 @@ impl Services {
             b"has" => {
                 let words: Vec<&str> = text.split(' ').collect();
                 let services = words.chunks_exact(2);
-                let has = services.map(|it| (it[0].into(), it[1].into())).collect();
+                let has = services
+                    .map(|pair| (pair[0].into(), pair[1].into()))
+                    .collect();
                 self.peers[peer as usize].has = Some(has);
                 self.open_waiting(cx, peer);
             }
@@ -148,11 +154,11 @@ impl Services {
     /// Opens the channels that services dialled before the peer had announced a matching service.
     pub(super) fn open_waiting(&mut self, cx: &mut Cx<'_>, peer: u32) {
         for index in self.running() {
-            let mut ends = self.services[index].ends.iter().flatten();
-            let dials = |end: &End| matches!(end, End::Dialling(to) if *to == peer);
-            if let Some((conn, _)) = ends.find(|(_, end)| dials(end)).copied() {
+            let mut endpoints = self.services[index].endpoints.iter().flatten();
+            let dials = |end: &Endpoint| matches!(end, Endpoint::Dialling(to) if *to == peer);
+            if let Some((conn, _)) = endpoints.find(|(_, end)| dials(end)).copied() {
                 self.open(cx, index, conn, peer);
-                self.settle(cx, index);
+                self.drain_outputs(cx, index);
             }
         }
     }
@@ -173,8 +179,8 @@ impl Services {
         };
         let channels = &mut self.peers[peer as usize].channels;
         channels.insert(number, (index, conn));
-        self.services[index].set_end(conn, Some(End::Channel(peer, number)));
-        self.settle(cx, index);
+        self.services[index].set_endpoint(conn, Some(Endpoint::Channel { peer, number }));
+        self.drain_outputs(cx, index);
     }
 
     /// Handles what a peer's service sent, unless the channel has ended since.
@@ -186,14 +192,14 @@ impl Services {
                     .node
                     .handle_bytes(cx.now(), conn, bytes),
             );
-            self.settle(cx, index);
+            self.drain_outputs(cx, index);
         }
     }
 
     /// Lets the services send in turn, as far as the links have room.
-    pub(super) fn send_in_turn(&mut self, cx: &mut Cx<'_>) {
-        let room = QUEUED.min(self.config.limits.lag as u64 / 2);
-        let turn = TURN.min(self.config.limits.lag / 4).max(1);
+    pub(super) fn send_round_robin(&mut self, cx: &mut Cx<'_>) {
+        let room = MAX_QUEUED.min(self.config.limits.lag as u64 / 2);
+        let turn = BYTES_PER_TURN.min(self.config.limits.lag / 4).max(1);
         for id in 0..cx.servers() {
             let peer = id as usize;
             while !self.peers[peer].ready.is_empty()
@@ -216,23 +222,28 @@ impl Services {
                     self.peers[peer].ready.push_back(number);
                 }
                 expect(node.handle_sent(cx.now(), conn, count));
-                self.settle(cx, index);
+                self.drain_outputs(cx, index);
             }
         }
     }
 
     /// Returns a warning for each running service that a peer lacks or runs with another protocol.
     pub(super) fn differences(&self) -> impl Iterator<Item = Warning> {
-        (0..).zip(&self.peers).flat_map(move |(peer, it)| {
+        (0..).zip(&self.peers).flat_map(move |(peer, state)| {
             let lacks = |has: &BTreeMap<Box<str>, Box<str>>| {
-                let running = self.services.iter().filter(|it| it.ended.is_none());
-                let lacking = running.filter(|it| {
-                    has.get(&*it.name)
-                        .is_none_or(|word| **word != *it.node.word())
+                let running = self
+                    .services
+                    .iter()
+                    .filter(|service| service.ended.is_none());
+                let lacking = running.filter(|service| {
+                    has.get(&*service.name)
+                        .is_none_or(|word| **word != *service.node.word())
                 });
-                lacking.map(|it| (*it.name).into()).collect::<Vec<_>>()
+                lacking
+                    .map(|service| (*service.name).into())
+                    .collect::<Vec<_>>()
             };
-            let lacking = it.has.as_ref().map(lacks).unwrap_or_default();
+            let lacking = state.has.as_ref().map(lacks).unwrap_or_default();
             let warning = move |service| Warning::NoService { peer, service };
             lacking.into_iter().map(warning)
         })

@@ -1,7 +1,7 @@
 //! Routes clients to services. A client selects a service with the first line `service NAME`, or
 //! gets the first service by default. All further bytes pass to that service unchanged.
 
-use super::{Cx, End, Services, expect};
+use super::{Cx, Endpoint, Services, expect};
 use crate::node::MASTERS;
 use alloc::format;
 use alloc::string::String;
@@ -23,7 +23,7 @@ pub(super) struct Client {
     /// The service that the client waits for, because it has paused accepting.
     waits_for: Option<usize>,
     /// Input buffered until the client has selected a service and was admitted to it.
-    begun: Option<Vec<u8>>,
+    buffered: Option<Vec<u8>>,
     is_paused: bool,
     has_finished: bool,
     /// Output to send before any output of the selected service.
@@ -32,17 +32,20 @@ pub(super) struct Client {
     is_refused: bool,
 }
 
-/// Splits what a client sent into the service that its first line names, if any, and the rest. `None`
-/// if the line is incomplete.
-fn choice(begun: &[u8], is_all: bool) -> Option<(Option<&[u8]>, &[u8])> {
-    let Some(named) = begun.strip_prefix(SERVICE).or(begun.strip_prefix(AGENT)) else {
-        let may_name = (SERVICE.starts_with(begun) || AGENT.starts_with(begun)) && !is_all;
-        return (!may_name).then_some((None, begun));
+/// Splits what a client sent into the service that its first line names, if any, and the rest.
+/// `None` if the line is incomplete.
+fn parse_selection(buffered: &[u8], at_eof: bool) -> Option<(Option<&[u8]>, &[u8])> {
+    let Some(named) = buffered
+        .strip_prefix(SERVICE)
+        .or(buffered.strip_prefix(AGENT))
+    else {
+        let may_name = (SERVICE.starts_with(buffered) || AGENT.starts_with(buffered)) && !at_eof;
+        return (!may_name).then_some((None, buffered));
     };
     let line = named.iter().take(Services::MAX_NAME + 2);
     match line.clone().position(|byte| *byte == b'\n') {
         Some(end) => Some((Some(named[..end].trim_ascii()), &named[end + 1..])),
-        None if is_all || line.len() > Services::MAX_NAME + 1 => Some((None, begun)),
+        None if at_eof || line.len() > Services::MAX_NAME + 1 => Some((None, buffered)),
         None => None,
     }
 }
@@ -67,7 +70,7 @@ impl Services {
             rights: None,
             at: None,
             waits_for: None,
-            begun: Some(Vec::new()),
+            buffered: Some(Vec::new()),
             is_paused: false,
             has_finished: false,
             first: Vec::new(),
@@ -100,11 +103,11 @@ impl Services {
                 expect(node.handle_rights(cx.now(), inner, rights));
             }
             client.at = Some((index, inner));
-            service.set_end(inner, Some(End::Client(conn)));
+            service.set_endpoint(inner, Some(Endpoint::Client(conn)));
         } else {
             self.close_client(cx, conn);
         }
-        self.settle(cx, index);
+        self.drain_outputs(cx, index);
         accepted.is_ok()
     }
 
@@ -138,9 +141,9 @@ impl Services {
                 continue;
             };
             client.is_paused = false;
-            let (begun, has_finished) = (client.begun.take(), client.has_finished);
+            let (buffered, has_finished) = (client.buffered.take(), client.has_finished);
             cx.out.push(Action::Resume(conn));
-            self.pass(cx, conn, &begun.unwrap_or_default());
+            self.pass(cx, conn, &buffered.unwrap_or_default());
             if has_finished {
                 // The client may be gone by now.
                 let _ = self.disconnected(cx, conn, Disconnect::Finished);
@@ -157,7 +160,7 @@ impl Services {
                     .node
                     .handle_bytes(cx.now(), inner, bytes),
             );
-            self.settle(cx, index);
+            self.drain_outputs(cx, index);
         }
     }
 
@@ -168,15 +171,15 @@ impl Services {
         bytes: &[u8],
     ) -> Result<(), ApiMisuse> {
         let client = self.client_of(conn).ok_or(ApiMisuse::Stale)?;
-        match (&mut client.begun, client.at) {
+        match (&mut client.buffered, client.at) {
             // The usual case.
             (None, Some((index, inner))) => {
                 let node = &mut self.services[index].node;
                 node.handle_bytes(cx.now(), inner, bytes)?;
-                self.settle(cx, index);
+                self.drain_outputs(cx, index);
             }
-            (Some(begun), _) => {
-                begun.extend_from_slice(bytes);
+            (Some(buffered), _) => {
+                buffered.extend_from_slice(bytes);
                 if !client.is_paused {
                     self.choose(cx, conn, false);
                 }
@@ -187,27 +190,32 @@ impl Services {
         Ok(())
     }
 
-    /// Selects a service from the client's buffered input. `is_all` means that the client has
+    /// Selects a service from the client's buffered input. `at_eof` means that the client has
     /// closed its sending side.
-    fn choose(&mut self, cx: &mut Cx<'_>, conn: Conn, is_all: bool) {
+    fn choose(&mut self, cx: &mut Cx<'_>, conn: Conn, at_eof: bool) {
         let Some(client) = self.clients[conn.slot()].as_mut() else {
             return;
         };
-        let begun = client.begun.take().unwrap_or_default();
-        let Some((name, rest)) = choice(&begun, is_all) else {
-            client.begun = Some(begun);
+        let buffered = client.buffered.take().unwrap_or_default();
+        let Some((name, rest)) = parse_selection(&buffered, at_eof) else {
+            client.buffered = Some(buffered);
             return;
         };
-        let is_service = |name| self.services.iter().any(|it| it.name.as_bytes() == name);
-        let (name, rest) = match begun.starts_with(AGENT) && !name.is_some_and(is_service) {
-            true => (None, &*begun),
-            false => (name, rest),
+        let is_service = |name| {
+            self.services
+                .iter()
+                .any(|service| service.name.as_bytes() == name)
+        };
+        let (name, rest) = if buffered.starts_with(AGENT) && !name.is_some_and(is_service) {
+            (None, &*buffered)
+        } else {
+            (name, rest)
         };
         let index = match name {
             None => Some(0),
             Some(name) => {
                 let mut services = self.services.iter();
-                services.position(|it| it.name.as_bytes() == name && !it.is_over())
+                services.position(|service| service.name.as_bytes() == name && !service.is_over())
             }
         };
         let before = self.client_of(conn).and_then(|client| client.at);
@@ -224,7 +232,7 @@ impl Services {
             return self.pass(cx, conn, rest);
         }
         if let Some(client) = self.client_of(conn) {
-            client.begun = Some(rest.to_vec());
+            client.buffered = Some(rest.to_vec());
             client.is_paused = true;
             cx.out.push(Action::Pause(conn));
         }
@@ -239,10 +247,10 @@ impl Services {
             client.first.extend(first);
             client.at = None;
         }
-        service.set_end(inner, None);
+        service.set_endpoint(inner, None);
         let gone = Disconnect::Broken;
         expect(service.node.handle_disconnected(cx.now(), inner, gone));
-        self.settle(cx, index);
+        self.drain_outputs(cx, index);
     }
 
     /// Tells a client that there is no service of the name that it gave, and closes it.
@@ -312,7 +320,7 @@ impl Services {
             self.close_client(cx, conn);
         }
         if let Some((index, _)) = at {
-            self.settle(cx, index);
+            self.drain_outputs(cx, index);
         }
         Ok(())
     }
@@ -345,10 +353,10 @@ impl Services {
         if let Some((index, inner)) = at {
             let service = &mut self.services[index];
             if how == Disconnect::Broken {
-                service.set_end(inner, None);
+                service.set_endpoint(inner, None);
             }
             service.node.handle_disconnected(cx.now(), inner, how)?;
-            self.settle(cx, index);
+            self.drain_outputs(cx, index);
         }
         Ok(())
     }
@@ -356,7 +364,12 @@ impl Services {
     /// Handles an unfinished first line of a client that will send no more.
     fn choose_at_end(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let client = self.client_of(conn).filter(|client| !client.is_paused);
-        if client.is_some_and(|client| client.begun.as_ref().is_some_and(|it| !it.is_empty())) {
+        if client.is_some_and(|client| {
+            client
+                .buffered
+                .as_ref()
+                .is_some_and(|input| !input.is_empty())
+        }) {
             self.choose(cx, conn, true);
         }
     }

@@ -1,9 +1,9 @@
-//! The records of all services, in one log: syncing one file for many services costs hardly more than
-//! for one.
+//! The records of all services, in one log: syncing one file for many services costs hardly more
+//! than for one.
 //!
-//! Each record begins with its service, volume and number. The log can only be shortened at its start,
-//! where the records of a service that seldom stores anything may still be needed. These are then
-//! written again at the end, so everything that is needed is also kept in memory.
+//! Each record begins with its service, volume and number. The log can only be shortened at its
+//! start, where the records of a service that seldom stores anything may still be needed. These are
+//! then written again at the end, so everything that is needed is also kept in memory.
 //!
 //! The log is compacted when its obsolete records outweigh its live records by more than
 //! `Limits::high_water`, 1 MiB by default.
@@ -80,8 +80,8 @@ impl Journal {
 
     /// Returns the index of a volume of a service.
     pub(super) fn volume(&mut self, service: &str, volume: u8) -> usize {
-        let is_it = |it: &Records| *it.service == *service && it.volume == volume;
-        self.volumes.iter().position(is_it).unwrap_or_else(|| {
+        let matches = |records: &Records| *records.service == *service && records.volume == volume;
+        self.volumes.iter().position(matches).unwrap_or_else(|| {
             self.volumes.push(Records {
                 service: service.into(),
                 volume,
@@ -142,8 +142,8 @@ impl Journal {
         true
     }
 
-    /// Returns the records that were recovered for a volume, with their numbers. Discarded ones may be
-    /// among them, but none is missing between two others.
+    /// Returns the records that were recovered for a volume, with their numbers. Discarded ones may
+    /// be among them, but none is missing between two others.
     pub(super) fn recovered(&mut self, volume: usize) -> Vec<(u64, Vec<u8>)> {
         let at = &self.volumes[volume].at;
         let mut from = at.last_key_value().map_or(0, |(last, _)| *last);
@@ -155,7 +155,7 @@ impl Journal {
         let body = |at| {
             record(at)
                 .and_then(parse)
-                .map_or(&[][..], |it| it.3)
+                .map_or(&[][..], |(.., body)| body)
                 .to_vec()
         };
         let at = &self.volumes[volume].at;
@@ -216,7 +216,7 @@ impl Journal {
 
     /// Compacts the log if too much of it is obsolete: drops entries from its start, and appends
     /// the live ones among them again with `store`.
-    pub(super) fn tidy(&mut self, mut store: impl FnMut(&[u8])) {
+    pub(super) fn compact(&mut self, mut store: impl FnMut(&[u8])) {
         let mut copied = 0;
         let before = self.first;
         while self.length > 2 * self.needed + self.slack
@@ -257,7 +257,7 @@ mod tests {
     }
 
     impl Disk {
-        /// Makes everything durable, as often as that makes the journal write more.
+        /// Makes everything durable, and repeats that until compaction writes nothing more.
         fn sync(&mut self) {
             loop {
                 let before = self.next;
@@ -266,7 +266,7 @@ mod tests {
                     self.log = self.log.split_off(&(through + 1));
                 }
                 let (log, next) = (&mut self.log, &mut self.next);
-                self.journal.tidy(|record| {
+                self.journal.compact(|record| {
                     log.insert(*next, record.to_vec());
                     *next += 1;
                 });
@@ -288,7 +288,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is needed survives, whatever else is in the log, and the log stays short.
+        /// Live records survive crashes and compaction, and the log stays bounded.
         #[test]
         fn needed_records_survive(
             steps in vec_of((0usize..3, 0u8..10, 0u64..6), 1..300),

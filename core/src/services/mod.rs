@@ -39,7 +39,7 @@ use journal::Journal;
 /// The only volume.
 const LOG: VolumeId = VolumeId(0);
 /// How long after a crash a service starts again.
-const RESTART: Duration = Duration::from_millis(500);
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 
 type Cx<'a> = Context<'a, ServiceEvent>;
 
@@ -78,9 +78,9 @@ type Cx<'a> = Context<'a, ServiceEvent>;
 /// the first service. `agent NAME` also selects the service `NAME` if there is one; if not, the
 /// line is passed to the first service.
 ///
-/// The services share links, heartbeats, failure detection and a stored log, and nothing else. A peer's
-/// fault ends a service's session with that peer; a full service stops reading from its own clients; one
-/// that crashes starts again after half a second, with what it stored, unless it is
+/// The services share links, heartbeats, failure detection and a stored log, and nothing else. A
+/// peer's fault ends a service's session with that peer; a full service stops reading from its own
+/// clients; one that crashes starts again after half a second, with what it stored, unless it is
 /// [essential](ServiceList::essential); one that can't run with its files stays down.
 pub struct Services {
     config: Config<ServiceList>,
@@ -104,10 +104,10 @@ struct Service {
     name: Arc<str>,
     node: Box<dyn Hosted>,
     /// What each of the service's connections leads to, indexed by the handle's slot.
-    ends: Vec<Option<(Conn, End)>>,
+    endpoints: Vec<Option<(Conn, Endpoint)>>,
     /// Whether the service is accepting connections, indexed by listener.
     accepts: [bool; 2],
-    volumes: Vec<Stored>,
+    volumes: Vec<ServiceVolume>,
     timeout: Option<Timeout>,
     /// Why the service is down, or `None` while it runs.
     ended: Option<String>,
@@ -119,17 +119,17 @@ struct Service {
 
 /// The endpoint to which a service's connection leads.
 #[derive(Clone, Copy)]
-enum End {
+enum Endpoint {
     /// A client, with its handle on the host node.
     Client(Conn),
     /// A link that waits until this peer has the service.
     Dialling(u32),
-    /// An open channel: `(peer, channel number)`.
-    Channel(u32, u64),
+    /// An open channel to a peer.
+    Channel { peer: u32, number: u64 },
 }
 
 /// A volume of a service.
-struct Stored {
+struct ServiceVolume {
     kind: VolumeKind,
     /// Its index in the journal.
     index: usize,
@@ -145,15 +145,15 @@ impl Service {
         self.ended.is_some() && self.timeout.is_none()
     }
 
-    fn set_end(&mut self, conn: Conn, end: Option<End>) {
-        if self.ends.len() <= conn.slot() {
-            self.ends.resize(conn.slot() + 1, None);
+    fn set_endpoint(&mut self, conn: Conn, end: Option<Endpoint>) {
+        if self.endpoints.len() <= conn.slot() {
+            self.endpoints.resize(conn.slot() + 1, None);
         }
-        self.ends[conn.slot()] = end.map(|end| (conn, end));
+        self.endpoints[conn.slot()] = end.map(|end| (conn, end));
     }
 
-    fn end(&self, conn: Conn) -> Option<End> {
-        let end = (*self.ends.get(conn.slot())?)?;
+    fn endpoint(&self, conn: Conn) -> Option<Endpoint> {
+        let end = (*self.endpoints.get(conn.slot())?)?;
         (end.0 == conn).then_some(end.1)
     }
 }
@@ -169,7 +169,7 @@ impl Services {
 
     /// Drains a service's outputs after a call: performs its actions, journals its new records and
     /// updates its timeout.
-    fn settle(&mut self, cx: &mut Cx<'_>, index: usize) {
+    fn drain_outputs(&mut self, cx: &mut Cx<'_>, index: usize) {
         while let Some(action) = self.services[index].node.poll() {
             self.perform(cx, index, action);
         }
@@ -192,32 +192,32 @@ impl Services {
         let service = &mut self.services[index];
         match action {
             Action::Event(event) => self.emit(cx, index, event),
-            Action::Send(conn) => match service.end(conn) {
-                Some(End::Client(client)) => self.announce(cx, client),
-                Some(End::Channel(peer, number)) => {
+            Action::Send(conn) => match service.endpoint(conn) {
+                Some(Endpoint::Client(client)) => self.announce(cx, client),
+                Some(Endpoint::Channel { peer, number }) => {
                     self.peers[peer as usize].ready.push_back(number);
                 }
                 // A node sends nothing before a link is made.
-                Some(End::Dialling(_)) | None => {}
+                Some(Endpoint::Dialling(_)) | None => {}
             },
             Action::Dial { conn, to } => {
-                service.set_end(conn, Some(End::Dialling(to.0)));
+                service.set_endpoint(conn, Some(Endpoint::Dialling(to.0)));
                 self.open(cx, index, conn, to.0);
             }
             Action::Close(conn) => {
-                let end = service.end(conn);
-                service.set_end(conn, None);
+                let end = service.endpoint(conn);
+                service.set_endpoint(conn, None);
                 self.close(cx, end);
             }
             // Only clients are paused. A node pauses only duplicate links, and a service has one
             // channel per peer.
             Action::Pause(conn) => {
-                if let Some(End::Client(client)) = service.end(conn) {
+                if let Some(Endpoint::Client(client)) = service.endpoint(conn) {
                     cx.out.push(Action::Pause(client));
                 }
             }
             Action::Resume(conn) => {
-                if let Some(End::Client(client)) = service.end(conn) {
+                if let Some(Endpoint::Client(client)) = service.endpoint(conn) {
                     cx.out.push(Action::Resume(client));
                 }
             }
@@ -236,7 +236,7 @@ impl Services {
                     (None, Halt::Done | Halt::Unfinished) => ("it was shut down".into(), false),
                 };
                 let refusal = service.node.refusal().map(ToString::to_string);
-                self.end_service(cx, index, reason, restarts);
+                self.stop_service(cx, index, reason, restarts);
                 if (restarts || refusal.is_some()) && self.config.protocol.is_essential(index) {
                     self.refusal = refusal.or(self.refusal.take());
                     cx.crash();
@@ -250,38 +250,41 @@ impl Services {
         cx.emit(event);
     }
 
-    fn close(&mut self, cx: &mut Cx<'_>, end: Option<End>) {
+    fn close(&mut self, cx: &mut Cx<'_>, end: Option<Endpoint>) {
         match end {
-            Some(End::Client(client)) => self.close_client(cx, client),
-            Some(End::Channel(peer, number)) => self.close_channel(cx, peer, number),
-            Some(End::Dialling(_)) | None => {}
+            Some(Endpoint::Client(client)) => self.close_client(cx, client),
+            Some(Endpoint::Channel { peer, number }) => self.close_channel(cx, peer, number),
+            Some(Endpoint::Dialling(_)) | None => {}
         }
     }
 
-    fn end_service(&mut self, cx: &mut Cx<'_>, index: usize, reason: String, restarts: bool) {
+    fn stop_service(&mut self, cx: &mut Cx<'_>, index: usize, reason: String, restarts: bool) {
         if !self.is_ending {
             self.emit(cx, index, ServiceEvent::down(&reason));
         }
         let service = &mut self.services[index];
         service.ended = Some(reason);
         service.timeout = restarts.then(|| Timeout {
-            at: cx.now() + RESTART,
+            at: cx.now() + RESTART_DELAY,
             reason: "restart",
             suspects_at: None,
         });
         service.restarts_after = self.journal.end();
         service.accepts = [false; 2];
-        for (_, end) in core::mem::take(&mut service.ends).into_iter().flatten() {
+        for (_, end) in core::mem::take(&mut service.endpoints)
+            .into_iter()
+            .flatten()
+        {
             self.close(cx, Some(end));
         }
         if !self.is_ending {
-            self.introduce(cx);
+            self.broadcast_service_list(cx);
         }
-        self.end_with_last(cx);
+        self.halt_if_all_stopped(cx);
     }
 
     /// Halts the node if no service is left.
-    fn end_with_last(&mut self, cx: &mut Cx<'_>) {
+    fn halt_if_all_stopped(&mut self, cx: &mut Cx<'_>) {
         if !self.services.iter().all(Service::is_over) {
             return;
         }
@@ -298,7 +301,7 @@ impl Services {
         let service = &mut self.services[index];
         if self.journal.durable() < service.restarts_after {
             service.timeout = service.timeout.map(|timeout| Timeout {
-                at: cx.now() + RESTART,
+                at: cx.now() + RESTART_DELAY,
                 ..timeout
             });
             return;
@@ -314,7 +317,7 @@ impl Services {
             (service.ended, service.accepts) = (None, [true; 2]);
             service.volumes.clear();
             self.start_service(cx, index);
-            self.introduce(cx);
+            self.broadcast_service_list(cx);
             for peer in 0..cx.servers() {
                 self.open_waiting(cx, peer);
             }
@@ -338,7 +341,7 @@ impl Services {
                 node.handle_recovered(now, id, *number, record);
             }
             node.handle_recovery_done(now, id, next);
-            service.volumes.push(Stored {
+            service.volumes.push(ServiceVolume {
                 kind: volume.kind,
                 index: stored,
                 durable: next,
@@ -347,10 +350,10 @@ impl Services {
         }
         if let Some(reason) = service.node.refusal() {
             let reason = reason.to_string();
-            return self.end_service(cx, index, reason, false);
+            return self.stop_service(cx, index, reason, false);
         }
         service.node.handle_start(now);
-        self.settle(cx, index);
+        self.drain_outputs(cx, index);
     }
 
     fn running(&self) -> impl Iterator<Item = usize> + use<> {
@@ -389,7 +392,7 @@ impl Protocol for Services {
                 Ok(node) => services.push(Service {
                     name: Arc::clone(name),
                     node,
-                    ends: Vec::new(),
+                    endpoints: Vec::new(),
                     accepts: [true; 2],
                     volumes: Vec::new(),
                     timeout: None,
@@ -461,28 +464,28 @@ impl Protocol for Services {
                 self.journal.discard(volume.index, through);
             }
             expect(service.node.handle_stored(cx.now(), id, count));
-            self.settle(cx, index);
+            self.drain_outputs(cx, index);
         }
-        self.journal.tidy(|record| {
+        self.journal.compact(|record| {
             cx.store(LOG, record);
         });
     }
 
     fn peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        self.meet(cx, peer);
+        self.send_service_list(cx, peer);
     }
 
     fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        self.part(cx, peer);
+        self.disconnect_peer(cx, peer);
     }
 
     fn failed(&mut self, cx: &mut Cx<'_>) {
         for peer in 0..cx.servers() {
-            self.part(cx, peer);
+            self.disconnect_peer(cx, peer);
         }
         for index in self.running() {
             self.services[index].node.handle_suspicion(cx.now());
-            self.settle(cx, index);
+            self.drain_outputs(cx, index);
         }
     }
 
@@ -515,10 +518,10 @@ impl Protocol for Services {
                         service.timeout = None;
                     } else {
                         service.node.handle_shutdown(cx.now());
-                        self.settle(cx, index);
+                        self.drain_outputs(cx, index);
                     }
                 }
-                self.end_with_last(cx);
+                self.halt_if_all_stopped(cx);
                 Ok(())
             }
         }
@@ -530,7 +533,7 @@ impl Protocol for Services {
 
     fn flush(&mut self, cx: &mut Cx<'_>) {
         self.admit_waiting(cx);
-        self.send_in_turn(cx);
+        self.send_round_robin(cx);
     }
 
     fn next_timeout(&self) -> Option<Instant> {
@@ -553,7 +556,7 @@ impl Protocol for Services {
                 self.restart_service(cx, index);
             } else {
                 service.node.handle_timeout(cx.now());
-                self.settle(cx, index);
+                self.drain_outputs(cx, index);
             }
         }
     }

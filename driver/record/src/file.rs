@@ -10,8 +10,8 @@ use std::process;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Creates the file for a recording and returns its path: `path` itself or, if that is a directory,
-/// a new file in it, named with `stem`, the time and the process id. On Unix only its owner may read it,
-/// since it will hold everything that clients sent.
+/// a new file in it, named with `stem`, the time and the process id. On Unix only its owner may
+/// read it, since it will hold everything that clients sent.
 ///
 /// # Errors
 /// If the file exists (a recording is never overwritten) or can't be created.

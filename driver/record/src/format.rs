@@ -96,7 +96,7 @@ pub struct NextTimeout<'a> {
     pub at: Instant,
     /// The earliest time at which the machine may close connections for being silent.
     pub suspects_at: Option<Instant>,
-    /// What is due, in a word.
+    /// The name of the timer that is due.
     pub reason: &'a str,
 }
 
@@ -551,17 +551,17 @@ impl Checksum {
     /// Returns the checksum at the beginning of a file of this version. From version 3 on, it
     /// covers the version.
     pub(crate) fn new(version: u8) -> Self {
-        let mut sum = Self(0x811c_9dc5);
+        let mut checksum = Self(0x811c_9dc5);
         if version > 2 {
-            sum.update(&[version]);
+            checksum.update(&[version]);
         }
-        sum
+        checksum
     }
 
     /// Adds `bytes`, and returns the two bytes to write after them.
     pub(crate) fn update(&mut self, bytes: &[u8]) -> [u8; 2] {
-        self.0 = bytes.iter().fold(self.0, |sum, &byte| {
-            (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193)
+        self.0 = bytes.iter().fold(self.0, |checksum, &byte| {
+            (checksum ^ u32::from(byte)).wrapping_mul(0x0100_0193)
         });
         ((self.0 >> 16) as u16 ^ self.0 as u16).to_le_bytes()
     }

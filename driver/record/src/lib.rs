@@ -63,9 +63,9 @@
 //! | 47 | poll: store | volume |
 //! | 48 | poll: discard | volume, number |
 //!
-//! `suspects` is 0 if the timeout suspects nobody, else one more than the microseconds from the
-//! last call to `suspects_at`; both times are modulo 2^64. After `accepted` comes 32 or 33; after
-//! any other call comes 34 if it was misuse. `volume` is one byte.
+//! `suspects` is 0 if the timeout has no `suspects_at`, else one more than the microseconds from
+//! the last call to `suspects_at`; both times are modulo 2^64. After `accepted` comes 32 or 33;
+//! after any other call comes 34 if it was misuse. `volume` is one byte.
 //!
 //! Files of versions 2 and 3 stay readable. Any change to the above is a new version, and the error
 //! for an unsupported version names it. Adding a tag is the exception, so that older releases can

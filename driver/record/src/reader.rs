@@ -61,7 +61,7 @@ impl From<io::Error> for FormatError {
 /// A recording being read. Holds one record at a time.
 pub(crate) struct Reader<R> {
     input: BufReader<R>,
-    sum: Checksum,
+    checksum: Checksum,
     /// The number of bytes read.
     offset: u64,
     /// The offset of the current record.
@@ -69,7 +69,7 @@ pub(crate) struct Reader<R> {
 }
 
 /// The result of reading a header or a record.
-enum Piece {
+enum ReadOutcome {
     /// The entry is complete and in the buffer.
     Whole,
     /// The file ends before the entry.
@@ -85,7 +85,7 @@ impl<R: Read> Reader<R> {
     pub(crate) fn open(input: R, header: &mut Vec<u8>) -> Result<Self, FormatError> {
         let mut reader = Self {
             input: BufReader::new(input),
-            sum: Checksum::new(VERSION),
+            checksum: Checksum::new(VERSION),
             offset: 0,
             begin: 0,
         };
@@ -99,25 +99,27 @@ impl<R: Read> Reader<R> {
         if !(OLDEST_VERSION..=VERSION).contains(&opening[MAGIC.len()]) {
             return Err(FormatError::Version(opening[MAGIC.len()]));
         }
-        reader.sum = Checksum::new(opening[MAGIC.len()]);
+        reader.checksum = Checksum::new(opening[MAGIC.len()]);
         reader.begin = reader.offset;
-        match reader.read_piece(header, HEADER_MAX)? {
-            Piece::Whole => Ok(reader),
-            Piece::End | Piece::Torn => Err(reader.damaged("it ends within its header")),
-            Piece::BadChecksum => Err(reader.damaged("the header's checksum is wrong")),
+        match reader.read_entry(header, HEADER_MAX)? {
+            ReadOutcome::Whole => Ok(reader),
+            ReadOutcome::End | ReadOutcome::Torn => {
+                Err(reader.damaged("it ends within its header"))
+            }
+            ReadOutcome::BadChecksum => Err(reader.damaged("the header's checksum is wrong")),
         }
     }
 
     /// Reads the next body into `body`; returns `false` at the end of the file, torn or not.
     pub(crate) fn next(&mut self, body: &mut Vec<u8>) -> Result<bool, FormatError> {
         self.begin = self.offset;
-        match self.read_piece(body, RECORD_MAX)? {
-            Piece::Whole => {
+        match self.read_entry(body, RECORD_MAX)? {
+            ReadOutcome::Whole => {
                 self.begin = self.offset;
                 Ok(true)
             }
-            Piece::End | Piece::Torn => Ok(false),
-            Piece::BadChecksum => {
+            ReadOutcome::End | ReadOutcome::Torn => Ok(false),
+            ReadOutcome::BadChecksum => {
                 // A torn write may leave the file with the right length but wrong last bytes.
                 let end = self.offset;
                 if self.byte()?.is_none() {
@@ -143,12 +145,16 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    fn read_piece(&mut self, body: &mut Vec<u8>, max: usize) -> Result<Piece, FormatError> {
+    fn read_entry(&mut self, body: &mut Vec<u8>, max: usize) -> Result<ReadOutcome, FormatError> {
         let mut varint = Varint::default();
         let length = loop {
             let Some(byte) = self.byte()? else {
                 let begun = self.offset > self.begin;
-                return Ok(if begun { Piece::Torn } else { Piece::End });
+                return Ok(if begun {
+                    ReadOutcome::Torn
+                } else {
+                    ReadOutcome::End
+                });
             };
             if let Some(value) = varint.take(byte).map_err(|what| self.damaged(what))? {
                 break value;
@@ -162,12 +168,12 @@ impl<R: Read> Reader<R> {
         let got = (&mut self.input).take(length).read_to_end(body)?;
         self.offset += got as u64;
         let (Some(low), Some(high)) = (self.byte()?, self.byte()?) else {
-            return Ok(Piece::Torn);
+            return Ok(ReadOutcome::Torn);
         };
-        Ok(if self.sum.update(body) == [low, high] {
-            Piece::Whole
+        Ok(if self.checksum.update(body) == [low, high] {
+            ReadOutcome::Whole
         } else {
-            Piece::BadChecksum
+            ReadOutcome::BadChecksum
         })
     }
 

@@ -37,7 +37,7 @@ struct RecordWriter<W: Write> {
     /// `None` once writing has failed.
     out: Option<(W, OnError)>,
     codec: Codec,
-    sum: Checksum,
+    checksum: Checksum,
     body: Vec<u8>,
     text: String,
     buffer: Vec<u8>,
@@ -61,18 +61,18 @@ impl<M: Machine, W: Write> Recorder<M, W> {
                 format!("the header of a recording has at most {HEADER_MAX} bytes"),
             ));
         }
-        let mut sum = Checksum::new(VERSION);
+        let mut checksum = Checksum::new(VERSION);
         let mut opening = MAGIC.to_vec();
         opening.push(VERSION);
         put_varint(&mut opening, header.len() as u64);
         opening.extend_from_slice(header);
-        opening.extend_from_slice(&sum.update(header));
+        opening.extend_from_slice(&checksum.update(header));
         out.write_all(&opening)?;
         out.flush()?;
         let writer = RecordWriter {
             out: Some((out, Box::new(on_error))),
             codec: Codec::default(),
-            sum,
+            checksum,
             body: Vec::new(),
             text: String::new(),
             buffer: Vec::new(),
@@ -273,7 +273,8 @@ impl<W: Write> RecordWriter<W> {
         }
         put_varint(&mut self.buffer, self.body.len() as u64);
         self.buffer.extend_from_slice(&self.body);
-        self.buffer.extend_from_slice(&self.sum.update(&self.body));
+        self.buffer
+            .extend_from_slice(&self.checksum.update(&self.body));
         if self.buffer.len() >= FLUSH_AT {
             self.flush();
         }
@@ -318,11 +319,11 @@ pub(crate) fn output_of<'a, N: Event>(action: &Action<N>, text: &'a mut String) 
         Action::ResumeAccept(listener) => Output::ResumeAccept(*listener),
         Action::Store(volume) => Output::Store(*volume),
         Action::Discard { volume, through } => Output::Discard(*volume, *through),
-        Action::Event(notice) => {
+        Action::Event(event) => {
             text.clear();
             // If an event can't be displayed, its text up to the failure is recorded.
-            let _ = write!(text, "{notice}");
-            Output::Event(notice.level(), text)
+            let _ = write!(text, "{event}");
+            Output::Event(event.level(), text)
         }
         Action::Halt(halt @ (Halt::Crash | Halt::Done | Halt::Unfinished)) => Output::Halt(*halt),
     }

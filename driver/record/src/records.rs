@@ -54,8 +54,8 @@ impl<R: Read> Records<R> {
         self.reader.next(&mut self.body)
     }
 
-    /// Returns the client's role that the current record reports, if it does. Must be called once, before
-    /// [`record`](Self::record).
+    /// Returns the client's role that the current record reports, if it does. Must be called once,
+    /// before [`record`](Self::record).
     pub(crate) fn role(&mut self) -> Result<Option<(Instant, Conn, Role)>, FormatError> {
         let role = self.codec.decode_role(&self.body);
         role.map_err(|what| self.reader.damaged(what))

@@ -91,7 +91,7 @@ pub fn replay<M: Machine>(
     let mut replayer = Replayer::new(machine);
     while records.advance()? {
         match records.role()? {
-            Some((now, conn, role)) => replayer.limit(now, conn, role)?,
+            Some((now, conn, role)) => replayer.set_role(now, conn, role)?,
             None => replayer.play(records.record()?)?,
         }
     }
@@ -142,7 +142,7 @@ impl<M: Machine> Replayer<M> {
         }
     }
 
-    fn limit(&mut self, now: Instant, conn: Conn, role: Role) -> Result<(), Failure> {
+    fn set_role(&mut self, now: Instant, conn: Conn, role: Role) -> Result<(), Failure> {
         self.record += 1;
         self.begin(now, &format_args!("role {} of {conn}", role.name()))?;
         let result = self.machine.handle_rights(now, conn, Rights::of(role));

@@ -38,7 +38,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         }
     }
 
-    /// Reads once from each connection in `silent` that has input and is not paused, and removes it.
+    /// Reads once from each connection in `silent` that has input and is not paused, and removes
+    /// it.
     fn read_ready(&mut self, silent: &mut Vec<Conn>) {
         if S::INJECTED_FAULT == Some(InjectedFault::SuspectsUnread) {
             return;

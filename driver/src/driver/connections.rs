@@ -8,11 +8,11 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 /// The number of bytes written to one connection before others get their turn.
-const WRITE: usize = 1024 * 1024;
+const WRITE_BUDGET: usize = 1024 * 1024;
 /// Once a vectored write has gathered this many bytes, no further chunks are added.
-const BATCH: usize = 64 * 1024;
+const GATHER_SIZE: usize = 64 * 1024;
 /// The maximum number of chunks in one vectored write.
-const MAX_PIECES: usize = 16;
+const MAX_CHUNKS: usize = 16;
 /// The maximum number of resumed connections that are read immediately, before others get their
 /// turn.
 const MAX_RESUMED: usize = 16;
@@ -263,9 +263,9 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         if connection.conn != conn || connection.stage == Stage::Dialling || connection.blocked {
             return;
         }
-        let mut budget = WRITE;
+        let mut budget = WRITE_BUDGET;
         loop {
-            let mut slices = [IoSlice::new(&[]); MAX_PIECES];
+            let mut slices = [IoSlice::new(&[]); MAX_CHUNKS];
             let count = fill(&mut slices, pieces(&self.machine, conn, budget));
             let sent = match count {
                 0 if budget > 0 || self.machine.pending(conn, 0).is_empty() => return,
@@ -324,15 +324,15 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
 /// Collects the chunks for one send, and returns their number. The array is filled in place:
 /// returning it would cost as much as sending a small message.
 fn fill<'a>(
-    slices: &mut [IoSlice<'a>; MAX_PIECES],
+    slices: &mut [IoSlice<'a>; MAX_CHUNKS],
     pieces: impl Iterator<Item = &'a [u8]>,
 ) -> usize {
     let (mut count, mut length) = (0, 0);
-    for (slice, piece) in slices.iter_mut().zip(pieces) {
-        *slice = IoSlice::new(piece);
+    for (slice, chunk) in slices.iter_mut().zip(pieces) {
+        *slice = IoSlice::new(chunk);
         count += 1;
-        length += piece.len();
-        if length >= BATCH {
+        length += chunk.len();
+        if length >= GATHER_SIZE {
             break;
         }
     }

@@ -136,7 +136,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         let connections = recent
             .iter()
             .filter_map(|&conn| get(&self.connections, conn));
-        let sockets: Vec<_> = connections.map(|each| &*each.socket).collect();
+        let sockets: Vec<_> = connections.map(|connection| &*connection.socket).collect();
         // The oldest connection is last.
         for i in self.system.wait(&sockets, Duration::ZERO).into_iter().rev() {
             if let Some(conn) = recent.remove(i) {

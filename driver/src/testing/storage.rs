@@ -579,7 +579,7 @@ pub fn server_waits_for_the_files_of_one_that_ends<R: Runtime>() {
     let log = fs::File::open(segment(&state.0)).unwrap();
     log.lock().unwrap();
     let server = RunningServer::new::<R>(&state.0, config());
-    // It listens before it opens its files.
+    // The server listens before it opens its files.
     let mut client = Client::new(server.host, 0);
     thread::sleep(Duration::from_millis(20));
     log.unlock().unwrap();

@@ -17,7 +17,7 @@ pub const FLOOD: ListenerId = ListenerId(1);
 /// The number of unsent bytes beyond which a connection is paused.
 const HIGH_WATER: usize = 256 * 1024;
 /// The number of bytes of a flood generated at a time.
-const PIECE: usize = 251 * 1024;
+const CHUNK_SIZE: usize = 251 * 1024;
 /// The maximum size of a chunk of pending bytes.
 const SPLIT: usize = 997;
 /// How long the listeners pause after a failed `accept`.
@@ -105,9 +105,9 @@ impl Event for ToyEvent {
 
 /// The toy machine.
 ///
-/// It echoes its input, up to a limit at which it pauses the connection. It answers `bye` with `so
-/// long` and closes, and crashes on `crash`. It closes silent connections, and finished ones once
-/// everything is sent.
+/// The machine echoes its input, up to a limit at which it pauses the connection. It answers `bye`
+/// with `so long` and closes, and crashes on `crash`. It closes silent connections, and finished
+/// ones once everything is sent.
 #[derive(Debug)]
 pub struct Toy {
     plan: Plan,
@@ -304,8 +304,8 @@ impl Machine for Toy {
         }
         if listener == FLOOD {
             let flood = self.plan.flood;
-            self.slots[conn.slot()].flood = flood.saturating_sub(PIECE);
-            self.queue(conn, &piece(flood));
+            self.slots[conn.slot()].flood = flood.saturating_sub(CHUNK_SIZE);
+            self.queue(conn, &chunk(flood));
         }
         Ok(conn)
     }
@@ -369,9 +369,9 @@ impl Machine for Toy {
         }
         slot.sent += count;
         if slot.sent == slot.output.len() {
-            slot.output = piece(slot.flood);
+            slot.output = chunk(slot.flood);
             slot.sent = 0;
-            slot.flood = slot.flood.saturating_sub(PIECE);
+            slot.flood = slot.flood.saturating_sub(CHUNK_SIZE);
             if slot.output.is_empty() {
                 let (paused, closes) = (slot.paused, slot.close_when_sent);
                 slot.paused = false;
@@ -473,6 +473,6 @@ impl Machine for Toy {
 }
 
 /// Returns the next chunk of a flood with `left` remaining bytes.
-fn piece(left: usize) -> Vec<u8> {
-    (0..=250).cycle().take(left.min(PIECE)).collect()
+fn chunk(left: usize) -> Vec<u8> {
+    (0..=250).cycle().take(left.min(CHUNK_SIZE)).collect()
 }

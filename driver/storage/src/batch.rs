@@ -1,6 +1,6 @@
 //! The records that a driver takes from a machine to make them durable together.
 
-use crate::format::{CONTENT, Checksum, RECORD_OVERHEAD, encode_record};
+use crate::format::{BLOCK_PAYLOAD, Checksum, RECORD_OVERHEAD, encode_record};
 use alloc::vec::Vec;
 use chatroom_machine::{Machine, Volume, VolumeId, VolumeKind};
 
@@ -11,9 +11,9 @@ const SMALL: usize = 4 << 10;
 
 /// The size of a snapshot chunk in blocks: half a MiB, so that log records never wait long behind a
 /// snapshot.
-const PIECE: usize = 1_024;
+const CHUNK_BLOCKS: usize = 1_024;
 /// How many bytes of a record fit into its first block, after the record's header.
-const START: usize = CONTENT - RECORD_OVERHEAD;
+const FIRST_BLOCK_PAYLOAD: usize = BLOCK_PAYLOAD - RECORD_OVERHEAD;
 
 /// Records to make durable together, and what may be discarded afterwards.
 #[derive(Debug, Default)]
@@ -32,13 +32,13 @@ pub(crate) struct Part {
     pub(crate) count: usize,
     /// The encoded records. For a snapshot, only the newest record or one chunk of it.
     pub(crate) bytes: Vec<u8>,
-    pub(crate) piece: Option<Piece>,
+    pub(crate) chunk: Option<Chunk>,
     pub(crate) discard: Option<u64>,
 }
 
 /// Describes one chunk of a snapshot that is too large for a single batch.
 #[derive(Debug)]
-pub(crate) struct Piece {
+pub(crate) struct Chunk {
     /// The chunk's offset within the snapshot, in blocks.
     pub(crate) at: usize,
     /// For the final chunk, the contents of the snapshot's first block. That block holds the
@@ -48,7 +48,7 @@ pub(crate) struct Piece {
 
 /// The progress of a snapshot that is being written in chunks.
 #[derive(Debug)]
-struct Writing {
+struct SnapshotProgress {
     /// How many snapshots were unsaved. The last of them is written.
     count: usize,
     /// How many bytes of the snapshot have been written. `checksum` covers these bytes.
@@ -90,7 +90,7 @@ pub struct Batcher {
     parts: Vec<Part>,
     busy: bool,
     /// The size of the chunks of a snapshot, in bytes.
-    piece: usize,
+    chunk: usize,
 }
 
 #[derive(Debug)]
@@ -99,7 +99,7 @@ struct VolumeState {
     next: u64,
     unsaved: bool,
     discard: Option<u64>,
-    writing: Option<Writing>,
+    writing: Option<SnapshotProgress>,
     /// The buffer of the previous batch, for reuse.
     buffer: Vec<u8>,
 }
@@ -126,7 +126,7 @@ impl Batcher {
             volumes: volumes.iter().map(state).collect(),
             parts: Vec::new(),
             busy: false,
-            piece: PIECE * CONTENT,
+            chunk: CHUNK_BLOCKS * BLOCK_PAYLOAD,
         }
     }
 
@@ -134,7 +134,7 @@ impl Batcher {
     /// snapshots.
     #[must_use]
     pub const fn with_pieces_of(mut self, blocks: usize) -> Self {
-        self.piece = blocks * CONTENT;
+        self.chunk = blocks * BLOCK_PAYLOAD;
         self
     }
 
@@ -176,8 +176,8 @@ impl Batcher {
         !self.busy && self.volumes.iter().any(VolumeState::is_due)
     }
 
-    /// Returns the next batch: everything unsaved, up to some 4 MiB of each log and half a MiB of each
-    /// snapshot. `None` if there is nothing, or a batch is in progress.
+    /// Returns the next batch: everything unsaved, up to some 4 MiB of each log and half a MiB of
+    /// each snapshot. `None` if there is nothing, or a batch is in progress.
     pub fn take<M: Machine + ?Sized>(&mut self, machine: &M) -> Option<Batch> {
         if !self.is_ready() {
             return None;
@@ -192,7 +192,7 @@ impl Batcher {
                 first: state.next,
                 count: 0,
                 bytes: core::mem::take(&mut state.buffer),
-                piece: None,
+                chunk: None,
                 discard: state.discard.take(),
             };
             if state.unsaved {
@@ -200,12 +200,12 @@ impl Batcher {
                     VolumeKind::Log => state.unsaved = !part.fill_log(machine),
                     VolumeKind::Snapshot => {
                         state.writing =
-                            part.fill_snapshot(machine, state.writing.take(), self.piece);
+                            part.fill_snapshot(machine, state.writing.take(), self.chunk);
                         state.unsaved = state.writing.is_some();
                     }
                 }
             }
-            if part.count > 0 || part.piece.is_some() || part.discard.is_some() {
+            if part.count > 0 || part.chunk.is_some() || part.discard.is_some() {
                 batch.parts.push(part);
             } else {
                 state.buffer = part.bytes;
@@ -272,9 +272,9 @@ impl Part {
     fn fill_snapshot<M: Machine + ?Sized>(
         &mut self,
         machine: &M,
-        writing: Option<Writing>,
-        piece: usize,
-    ) -> Option<Writing> {
+        writing: Option<SnapshotProgress>,
+        chunk: usize,
+    ) -> Option<SnapshotProgress> {
         let unsaved = |at| machine.unsaved(self.volume, at);
         let count = match &writing {
             Some(writing) => writing.count,
@@ -284,23 +284,23 @@ impl Part {
         let number = self.first + count as u64 - 1;
         let mut writing = match writing {
             Some(writing) => writing,
-            None if record.len() <= piece => {
+            None if record.len() <= chunk => {
                 self.count = count;
                 encode_record(number, record, &mut self.bytes);
                 return None;
             }
             None => {
                 let mut checksum = Checksum::of(number, record);
-                checksum.add(&record[..START]);
-                Writing {
+                checksum.add(&record[..FIRST_BLOCK_PAYLOAD]);
+                SnapshotProgress {
                     count,
-                    done: START,
+                    done: FIRST_BLOCK_PAYLOAD,
                     checksum,
                 }
             }
         };
-        let at = 1 + (writing.done - START) / CONTENT;
-        let end = record.len().min(writing.done + piece);
+        let at = 1 + (writing.done - FIRST_BLOCK_PAYLOAD) / BLOCK_PAYLOAD;
+        let end = record.len().min(writing.done + chunk);
         let next = &record[writing.done..end];
         writing.checksum.add(next);
         writing.done = end;
@@ -308,9 +308,9 @@ impl Part {
         let is_last = end == record.len();
         let start = is_last.then(|| {
             let head = writing.checksum.clone().head(record);
-            [&head, &record[..START]].concat()
+            [&head, &record[..FIRST_BLOCK_PAYLOAD]].concat()
         });
-        self.piece = Some(Piece { at, start });
+        self.chunk = Some(Chunk { at, start });
         if is_last {
             self.count = count;
             return None;
@@ -335,7 +335,7 @@ mod tests {
                 first: 0,
                 count: 1,
                 bytes: alloc::vec![0; bytes],
-                piece: None,
+                chunk: None,
                 discard: None,
             });
             Batch {

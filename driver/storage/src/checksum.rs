@@ -23,7 +23,7 @@ mod tests {
     use alloc::vec::Vec;
 
     #[test]
-    fn both_ways_give_the_same_checksums_in_any_pieces() {
+    fn both_ways_give_the_same_checksums_in_any_chunks() {
         let long: Vec<u8> = (0..40_000_u32).map(|at| (at % 251) as u8).collect();
         for sum in [crc32c, by_tables] {
             assert_eq!(sum(0, b"123456789"), 0xe306_9283);

@@ -6,7 +6,7 @@ use core::fmt;
 
 /// The advice appended to errors about lost records. Restoring an older copy is worse than starting
 /// empty, because the server would break promises that it made after the copy.
-const LOST: &str = "; stored records may be lost, so nothing was repaired: start with an empty \
+const DATA_LOSS_ADVICE: &str = "; stored records may be lost, so nothing was repaired: start with an empty \
                     directory, never with an older copy, and if this server voted in a replicated \
                     log, send `replace ID` to another one";
 
@@ -66,7 +66,7 @@ impl<E: fmt::Display> fmt::Display for Error<E> {
             Self::Damaged { file, damage } => {
                 write!(f, "cannot use the file {file}: {damage}")?;
                 match damage {
-                    Damage::Corrupt { .. } | Damage::TornHeader => f.write_str(LOST),
+                    Damage::Corrupt { .. } | Damage::TornHeader => f.write_str(DATA_LOSS_ADVICE),
                     Damage::NotAVolume | Damage::Version(_) => Ok(()),
                 }
             }
@@ -80,7 +80,7 @@ impl<E: fmt::Display> fmt::Display for Error<E> {
             ),
             Self::MissingRecords { file, from } => write!(
                 f,
-                "cannot use the file {file}: the records before it are missing, from number {from}{LOST}"
+                "cannot use the file {file}: the records before it are missing, from number {from}{DATA_LOSS_ADVICE}"
             ),
             Self::Shortened {
                 file,
@@ -93,7 +93,10 @@ impl<E: fmt::Display> fmt::Display for Error<E> {
                     None => f.write_str("it is missing")?,
                 }
                 let last = expected.saturating_sub(1);
-                write!(f, ", but record {last} was reported as stored{LOST}")
+                write!(
+                    f,
+                    ", but record {last} was reported as stored{DATA_LOSS_ADVICE}"
+                )
             }
             Self::CutOff {
                 file,
@@ -102,7 +105,7 @@ impl<E: fmt::Display> fmt::Display for Error<E> {
             } => write!(
                 f,
                 "cannot use the file {file}: it has {found} bytes and had {expected}, so its end, with \
-                 what was reported as stored there, is missing{LOST}"
+                 what was reported as stored there, is missing{DATA_LOSS_ADVICE}"
             ),
         }
     }

@@ -33,8 +33,8 @@ pub(crate) fn name(volumes: &[Volume]) -> Option<String> {
     Some(format!("{}-{}.log.new", first.name, u64::MAX))
 }
 
-/// Encodes the contents of the file: a header, and one record with the extent of each volume. Both are
-/// there twice, so that a write which is interrupted leaves one copy whole.
+/// Encodes the contents of the file: a header, and one record with the extent of each volume. Both
+/// are there twice, so that a write which is interrupted leaves one copy whole.
 pub(crate) fn encode(volumes: &[Volume], extents: impl Iterator<Item = Extent>) -> Vec<u8> {
     let (mut file, mut record, mut batch) = (Vec::new(), Vec::new(), Vec::new());
     for (volume, extent) in volumes.iter().zip(extents) {
@@ -100,11 +100,11 @@ mod tests {
             next,
             ..Extent::default()
         });
-        let [old, new] = extents.map(|it| encode(&volumes, [it].into_iter()));
+        let [old, new] = extents.map(|extent| encode(&volumes, [extent].into_iter()));
         for written in 0..=new.len() {
             let found = decode(&volumes, &[&new[..written], &old[written..]].concat());
             assert!(
-                found[0].is_some_and(|it| extents.contains(&it)),
+                found[0].is_some_and(|extent| extents.contains(&extent)),
                 "{written}"
             );
         }

@@ -16,13 +16,13 @@ pub const NAME_MAX: usize = 32;
 pub const RECORD_OVERHEAD: usize = 8;
 
 /// The payload size of a block in bytes. The remaining byte is the block's [`Mark`].
-pub(crate) const CONTENT: usize = BLOCK_SIZE - 1;
+pub(crate) const BLOCK_PAYLOAD: usize = BLOCK_SIZE - 1;
 /// The modulus of the batch number in a block's mark.
 ///
 /// A 4 KiB page holds blocks of at most 8 batches, so if a page is lost, the batch after it cannot
 /// be mistaken for the first missing one. The modulus is not a power of two, so that this also
 /// holds for larger pages with one batch per block.
-const BATCHES: u64 = 15;
+const BATCH_MODULUS: u64 = 15;
 const MAGIC: &[u8; 8] = b"chatvol\n";
 /// The size of a header before its checksum.
 const HEADER: usize = MAGIC.len() + 2 + NAME_MAX + 8;
@@ -36,7 +36,7 @@ enum Mark {
     Written {
         /// The number of its batch, modulo 15.
         batch: u8,
-        /// Whether it is the last block of its batch.
+        /// Whether this is the last block of its batch.
         last: bool,
     },
 }
@@ -61,7 +61,7 @@ impl Mark {
 
     /// Returns the mark of a block, which is incomplete at the end of a truncated file.
     fn of(block: &[u8]) -> Option<Self> {
-        match block.get(CONTENT) {
+        match block.get(BLOCK_PAYLOAD) {
             Some(byte) => Self::decode(*byte),
             None => Some(Self::Unwritten),
         }
@@ -100,8 +100,8 @@ impl Checksum {
     /// Returns the record's header: its length and checksum. All of its contents must have been
     /// added.
     pub(crate) fn head(self, record: &[u8]) -> [u8; RECORD_OVERHEAD] {
-        let sum = self.0.to_le_bytes();
-        let ([a, b, c, d], [e, f, g, h]) = (encode_length(record), sum);
+        let checksum = self.0.to_le_bytes();
+        let ([a, b, c, d], [e, f, g, h]) = (encode_length(record), checksum);
         [a, b, c, d, e, f, g, h]
     }
 }
@@ -111,7 +111,7 @@ impl Checksum {
 /// # Panics
 /// If the volume's name is longer than [`NAME_MAX`].
 pub fn encode_header(volume: &Volume, first: u64, out: &mut Vec<u8>) {
-    let mut header = Vec::with_capacity(CONTENT);
+    let mut header = Vec::with_capacity(BLOCK_PAYLOAD);
     header.extend_from_slice(MAGIC);
     header.push(VERSION);
     header.push(match volume.kind {
@@ -148,12 +148,12 @@ pub fn encode_batch(number: u64, batch: &[u8], out: &mut Vec<u8>) {
 
 /// Appends a part of a batch as blocks. `ends` says whether this part completes the batch.
 pub(crate) fn encode_blocks(number: u64, batch: &[u8], ends: bool, out: &mut Vec<u8>) {
-    let number = (number % BATCHES) as u8;
-    let mut blocks = batch.chunks(CONTENT).peekable();
+    let number = (number % BATCH_MODULUS) as u8;
+    let mut blocks = batch.chunks(BLOCK_PAYLOAD).peekable();
     out.reserve(blocks.len() * BLOCK_SIZE);
     while let Some(content) = blocks.next() {
         out.extend_from_slice(content);
-        out.resize(out.len() + CONTENT - content.len(), 0);
+        out.resize(out.len() + BLOCK_PAYLOAD - content.len(), 0);
         out.push(Mark::encode(number, ends && blocks.peek().is_none()));
     }
 }
@@ -240,12 +240,13 @@ impl<'a> Scan<'a> {
     /// # Errors
     /// If the header is damaged.
     pub fn new(file: &'a [u8]) -> Result<Self, Damage> {
-        let header = &file[..file.len().min(CONTENT)];
+        let header = &file[..file.len().min(BLOCK_PAYLOAD)];
         let (magic, rest) = header.split_at(header.len().min(MAGIC.len()));
         let written = magic.iter().rposition(|byte| *byte != 0);
-        let begins = match is_zero(rest) {
-            true => written.map_or(0, |at| at + 1),
-            false => MAGIC.len(),
+        let begins = if is_zero(rest) {
+            written.map_or(0, |at| at + 1)
+        } else {
+            MAGIC.len()
         };
         if header[..begins] != MAGIC[..begins] {
             return Err(Damage::NotAVolume);
@@ -263,9 +264,10 @@ impl<'a> Scan<'a> {
                 let mut others = file.chunks(BLOCK_SIZE).skip(1).map(Mark::of);
                 let is_first =
                     |mark| matches!(mark, Some(Mark::Unwritten | Mark::Written { batch: 1, .. }));
-                return Err(match others.all(is_first) {
-                    true => Damage::TornHeader,
-                    false => corrupt("the header is missing"),
+                return Err(if others.all(is_first) {
+                    Damage::TornHeader
+                } else {
+                    corrupt("the header is missing")
                 });
             }
             Some(Mark::Written {
@@ -389,7 +391,7 @@ impl<'a> Scan<'a> {
     fn next_batch(&mut self) -> Result<bool, Damage> {
         self.batch.clear();
         (self.at, self.offset) = (0, self.intact);
-        let expected = (self.batches % BATCHES) as u8;
+        let expected = (self.batches % BATCH_MODULUS) as u8;
         let mut torn = false;
         for (at, block) in self.file[self.intact..].chunks(BLOCK_SIZE).enumerate() {
             match Mark::of(block) {
@@ -400,7 +402,7 @@ impl<'a> Scan<'a> {
                 }
                 Some(Mark::Written { .. }) if torn => {}
                 Some(Mark::Written { last, .. }) => {
-                    self.batch.extend_from_slice(&block[..CONTENT]);
+                    self.batch.extend_from_slice(&block[..BLOCK_PAYLOAD]);
                     if last {
                         self.intact += (at + 1) * BLOCK_SIZE;
                         self.batches += 1;

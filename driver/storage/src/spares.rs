@@ -64,28 +64,29 @@ impl Spares {
     }
 
     /// Accounts for `appended` bytes written to a log. Returns whether it is time to zero another
-    /// `piece` bytes of a spare file.
-    pub(crate) fn is_due(&mut self, appended: u64, piece: u64) -> bool {
-        self.due = match self.files.iter().all(Spare::is_erased) {
-            true => 0,
-            false => self.due + PACE * appended,
+    /// `chunk` bytes of a spare file.
+    pub(crate) fn is_due(&mut self, appended: u64, chunk: u64) -> bool {
+        self.due = if self.files.iter().all(Spare::is_erased) {
+            0
+        } else {
+            self.due + PACE * appended
         };
-        self.due >= piece
+        self.due >= chunk
     }
 
     /// Zeroes the next chunk of a spare file. The renames of all spares must be durable first, or a
     /// crash could bring back a segment under its old name with its records erased.
     #[cold]
-    pub(crate) fn erase<D: Disk>(&mut self, disk: &mut D, piece: u64) -> Result<(), D::Error> {
+    pub(crate) fn erase<D: Disk>(&mut self, disk: &mut D, chunk: u64) -> Result<(), D::Error> {
         self.due = 0;
         if let Some(spare) = self.files.iter_mut().find(|spare| !spare.is_erased()) {
-            let piece = piece.min(spare.length - spare.erased);
-            if self.zeros.len() < piece as usize {
-                self.zeros = vec![0; piece as usize];
+            let chunk = chunk.min(spare.length - spare.erased);
+            if self.zeros.len() < chunk as usize {
+                self.zeros = vec![0; chunk as usize];
             }
-            disk.write(&spare.name, spare.erased, &self.zeros[..piece as usize])?;
+            disk.write(&spare.name, spare.erased, &self.zeros[..chunk as usize])?;
             disk.sync(&spare.name)?;
-            spare.erased += piece;
+            spare.erased += chunk;
         }
         Ok(())
     }

@@ -12,12 +12,13 @@
 //! - Preallocating with zeros makes a sync a fifth faster. With several servers on one disk, the
 //!   99th percentile of sync latency falls from 11 ms to 1.4 ms.
 
-use crate::batch::{Batch, Part, Piece};
+use crate::batch::{Batch, Chunk, Part};
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::extent::{self, Extent};
 use crate::format::{
-    BLOCK_SIZE, CONTENT, Damage, Header, NAME_MAX, Scan, encode_batch, encode_blocks, encode_header,
+    BLOCK_PAYLOAD, BLOCK_SIZE, Damage, Header, NAME_MAX, Scan, encode_batch, encode_blocks,
+    encode_header,
 };
 use crate::spares::Spares;
 use alloc::collections::VecDeque;
@@ -33,10 +34,10 @@ pub const SEGMENT_SIZE: u64 = 8 << 20;
 /// file system metadata, which makes a sync faster. The first size that holds four batches like the
 /// current one is used. Larger batches get no preallocation, since their data dominates the cost of
 /// the sync.
-const RESERVES: [u64; 2] = [64 << 10, 1 << 20];
+const PREALLOCATION_SIZES: [u64; 2] = [64 << 10, 1 << 20];
 
 /// The suffix of a file that will replace another, until it is renamed.
-const NEW: &str = ".new";
+const TEMP_SUFFIX: &str = ".new";
 
 /// An item recovered from a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,10 +136,10 @@ impl<D: Disk> Store<D> {
     /// Opens the volumes on `disk` and passes everything found to `visit`: volume by volume in
     /// their order, first the records, then the end.
     ///
-    /// Everything passed to `visit` is durable once this returns. A killed process may have left records that were
-    /// written but not synced, and after a failed sync the system may show bytes that are not on
-    /// the disk and that no later sync would write. The last segment of each log is therefore
-    /// written again and synced; a torn end is cut off by replacing the file with a copy.
+    /// Everything passed to `visit` is durable once this returns. A killed process may have left
+    /// records that were written but not synced, and after a failed sync the system may show bytes
+    /// that are not on the disk and that no later sync would write. The last segment of each log is
+    /// therefore written again and synced; a torn end is cut off by replacing the file with a copy.
     ///
     /// # Errors
     /// If the disk fails, or a file is damaged. The front page explains which damage is a torn end,
@@ -178,7 +179,7 @@ impl<D: Disk> Store<D> {
         };
         for name in &names {
             // The directory may contain other files, which are not the store's to remove.
-            if let Some(replaced) = name.strip_suffix(NEW)
+            if let Some(replaced) = name.strip_suffix(TEMP_SUFFIX)
                 && volumes.iter().any(|volume| is_file_of(volume, replaced))
                 && extents.as_ref() != Some(name)
             {
@@ -318,7 +319,7 @@ impl<D: Disk> Store<D> {
     /// Replaces the contents of a file atomically. Durable once the directory is synced.
     #[cold]
     fn replace(&mut self, name: &str, bytes: &[u8]) -> Result<(), Error<D::Error>> {
-        let new = format!("{name}{NEW}");
+        let new = format!("{name}{TEMP_SUFFIX}");
         self.disk.write(&new, 0, bytes).map_err(Error::Disk)?;
         self.disk.sync(&new).map_err(Error::Disk)?;
         self.disk.rename(&new, name).map_err(Error::Disk)
@@ -385,14 +386,15 @@ impl<D: Disk> Store<D> {
         };
         let file = extent::encode(self.volumes, self.logs.iter().map(Log::extent));
         self.disk.write(&name, 0, &file).map_err(Error::Disk)?;
-        match sync {
-            true => self.disk.sync(&name).map_err(Error::Disk),
-            false => Ok(()),
+        if sync {
+            self.disk.sync(&name).map_err(Error::Disk)
+        } else {
+            Ok(())
         }
     }
 
-    /// Makes a batch durable, then removes a file that is not needed any more. After a return without an error,
-    /// all of its records survive a power failure.
+    /// Makes a batch durable, then removes a file that is not needed any more. After a return
+    /// without an error, all of its records survive a power failure.
     ///
     /// # Errors
     /// If the disk failed. The store must then not be used any more; only opening it again shows
@@ -401,10 +403,10 @@ impl<D: Disk> Store<D> {
         // Whether files were created or replaced, and whether they became longer.
         let (mut names, mut longer) = (false, false);
         let files = self.files();
-        let has_bytes = |part: &&Part| part.count > 0 || part.piece.is_some();
+        let has_bytes = |part: &&Part| part.count > 0 || part.chunk.is_some();
         for part in batch.parts.iter().filter(has_bytes) {
             match part.kind {
-                VolumeKind::Snapshot if part.piece.is_some() => names |= self.write_piece(part)?,
+                VolumeKind::Snapshot if part.chunk.is_some() => names |= self.write_chunk(part)?,
                 VolumeKind::Log => {
                     let length = self.logs[part.volume.index()].reserved;
                     names |= self.append(part)?;
@@ -461,7 +463,7 @@ impl<D: Disk> Store<D> {
         if !self.spares.has_room() {
             return self.disk.remove(name);
         }
-        let spare = format!("{name}{NEW}");
+        let spare = format!("{name}{TEMP_SUFFIX}");
         self.disk.rename(name, &spare)?;
         self.spares.add(spare, length);
         Ok(())
@@ -475,13 +477,13 @@ impl<D: Disk> Store<D> {
             .filter(|part| part.kind == VolumeKind::Log);
         let appended = logs.map(|part| part.bytes.len().next_multiple_of(BLOCK_SIZE));
         let appended = appended.sum::<usize>() as u64;
-        if let Some(piece) = reserve_for(appended).map(|piece| piece.min(self.segment))
-            && self.spares.is_due(appended, piece)
+        if let Some(chunk) = preallocation_for(appended).map(|chunk| chunk.min(self.segment))
+            && self.spares.is_due(appended, chunk)
         {
             if core::mem::take(&mut self.removed) {
                 self.disk.sync_names()?;
             }
-            self.spares.erase(&mut self.disk, piece)?;
+            self.spares.erase(&mut self.disk, chunk)?;
         }
         Ok(())
     }
@@ -495,13 +497,13 @@ impl<D: Disk> Store<D> {
     /// Writes one chunk of a snapshot to a temporary file. After the final chunk, renames that file
     /// over the current snapshot and returns true.
     #[cold]
-    fn write_piece(&mut self, part: &Part) -> Result<bool, Error<D::Error>> {
-        let Some(Piece { at, start }) = &part.piece else {
+    fn write_chunk(&mut self, part: &Part) -> Result<bool, Error<D::Error>> {
+        let Some(Chunk { at, start }) = &part.chunk else {
             return Ok(false);
         };
         let volume = &self.volumes[part.volume.index()];
         let (name, mut blocks) = (snapshot_name(volume), Vec::new());
-        let new = format!("{name}{NEW}");
+        let new = format!("{name}{TEMP_SUFFIX}");
         // The file's header occupies block 0.
         let mut offset = (1 + at) * BLOCK_SIZE;
         if *at == 1 {
@@ -540,7 +542,7 @@ impl<D: Disk> Store<D> {
             }
             Some(_) | None => part.first,
         };
-        let mut bytes = Vec::with_capacity(part.bytes.len().div_ceil(CONTENT) * BLOCK_SIZE);
+        let mut bytes = Vec::with_capacity(part.bytes.len().div_ceil(BLOCK_PAYLOAD) * BLOCK_SIZE);
         let created = log.segments.back() != Some(&segment);
         if created {
             encode_header(volume, segment, &mut bytes);
@@ -559,7 +561,7 @@ impl<D: Disk> Store<D> {
         log.batches += 1;
         if log.length > log.reserved {
             log.reserved = log.length;
-            if let Some(reserve) = reserve_for(bytes.len() as u64) {
+            if let Some(reserve) = preallocation_for(bytes.len() as u64) {
                 log.reserved += reserve.min(self.segment.saturating_sub(log.length));
                 bytes.resize((log.reserved - offset) as usize, 0);
             }
@@ -586,8 +588,10 @@ impl<D: Disk> Store<D> {
 }
 
 /// Returns how many bytes to preallocate for batches of this size, if any.
-fn reserve_for(bytes: u64) -> Option<u64> {
-    RESERVES.into_iter().find(|reserve| bytes <= reserve / 4)
+fn preallocation_for(bytes: u64) -> Option<u64> {
+    PREALLOCATION_SIZES
+        .into_iter()
+        .find(|reserve| bytes <= reserve / 4)
 }
 
 fn segment_name(volume: &Volume, first: u64) -> String {

@@ -368,10 +368,12 @@ impl Counter {
         let all = self.records.is_empty()
             && self.snapshot.is_none()
             && !self.slots.iter().any(has_output);
-        let halt = match all {
-            true => Halt::Done,
-            false if now >= until => Halt::Unfinished,
-            false => return,
+        let halt = if all {
+            Halt::Done
+        } else if now >= until {
+            Halt::Unfinished
+        } else {
+            return;
         };
         self.halted = true;
         self.actions.push_back(Action::Halt(halt));
@@ -457,8 +459,8 @@ impl Machine for Counter {
             return Err(ApiMisuse::WrongState);
         }
         let mut line = core::mem::take(&mut slot.line);
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            line.extend_from_slice(piece);
+        for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
+            line.extend_from_slice(chunk);
             let whole = line.strip_suffix(b"\n");
             if line.len() > LINE || whole.is_some_and(|whole| !self.handle_line(conn, whole)) {
                 self.close(conn);

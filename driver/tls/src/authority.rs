@@ -242,8 +242,8 @@ impl Authority {
         })
     }
 
-    /// Returns a revocation list with the entries of the `earlier` ones and with `certificates`. All
-    /// of them are in PEM.
+    /// Returns a revocation list with the entries of the `earlier` ones and with `certificates`.
+    /// All of them are in PEM.
     ///
     /// # Errors
     /// `earlier` has no revocation list, or an entry of `certificates` is not a certificate. The
@@ -316,7 +316,7 @@ mod tests {
     use crate::{Credentials, Files, Holder};
     use rustls::pki_types::pem::PemObject;
 
-    /// An authority below another one, which both of the other's lists may revoke.
+    /// An intermediate authority can be revoked by either of its parent's revocation lists.
     #[test]
     fn certificates_of_a_revoked_authority_are_refused() {
         let [root, own] = ["root", "test"].map(|grid| Authority {

@@ -1,7 +1,7 @@
 //! The credentials of a server, and the authorities that it trusts.
 
 use crate::identity::{self, Identity, NodeNames, Unidentified};
-use crate::pem_file::{self, Item, Shown};
+use crate::pem_file::{self, Item, RedactedPath};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{
@@ -44,7 +44,7 @@ pub struct CredentialsError {
 
 impl fmt::Display for CredentialsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", Shown(&self.path), self.what)
+        write!(f, "{}: {}", RedactedPath(&self.path), self.what)
     }
 }
 
@@ -131,7 +131,8 @@ impl Credentials {
         self.current().identity()
     }
 
-    /// Returns the identity in a peer's certificate, which is in DER. Does not verify the signature.
+    /// Returns the identity in a peer's certificate, which is in DER. Does not verify the
+    /// signature.
     ///
     /// # Errors
     /// The certificate identifies neither a node nor a client.
@@ -200,9 +201,7 @@ impl Current {
         let chain: Vec<CertificateDer<'static>> = all(&files.certificate)?;
         let key = pem_file::read(&files.key).and_then(|bytes| pem_file::first(&bytes));
         let key: PrivateKeyDer<'static> = key.map_err(|what| unusable(&files.key, what))?;
-        let ends = chain
-            .iter()
-            .map(|each| Some(identity::read(each)?.not_after));
+        let ends = chain.iter().map(|der| Some(identity::read(der)?.not_after));
         let not_after = ends.min().flatten();
         let mut roots = RootCertStore::empty();
         for root in all(&files.roots)? {
@@ -230,12 +229,13 @@ impl Current {
             if matches!(error, Error::InvalidCertificate(_)) {
                 return unusable(&files.certificate, "contains an invalid certificate");
             }
-            let certificate = Shown(&files.certificate);
-            let what = match matches!(error, Error::InconsistentKeys(_)) {
-                true => format!("is not the private key of the certificate in {certificate}"),
-                false => "contains a private key that is damaged or of an unsupported kind: \
-                          expected ECDSA with P-256 or P-384, Ed25519 or RSA"
-                    .to_owned(),
+            let certificate = RedactedPath(&files.certificate);
+            let what = if matches!(error, Error::InconsistentKeys(_)) {
+                format!("is not the private key of the certificate in {certificate}")
+            } else {
+                "contains a private key that is damaged or of an unsupported kind: \
+                  expected ECDSA with P-256 or P-384, Ed25519 or RSA"
+                    .to_owned()
             };
             unusable(&files.key, what)
         };
@@ -356,7 +356,7 @@ impl ClientCertVerifier for Verifier {
         // A chain without the revoked certificates may exist.
         let usable: Vec<_> = intermediates
             .iter()
-            .filter(|each| !self.is_revoked(each))
+            .filter(|der| !self.is_revoked(der))
             .cloned()
             .collect();
         let verified = self.chains.verify_client_cert(end_entity, &usable, now);

@@ -44,7 +44,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
         _ => Ok(file.take(MAX_SIZE + 1).read_to_end(&mut bytes)? as u64),
     });
     match read {
-        Err(_) if Shown(path).is_contents() => {
+        Err(_) if RedactedPath(path).is_contents() => {
             Err("give the name of the file, not its contents".to_owned())
         }
         Err(error) => Err(format!("cannot be read: {error}")),
@@ -75,9 +75,9 @@ pub(crate) fn first<T: Item>(bytes: &[u8]) -> Result<T, String> {
     }
 }
 
-/// Puts each BEGIN and END at the beginning of a line, where parsers expect them. They are elsewhere
-/// after a byte order mark, in an indented text, and where files were joined of which the first does
-/// not end in a newline. A parser would skip these sections silently.
+/// Puts each BEGIN and END at the beginning of a line, where parsers expect them. They are
+/// elsewhere after a byte order mark, in an indented text, and where files were joined of which the
+/// first does not end in a newline. A parser would skip these sections silently.
 fn normalize(bytes: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(bytes.len() + 1);
     for line in bytes.split(|byte| matches!(byte, b'\n' | b'\r')) {
@@ -120,12 +120,11 @@ fn damage(text: &[u8], error: &Error) -> &'static str {
         error,
         Error::IllegalSectionStart { .. } | Error::MissingSectionEnd { .. }
     );
-    match is_split {
-        true => {
-            "has lost line breaks or its end: BEGIN and END need lines of their own, which a shell \
-             keeps if the variable is quoted, as in `echo \"$KEY\"`"
-        }
-        false => "is damaged: a section is not valid Base64",
+    if is_split {
+        "has lost line breaks or its end: BEGIN and END need lines of their own, which a shell \
+         keeps if the variable is quoted, as in `echo \"$KEY\"`"
+    } else {
+        "is damaged: a section is not valid Base64"
     }
 }
 
@@ -160,15 +159,19 @@ fn describe<T: Item>(bytes: &[u8], text: &[u8]) -> String {
         b"X509 CRL" => "a revocation list",
         b"OPENSSH PRIVATE KEY" => "a key for SSH",
         b"PUBLIC KEY" | b"RSA PUBLIC KEY" => "a public key",
-        _ if label.ends_with(b"PRIVATE KEY") => match T::NAME == CertificateDer::NAME {
-            true => "a private key, not a certificate: are the files of the two swapped?",
-            false => "a private key",
-        },
+        _ if label.ends_with(b"PRIVATE KEY") => {
+            if T::NAME == CertificateDer::NAME {
+                "a private key, not a certificate: are the files of the two swapped?"
+            } else {
+                "a private key"
+            }
+        }
         _ => "something else",
     };
-    match found.contains(':') {
-        true => format!("contains {found}"),
-        false => format!("contains {found}, but {} is expected", T::NAME),
+    if found.contains(':') {
+        format!("contains {found}")
+    } else {
+        format!("contains {found}, but {} is expected", T::NAME)
     }
 }
 
@@ -238,9 +241,9 @@ fn der(bytes: &[u8]) -> Option<Der> {
 
 /// Displays a path in an error, unless it looks like a file's contents. Users sometimes pass a
 /// private key itself instead of its path, and it must not reach the logs.
-pub(crate) struct Shown<'a>(pub(crate) &'a Path);
+pub(crate) struct RedactedPath<'a>(pub(crate) &'a Path);
 
-impl Shown<'_> {
+impl RedactedPath<'_> {
     pub(crate) fn is_contents(&self) -> bool {
         /// "-----BEGIN" in Base64, as in a Kubernetes secret.
         const ENCODED: &[u8] = b"LS0tLS1CRUdJTi";
@@ -253,11 +256,12 @@ impl Shown<'_> {
     }
 }
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for RedactedPath<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.is_contents() {
-            true => f.write_str("(what looks like a file's contents)"),
-            false => self.0.display().fmt(f),
+        if self.is_contents() {
+            f.write_str("(what looks like a file's contents)")
+        } else {
+            self.0.display().fmt(f)
         }
     }
 }
@@ -384,7 +388,7 @@ mod tests {
     #[test]
     fn a_huge_file_is_refused_unread() {
         let path = std::env::temp_dir().join(format!("huge-{}.pem", std::process::id()));
-        // It is one hole, and no memory could hold it.
+        // A sparse file that is too large to read into memory.
         File::create(&path).unwrap().set_len(1 << 40).unwrap();
         let said = read(&path);
         std::fs::remove_file(&path).unwrap();
@@ -398,9 +402,13 @@ mod tests {
         for given in [&*key, &body] {
             let said = read(Path::new(given)).unwrap_err();
             assert_eq!(said, "give the name of the file, not its contents");
-            assert!(!Shown(Path::new(given)).to_string().contains(&body[..8]));
+            assert!(
+                !RedactedPath(Path::new(given))
+                    .to_string()
+                    .contains(&body[..8])
+            );
         }
         let name = Path::new("/etc/chatroom/node.key");
-        assert_eq!(Shown(name).to_string(), "/etc/chatroom/node.key");
+        assert_eq!(RedactedPath(name).to_string(), "/etc/chatroom/node.key");
     }
 }

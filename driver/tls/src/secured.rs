@@ -22,10 +22,10 @@ use std::time::SystemTime;
 /// The time limit for a handshake.
 pub const HANDSHAKE: Duration = Duration::from_millis(3000);
 /// The interval at which the certificates of open connections are verified again. A check may be
-/// delayed by up to [`REVIEW_LATE`] to coincide with a timeout of the inner machine, which saves an
-/// idle server a wake-up.
-const REVIEW: Duration = Duration::from_millis(400);
-const REVIEW_LATE: Duration = Duration::from_millis(100);
+/// delayed by up to [`RECHECK_SLACK`] to coincide with a timeout of the inner machine, which saves
+/// an idle server a wake-up.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(400);
+const RECHECK_SLACK: Duration = Duration::from_millis(100);
 
 /// The rules for accepting certificates.
 #[derive(Clone, Debug)]
@@ -151,7 +151,7 @@ pub struct Layer {
     queue: VecDeque<QueuedAction>,
     /// The deadline of each handshake, oldest first.
     handshakes: VecDeque<(Instant, Conn)>,
-    review_at: Instant,
+    recheck_at: Instant,
     /// The time of the last call.
     now: Instant,
     halted: bool,
@@ -183,7 +183,7 @@ impl Layer {
             buffer: Vec::new(),
             queue: VecDeque::new(),
             handshakes: VecDeque::new(),
-            review_at: Instant::ZERO,
+            recheck_at: Instant::ZERO,
             now: Instant::ZERO,
             halted: false,
         }
@@ -307,7 +307,7 @@ impl Layer {
 
     /// Closes connections whose handshake takes too long, and those whose certificate is no longer
     /// trusted.
-    fn review(&mut self, now: Instant) {
+    fn recheck(&mut self, now: Instant) {
         self.now = now;
         while let Some(&(until, conn)) = self.handshakes.front()
             && until <= now
@@ -318,10 +318,10 @@ impl Layer {
                 self.fail(conn, &Refusal::TooSlow);
             }
         }
-        if now < self.review_at {
+        if now < self.recheck_at {
             return;
         }
-        self.review_at = now + REVIEW;
+        self.recheck_at = now + RECHECK_INTERVAL;
         let current = self.credentials.current();
         let is_new = !Arc::ptr_eq(&current, &self.current);
         let wall = SystemTime::now();
@@ -340,10 +340,10 @@ impl Layer {
     /// Returns when the layer needs a timeout of its own, if the machine's next one is at `inner`.
     fn timeout(&self, inner: Option<Instant>) -> Option<Instant> {
         let handshake = self.handshakes.front().map(|(until, _)| *until);
-        let by = self.review_at + REVIEW_LATE;
+        let by = self.recheck_at + RECHECK_SLACK;
         let alone = inner.is_none_or(|at| at > by) && self.sessions.iter().any(Option::is_some);
-        let review = alone.then_some(self.review_at);
-        handshake.into_iter().chain(review).min()
+        let recheck = alone.then_some(self.recheck_at);
+        handshake.into_iter().chain(recheck).min()
     }
 }
 
@@ -518,7 +518,7 @@ impl<M: Machine> Machine for Secured<M> {
 
     fn handle_timeout(&mut self, now: Instant) {
         if let Some(layer) = &mut self.layer {
-            layer.review(now);
+            layer.recheck(now);
         }
         self.machine.handle_timeout(now);
     }

@@ -8,9 +8,9 @@ use std::io::{IoSlice, Read, Write};
 use std::time::SystemTime;
 
 /// The number of bytes to encrypt ahead of the transport.
-const AHEAD: usize = 64 * 1024;
+const ENCRYPT_AHEAD: usize = 64 * 1024;
 /// The maximum number of chunks to combine in a TLS record.
-const PIECES: usize = 16;
+const MAX_CHUNKS: usize = 16;
 /// The maximum size of a TLS record, in bytes of plaintext.
 const RECORD: usize = 16 * 1024;
 
@@ -130,23 +130,23 @@ impl Session {
         self.flush();
     }
 
-    /// Encrypts the machine's pending bytes, up to [`AHEAD`] bytes ahead of the transport.
+    /// Encrypts the machine's pending bytes, up to [`ENCRYPT_AHEAD`] bytes ahead of the transport.
     pub(crate) fn encrypt<M: Machine>(&mut self, machine: &M) {
         if matches!(self.peer, Peer::Unknown) || self.failed {
             return;
         }
-        while self.out.len() - self.sent < AHEAD {
-            let mut slices = [IoSlice::new(&[]); PIECES];
+        while self.out.len() - self.sent < ENCRYPT_AHEAD {
+            let mut slices = [IoSlice::new(&[]); MAX_CHUNKS];
             let (mut count, mut length) = (0, 0);
-            while count < PIECES && length < RECORD {
-                let piece = machine.pending(self.conn, self.encrypted + length);
-                let piece = &piece[..piece.len().min(RECORD - length)];
-                if piece.is_empty() {
+            while count < MAX_CHUNKS && length < RECORD {
+                let chunk = machine.pending(self.conn, self.encrypted + length);
+                let chunk = &chunk[..chunk.len().min(RECORD - length)];
+                if chunk.is_empty() {
                     break;
                 }
-                slices[count] = IoSlice::new(piece);
+                slices[count] = IoSlice::new(chunk);
                 count += 1;
-                length += piece.len();
+                length += chunk.len();
             }
             let Some(tls) = self.tls.as_mut().filter(|_| length > 0) else {
                 return;
@@ -172,7 +172,7 @@ impl Session {
             plain += length;
         }
         self.encrypted -= plain;
-        if self.sent >= AHEAD || self.sent == self.out.len() {
+        if self.sent >= ENCRYPT_AHEAD || self.sent == self.out.len() {
             self.out.drain(..self.sent);
             for (end, _) in &mut self.records {
                 *end -= self.sent;
@@ -182,8 +182,8 @@ impl Session {
         plain
     }
 
-    /// Checks that the peer identifies itself, and returns what to pass to the machine. `None` ends the
-    /// session.
+    /// Checks that the peer identifies itself, and returns what to pass to the machine. `None` ends
+    /// the session.
     pub(crate) fn admit(&mut self, plain: Vec<u8>) -> Option<Vec<u8>> {
         match &mut self.peer {
             Peer::Unknown => plain.is_empty().then_some(plain),
@@ -206,7 +206,7 @@ impl Session {
     pub(crate) fn identify(&mut self, nodes: &NodeNames) -> Result<Identity, Unidentified> {
         let certificates = self.tls.as_ref().and_then(|tls| tls.peer_certificates());
         let certificate = certificates.and_then(<[_]>::first);
-        let read = certificate.and_then(|each| identity::read(each));
+        let read = certificate.and_then(|der| identity::read(der));
         let read = read.ok_or(Unidentified::Unknown(None))?;
         self.not_after = read.not_after;
         let identity = read.identify(nodes)?;

@@ -114,7 +114,7 @@ impl<M: Machine> Checked<M> {
         self.no_effect_call = Some(call);
         if before
             .timeout
-            .is_some_and(|it| it != self.machine.poll_timeout())
+            .is_some_and(|timeout| timeout != self.machine.poll_timeout())
         {
             let detail = format!("{call} changes the timeout");
             self.breach(Rule::UnexpectedOutput, detail);

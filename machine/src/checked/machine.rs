@@ -170,13 +170,13 @@ impl<M: Machine> Machine for Checked<M> {
     }
 
     fn handle_recovered(&mut self, now: Instant, volume: VolumeId, number: u64, record: &[u8]) {
-        self.recovers(now, "handle_recovered");
+        self.enter_recovery(now, "handle_recovered");
         self.machine.handle_recovered(now, volume, number, record);
         self.end_call();
     }
 
     fn handle_recovery_done(&mut self, now: Instant, volume: VolumeId, next: u64) {
-        self.recovers(now, "handle_recovery_done");
+        self.enter_recovery(now, "handle_recovery_done");
         self.machine.handle_recovery_done(now, volume, next);
         self.end_call();
     }
@@ -194,7 +194,7 @@ impl<M: Machine> Machine for Checked<M> {
         let kind = machine
             .volumes()
             .get(usize::from(volume.0))
-            .map(|it| it.kind);
+            .map(|volume| volume.kind);
         let invalid = match kind {
             None => true,
             Some(VolumeKind::Snapshot) => false,
@@ -307,7 +307,7 @@ fn closed_meanwhile(before: Before, answer: Result<(), ApiMisuse>) -> bool {
 
 impl<M: Machine> Checked<M> {
     /// Begins a call that must come before `handle_start`.
-    fn recovers(&mut self, now: Instant, call: &'static str) {
+    fn enter_recovery(&mut self, now: Instant, call: &'static str) {
         self.enter(now, call);
         if self.phase != Phase::New {
             let detail = format!("{call} after handle_start");

@@ -18,7 +18,7 @@ use core::ops::Deref;
 use table::{Listeners, Table};
 
 /// The maximum number of contract violations that are kept.
-const MAX_BREACHES: usize = 64;
+const MAX_VIOLATIONS: usize = 64;
 
 /// Which rules a [`Checked`] checks, and whether it panics on a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,7 +210,7 @@ impl<M> Checked<M> {
         }
         let breach = Breach { rule, detail };
         assert!(!self.checks.panics, "{breach}");
-        if self.breaches.len() < MAX_BREACHES {
+        if self.breaches.len() < MAX_VIOLATIONS {
             self.breaches.push(breach);
         }
     }

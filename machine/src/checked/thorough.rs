@@ -84,11 +84,11 @@ impl<M: Machine> Checked<M> {
         let last_pending = core::mem::take(&mut entry.last_pending);
         let mut all = Vec::with_capacity(last_pending.len());
         let mut first = 0;
-        for piece in pieces(&self.machine, conn, WINDOW) {
+        for chunk in pieces(&self.machine, conn, WINDOW) {
             if all.is_empty() {
-                first = piece.len();
+                first = chunk.len();
             }
-            all.extend_from_slice(piece);
+            all.extend_from_slice(chunk);
         }
         if !all.starts_with(&last_pending) {
             let at = last_pending
@@ -106,10 +106,10 @@ impl<M: Machine> Checked<M> {
         let behind = behind.iter().filter(|_| length < WINDOW);
         let wrong = skips.iter().chain(behind).find(|&&skip| {
             let rest = all.get(skip..).unwrap_or_default();
-            let piece = self.machine.pending(conn, skip);
-            let same = piece.len().min(rest.len());
-            let beyond = piece.len() > rest.len() && length < WINDOW;
-            piece.is_empty() != rest.is_empty() || beyond || piece[..same] != rest[..same]
+            let chunk = self.machine.pending(conn, skip);
+            let same = chunk.len().min(rest.len());
+            let beyond = chunk.len() > rest.len() && length < WINDOW;
+            chunk.is_empty() != rest.is_empty() || beyond || chunk[..same] != rest[..same]
         });
         if let Some(skip) = wrong {
             let detail = format!("the pending bytes of {conn} differ when read from offset {skip}");

@@ -80,7 +80,7 @@ impl Driver<'_> {
         let fit = self
             .sockets
             .iter()
-            .filter(|(_, it)| stages.contains(&it.stage));
+            .filter(|(_, socket)| stages.contains(&socket.stage));
         let fit: Vec<_> = fit.map(|(conn, socket)| (*conn, *socket)).collect();
         fit.get(which % fit.len().max(1)).copied()
     }
@@ -117,9 +117,10 @@ impl Driver<'_> {
             3 => {
                 if let Some((conn, _)) = self.pick(&[Stage::Dialling]) {
                     let connects = !self.byte().is_multiple_of(3);
-                    let outcome = match connects {
-                        true => Dialled::Connected,
-                        false => Dialled::Failed,
+                    let outcome = if connects {
+                        Dialled::Connected
+                    } else {
+                        Dialled::Failed
                     };
                     match (self.sockets.get_mut(&conn), connects) {
                         (Some(socket), true) => socket.stage = Stage::Open,
@@ -140,7 +141,7 @@ impl Driver<'_> {
                 {
                     self.sockets
                         .entry(conn)
-                        .and_modify(|it| it.stage = Stage::Finished);
+                        .and_modify(|socket| socket.stage = Stage::Finished);
                     let _ = self
                         .machine
                         .handle_disconnected(self.now, conn, Disconnect::Finished);
@@ -232,10 +233,14 @@ impl Driver<'_> {
                 }
             }
             Action::Pause(conn) => {
-                self.sockets.entry(conn).and_modify(|it| it.paused = true);
+                self.sockets
+                    .entry(conn)
+                    .and_modify(|socket| socket.paused = true);
             }
             Action::Resume(conn) => {
-                self.sockets.entry(conn).and_modify(|it| it.paused = false);
+                self.sockets
+                    .entry(conn)
+                    .and_modify(|socket| socket.paused = false);
             }
             Action::Close(conn) => {
                 self.sockets.remove(&conn);

@@ -10,8 +10,8 @@ use std::fmt;
 const TICK: Duration = Duration::from_millis(100);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 const GRACE: Duration = Duration::from_millis(30);
-/// The maximum length of a piece in bytes.
-const PIECE: usize = 7;
+/// The maximum length of a chunk in bytes.
+const CHUNK_SIZE: usize = 7;
 /// A connection with more queued bytes than this is paused.
 const HIGH_WATER: usize = 40;
 const MAX_CONNS: usize = 3;
@@ -118,9 +118,10 @@ impl Echo {
     fn at(&mut self, conn: Conn) -> Result<&mut Slot, ApiMisuse> {
         let slot = self.slots.get_mut(conn.slot()).ok_or(ApiMisuse::Stale)?;
         let live = !matches!(slot.stage, Stage::Free | Stage::Closing);
-        match live && slot.generation == conn.generation() {
-            true => Ok(slot),
-            false => Err(ApiMisuse::Stale),
+        if live && slot.generation == conn.generation() {
+            Ok(slot)
+        } else {
+            Err(ApiMisuse::Stale)
         }
     }
 
@@ -166,9 +167,10 @@ impl Echo {
         let listener_paused = full || self.retry_at.is_some() || self.ending.is_some();
         if listener_paused != self.listener_paused {
             self.listener_paused = listener_paused;
-            self.push(match listener_paused {
-                true => Action::PauseAccept(ListenerId(0)),
-                false => Action::ResumeAccept(ListenerId(0)),
+            self.push(if listener_paused {
+                Action::PauseAccept(ListenerId(0))
+            } else {
+                Action::ResumeAccept(ListenerId(0))
             });
         }
     }
@@ -348,9 +350,10 @@ impl Machine for Echo {
             self.update_listener();
         }
         if self.tick.is_some_and(|at| at <= now) {
-            self.tick = Some(match self.breaks(Rule::TimeoutNotAhead) {
-                true => self.now,
-                false => self.now + TICK,
+            self.tick = Some(if self.breaks(Rule::TimeoutNotAhead) {
+                self.now
+            } else {
+                self.now + TICK
             });
             if self.breaks(Rule::PendingChanged) {
                 let queued = self.slots.iter_mut().map(|slot| &mut slot.queued);
@@ -408,17 +411,20 @@ impl Machine for Echo {
         };
         let live = !matches!(slot.stage, Stage::Free | Stage::Closing);
         if !live || slot.generation != conn.generation() {
-            return match self.breaks(Rule::PendingOnDead) {
-                true => b"bytes of a dead handle".get(skip..).unwrap_or_default(),
-                false => &[],
+            return if self.breaks(Rule::PendingOnDead) {
+                b"bytes of a dead handle".get(skip..).unwrap_or_default()
+            } else {
+                &[]
             };
         }
         let from = match self.fault {
-            Some(Rule::PiecesDisagree) if slot.queued.len() > PIECE => skip / PIECE * PIECE,
+            Some(Rule::PiecesDisagree) if slot.queued.len() > CHUNK_SIZE => {
+                skip / CHUNK_SIZE * CHUNK_SIZE
+            }
             _ => skip,
         };
         let rest = slot.queued.get(from..).unwrap_or_default();
-        &rest[..rest.len().min(PIECE)]
+        &rest[..rest.len().min(CHUNK_SIZE)]
     }
 
     fn poll_timeout(&self) -> Option<Timeout> {

@@ -44,7 +44,7 @@ fn each_broken_rule_is_reported_alone() {
             .filter_map(|seed| run(Some(rule), &input(seed), Checks::thorough()))
             .collect();
         assert!(!found.is_empty(), "{rule} is never reported");
-        let other = found.iter().find(|it| **it != rule);
+        let other = found.iter().find(|broken| **broken != rule);
         assert_eq!(other, None, "reported instead of {rule}");
     }
 }
@@ -60,12 +60,16 @@ fn wrong_answers_to_invalid_calls_are_reported() {
         let _ = machine.handle_bytes(Instant::ZERO, nobody, b"x");
         let _ = machine.handle_rights(Instant::ZERO, nobody, Rights::of(Role::Read));
         let _ = machine.poll();
-        let found: BTreeSet<&str> = machine.breaches().iter().map(|it| it.rule.name()).collect();
+        let found: BTreeSet<&str> = machine
+            .breaches()
+            .iter()
+            .map(|breach| breach.rule.name())
+            .collect();
         assert_eq!(found, BTreeSet::from([rule.name()]));
     }
 }
 
-/// The simulator relies on these of the quick checks.
+/// The simulator relies on `Checks::quick` to detect these violations.
 #[test]
 fn quick_checks_cover_the_simulators_rules() {
     for rule in [
@@ -127,11 +131,17 @@ fn breaches_can_be_restricted_to_one_side() {
         let answer = machine.handle_bytes(Instant::ZERO, nobody, b"x");
         assert_eq!(answer, Err(ApiMisuse::Stale));
         let taken: Vec<Breach> = machine.take_breaches();
-        assert_eq!(taken.iter().map(|it| it.rule).collect::<Vec<_>>(), expected);
+        assert_eq!(
+            taken.iter().map(|breach| breach.rule).collect::<Vec<_>>(),
+            expected
+        );
         let answer = machine.handle_rights(Instant::ZERO, nobody, Rights::of(Role::Read));
         assert_eq!(answer, Err(Refused));
         let taken: Vec<Breach> = machine.take_breaches();
-        assert_eq!(taken.iter().map(|it| it.rule).collect::<Vec<_>>(), expected);
+        assert_eq!(
+            taken.iter().map(|breach| breach.rule).collect::<Vec<_>>(),
+            expected
+        );
         assert!(machine.breaches().is_empty());
     }
 }
@@ -153,7 +163,11 @@ fn stale_error_is_allowed_before_close_is_polled() {
     assert_eq!(machine.breaches(), []);
     let dead = machine.handle_bytes(Instant::ZERO, conn, b"x");
     assert_eq!(dead, Err(ApiMisuse::Stale));
-    let found: Vec<Rule> = machine.breaches().iter().map(|it| it.rule).collect();
+    let found: Vec<Rule> = machine
+        .breaches()
+        .iter()
+        .map(|breach| breach.rule)
+        .collect();
     assert_eq!(found, [Rule::CallOnDead]);
 }
 

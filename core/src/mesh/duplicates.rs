@@ -60,7 +60,7 @@ impl Mesh {
         let contenders = &self.peers[peer as usize].contenders;
         let at = contenders.partition_point(|&other| self.number(other) < number);
         self.peers[peer as usize].contenders.insert(at, conn);
-        self.set_contest_timer(out);
+        self.set_duplicate_timer(out);
     }
 
     /// If the peer is down, resumes reading its oldest waiting duplicate link. That link's
@@ -95,29 +95,29 @@ impl Mesh {
 
     /// Returns when to decide on the peer's first contender: once the current link is overdue, or
     /// once the contender has waited behind that link for the handshake timeout.
-    fn contest_deadline(&self, peer: &Peer) -> Option<Instant> {
+    fn duplicate_deadline(&self, peer: &Peer) -> Option<Instant> {
         let contender = self.links[peer.contenders.front()?.slot()].as_ref()?;
         let present = self.links[peer.link?.slot()].as_ref()?;
         let given_up = contender.since.max(present.since) + self.times.greeting;
         Some(given_up.min(present.heard + self.times.overdue()))
     }
 
-    pub(super) fn set_contest_timer(&self, out: &mut Outputs) {
+    pub(super) fn set_duplicate_timer(&self, out: &mut Outputs) {
         let next = self
             .peers
             .iter()
-            .filter_map(|peer| self.contest_deadline(peer));
-        out.timers.set(Timer::Contest, next.min());
+            .filter_map(|peer| self.duplicate_deadline(peer));
+        out.timers.set(Timer::DuplicateLink, next.min());
     }
 
     /// Resolves each duplicate link whose deadline has passed: it replaces the peer's current link
     /// if that link's heartbeat is overdue, and is closed otherwise.
-    pub(crate) fn resolve_contests(&mut self, out: &mut Outputs) {
+    pub(crate) fn resolve_duplicates(&mut self, out: &mut Outputs) {
         let now = out.now;
         for id in 0..self.peers.len() {
             // Several contenders can be due at once, after a pause of this process.
             while self
-                .contest_deadline(&self.peers[id])
+                .duplicate_deadline(&self.peers[id])
                 .is_some_and(|at| at <= now)
             {
                 let peer = &self.peers[id];
@@ -132,6 +132,6 @@ impl Mesh {
                 }
             }
         }
-        self.set_contest_timer(out);
+        self.set_duplicate_timer(out);
     }
 }

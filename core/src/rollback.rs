@@ -1,12 +1,12 @@
 //! Rollback detection: notices that a server's disk was replaced by an older copy, for example by
 //! restoring a VM snapshot. Such a server has forgotten promises on which its peers rely.
 //!
-//! Each server has a [`Age`], called `age` on the wire, which increases with every start and every
-//! durable record. Peers remember the highest version that a server has announced, and echo it in
-//! each handshake. If a peer saw a newer version from an earlier run than the server recovered, the
-//! server exits with an [error](chatroom_machine::Machine::refusal). It first persists the missing
-//! range as a [`Gap`]. Otherwise the epoch written at this start would make the disk look current
-//! at the next start.
+//! Each server has a [`DiskVersion`], called `age` on the wire, which increases with every start
+//! and every durable record. Peers remember the highest version that a server has announced, and
+//! echo it in each handshake. If a peer saw a newer version from an earlier run than the server
+//! recovered, the server exits with an [error](chatroom_machine::Machine::refusal). It first
+//! persists the missing range as a [`Gap`]. Otherwise the epoch written at this start would make
+//! the disk look current at the next start.
 //!
 //! A version is announced only once it is durable, so a crash never looks like a rollback. A server
 //! with an empty disk may start, but its protocol [can learn](crate::Context::has_lost_files) that
@@ -22,23 +22,23 @@ use core::str::FromStr;
 
 /// The volume in which a node stores its own epoch and its peers' disk versions. Its id follows
 /// those of the protocol's volumes.
-pub(crate) const WITNESS: Volume = Volume {
+pub(crate) const ROLLBACK_VOLUME: Volume = Volume {
     name: "witness",
     kind: VolumeKind::Snapshot,
 };
 /// The minimum interval between announcements of the disk version while records are being written.
-const INTERVAL: Duration = Duration::from_millis(250);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How far a server's durable state has advanced. Ordered by epoch, then by number of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Age {
+pub(crate) struct DiskVersion {
     /// Identifies the last start. Later starts have higher epochs.
     pub(crate) epoch: u64,
     /// The number of durable records, in all volumes and since the files were created.
     pub(crate) records: u64,
 }
 
-impl fmt::Display for Age {
+impl fmt::Display for DiskVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.epoch, self.records)
     }
@@ -47,47 +47,47 @@ impl fmt::Display for Age {
 /// The disk versions that a server announces, written `CURRENT/RECOVERED`: `9.30/5.20`, or `9.30/-`
 /// if it started with an empty disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
+pub(crate) struct VersionReport {
     /// The current durable version.
-    pub(crate) own: Age,
+    pub(crate) current: DiskVersion,
     /// The version that the server recovered at its start, if any.
-    pub(crate) before: Option<Age>,
+    pub(crate) recovered: Option<DiskVersion>,
 }
 
-impl Claim {
+impl VersionReport {
     /// Returns whether the sender was rolled back: `seen` is from another of its runs, and is newer
     /// than the version that it recovered.
-    fn is_outdated(self, seen: Age) -> bool {
-        let started_since = seen.epoch != self.own.epoch;
-        started_since && self.before.is_some_and(|before| seen > before)
+    fn is_rolled_back(self, seen: DiskVersion) -> bool {
+        let started_since = seen.epoch != self.current.epoch;
+        started_since && self.recovered.is_some_and(|recovered| seen > recovered)
     }
 }
 
-impl fmt::Display for Claim {
+impl fmt::Display for VersionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/", self.own)?;
-        match self.before {
-            Some(before) => before.fmt(f),
+        write!(f, "{}/", self.current)?;
+        match self.recovered {
+            Some(recovered) => recovered.fmt(f),
             None => f.write_str("-"),
         }
     }
 }
 
-impl FromStr for Claim {
+impl FromStr for VersionReport {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let (own, before) = text.split_once('/').ok_or(())?;
-        let before = match before {
+        let (current, recovered) = text.split_once('/').ok_or(())?;
+        let recovered = match recovered {
             "-" => None,
-            before => Some(before.parse()?),
+            recovered => Some(recovered.parse()?),
         };
-        let own = own.parse()?;
-        Ok(Self { own, before })
+        let current = current.parse()?;
+        Ok(Self { current, recovered })
     }
 }
 
-impl FromStr for Age {
+impl FromStr for DiskVersion {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -103,7 +103,7 @@ impl FromStr for Age {
 /// epoch of the start that recovered it.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Gap {
-    after: Age,
+    after: DiskVersion,
     until_epoch: u64,
 }
 
@@ -116,46 +116,46 @@ impl Gap {
         })
     }
 
-    fn contains(self, age: Age) -> bool {
-        age > self.after && age.epoch < self.until_epoch
+    fn contains(self, disk_version: DiskVersion) -> bool {
+        disk_version > self.after && disk_version.epoch < self.until_epoch
     }
 }
 
 /// Tracks the disk versions of this server and its peers, to detect rollbacks.
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Witness {
+pub(crate) struct RollbackDetector {
     /// The version recovered at this start, or `None` if the disk held no epoch.
-    before: Option<Age>,
+    recovered: Option<DiskVersion>,
     /// The number of servers in the grid of the last start; 0 if it is not known.
     pub(crate) servers: u32,
     /// The epoch of this start.
     epoch: u64,
     /// This server's current durable version.
-    own: Age,
+    current: DiskVersion,
     /// The newest version that each peer has announced.
-    peers: BTreeMap<u32, Age>,
+    peers: BTreeMap<u32, DiskVersion>,
     /// When this server last announced its version.
-    told: Option<Instant>,
+    announced_at: Option<Instant>,
     /// Whether this server started empty although a peer remembers an earlier state of its disk.
     pub(crate) has_lost_files: bool,
     /// The peer whose handshake revealed that this server was rolled back.
-    pub(crate) exposed_by: Option<u32>,
+    pub(crate) detected_by: Option<u32>,
     /// The missing versions, if the previous run exited because of a rollback. The range is stored
     /// instead of a permanent verdict, because the reporting peer may have been wrong.
     gap: Option<Gap>,
 }
 
-impl Witness {
+impl RollbackDetector {
     /// Reads what an earlier incarnation stored. Words that a later release may add are skipped.
     pub(crate) fn recover(&mut self, record: &[u8]) {
         for word in core::str::from_utf8(record).unwrap_or_default().split(' ') {
             match word.split_once('=') {
                 Some(("servers", servers)) => self.servers = servers.parse().unwrap_or(0),
-                Some(("epoch", epoch)) => self.own.epoch = epoch.parse().unwrap_or(0),
+                Some(("epoch", epoch)) => self.current.epoch = epoch.parse().unwrap_or(0),
                 Some(("gap", gap)) => self.gap = Gap::parse(gap),
-                Some((id, age)) => {
-                    if let (Ok(id), Ok(age)) = (id.parse(), age.parse()) {
-                        self.peers.insert(id, age);
+                Some((id, disk_version)) => {
+                    if let (Ok(id), Ok(disk_version)) = (id.parse(), disk_version.parse()) {
+                        self.peers.insert(id, disk_version);
                     }
                 }
                 None => {}
@@ -166,19 +166,19 @@ impl Witness {
     /// Chooses the epoch for this run. `records` is the number of durable records at the start.
     pub(crate) fn start(&mut self, servers: u32, incarnation: u64, records: u64) {
         self.servers = servers;
-        self.own.records = records;
+        self.current.records = records;
         // Without an epoch, an earlier release wrote the files, or a first start was cut short.
-        self.before = (self.own.epoch > 0).then_some(self.own);
-        self.epoch = incarnation.max(self.own.epoch.saturating_add(1));
+        self.recovered = (self.current.epoch > 0).then_some(self.current);
+        self.epoch = incarnation.max(self.current.epoch.saturating_add(1));
     }
 
     /// Encodes the state to persist: the grid's size, the epoch, the peers' versions and any gap.
     pub(crate) fn record(&self) -> String {
         let mut record = format!("servers={} epoch={}", self.servers, self.epoch);
-        for (id, age) in &self.peers {
-            record += &format!(" {id}={age}");
+        for (id, disk_version) in &self.peers {
+            record += &format!(" {id}={disk_version}");
         }
-        if let Some(after) = self.before.filter(|_| self.exposed_by.is_some()) {
+        if let Some(after) = self.recovered.filter(|_| self.detected_by.is_some()) {
             let gap = self.gap.unwrap_or(Gap {
                 after,
                 until_epoch: self.epoch,
@@ -190,7 +190,7 @@ impl Witness {
 
     /// Returns the error with which the server must exit, if a rollback was detected.
     pub(crate) fn refusal(&self) -> Option<String> {
-        let peer = self.exposed_by?;
+        let peer = self.detected_by?;
         Some(format!(
             "the files are an older copy, with which this server would break its promises (server {peer} \
              has seen a later state of them): bring the latest files back, or start with an empty directory"
@@ -199,71 +199,74 @@ impl Witness {
 
     /// Notes that the last [record](Self::record) is durable.
     pub(crate) const fn stored(&mut self) {
-        self.own.epoch = self.epoch;
+        self.current.epoch = self.epoch;
     }
 
     /// Updates the number of durable records. Returns whether an announcement to the peers is due.
     pub(crate) fn advance(&mut self, now: Instant, records: u64) -> bool {
-        self.own.records = records;
-        let due = self.told.is_none_or(|told| now.since(told) >= INTERVAL);
+        self.current.records = records;
+        let due = self
+            .announced_at
+            .is_none_or(|announced_at| now.since(announced_at) >= ANNOUNCE_INTERVAL);
         let due = due && self.has_epoch();
         if due {
-            self.told = Some(now);
+            self.announced_at = Some(now);
         }
         due
     }
 
     /// Returns the versions to announce. Until the new epoch is durable, the recovered version is
     /// announced as current, or `0.0` if there was none.
-    pub(crate) fn claim(&self) -> Claim {
-        let before = self.gap.map(|gap| gap.after).or(self.before);
-        let own = match self.has_epoch() {
-            true => self.own,
-            false => before.unwrap_or_default(),
+    pub(crate) fn report(&self) -> VersionReport {
+        let recovered = self.gap.map(|gap| gap.after).or(self.recovered);
+        let current = if self.has_epoch() {
+            self.current
+        } else {
+            recovered.unwrap_or_default()
         };
-        Claim { own, before }
+        VersionReport { current, recovered }
     }
 
     /// Returns whether the epoch of this start is durable.
     pub(crate) const fn has_epoch(&self) -> bool {
-        self.own.epoch == self.epoch
+        self.current.epoch == self.epoch
     }
 
     /// Returns the newest disk version that a peer has announced.
-    pub(crate) fn age_of(&self, peer: u32) -> Option<Age> {
+    pub(crate) fn disk_version_of(&self, peer: u32) -> Option<DiskVersion> {
         self.peers.get(&peer).copied()
     }
 
     /// Records a peer's announcement, and returns whether it has a new epoch that must be
     /// persisted. The announcement of a rolled-back peer is ignored, so that the evidence remains
     /// for its next handshake.
-    pub(crate) fn observe(&mut self, peer: u32, claim: Claim) -> bool {
-        if claim.own.epoch == 0 {
+    pub(crate) fn observe(&mut self, peer: u32, report: VersionReport) -> bool {
+        if report.current.epoch == 0 {
             return false;
         }
         let known = self.peers.entry(peer).or_default();
-        let is_new = claim.own.epoch != known.epoch && !claim.is_outdated(*known);
-        if is_new || claim.own.epoch == known.epoch {
-            *known = claim.own.max(*known);
+        let is_new = report.current.epoch != known.epoch && !report.is_rolled_back(*known);
+        if is_new || report.current.epoch == known.epoch {
+            *known = report.current.max(*known);
         }
         if is_new {
             // The new epoch can be lower, if the peer lost its disk and its clock went backwards.
-            *known = claim.own;
+            *known = report.current;
         }
         is_new
     }
 
     /// Returns whether this server was rolled back, given the newest version of its disk that a
     /// peer has `seen`.
-    pub(crate) fn is_outdated(&self, seen: Age) -> bool {
-        seen.epoch != self.epoch && self.before.is_some_and(|before| seen > before)
+    pub(crate) fn is_rolled_back(&self, seen: DiskVersion) -> bool {
+        seen.epoch != self.epoch && self.recovered.is_some_and(|recovered| seen > recovered)
             || self.gap.is_some_and(|gap| gap.contains(seen))
     }
 
     /// Detects a lost disk: this server started empty, but a peer has `seen` a version from another
     /// run.
-    pub(crate) fn remind(&mut self, seen: Age) {
-        self.has_lost_files |= seen.epoch != self.epoch && self.before.is_none();
+    pub(crate) fn detect_lost_disk(&mut self, seen: DiskVersion) {
+        self.has_lost_files |= seen.epoch != self.epoch && self.recovered.is_none();
     }
 }
 
@@ -271,38 +274,41 @@ impl Witness {
 mod tests {
     use super::*;
 
-    const fn age(epoch: u64, records: u64) -> Age {
-        Age { epoch, records }
+    const fn disk_version(epoch: u64, records: u64) -> DiskVersion {
+        DiskVersion { epoch, records }
     }
 
     #[test]
     fn older_copies_are_outdated() {
-        let mut witness = Witness::default();
-        witness.recover(b"epoch=5 1=3.9 later");
-        assert_eq!(witness.age_of(1), Some(age(3, 9)));
-        witness.start(3, 9, 20);
+        let mut rollback = RollbackDetector::default();
+        rollback.recover(b"epoch=5 1=3.9 later");
+        assert_eq!(rollback.disk_version_of(1), Some(disk_version(3, 9)));
+        rollback.start(3, 9, 20);
         assert!(
-            !witness.advance(Instant::ZERO, 25),
+            !rollback.advance(Instant::ZERO, 25),
             "the epoch is not durable"
         );
-        assert_eq!(witness.claim().own, age(5, 20));
-        witness.stored();
-        assert!(witness.advance(Instant::ZERO, 30));
-        assert!(!witness.advance(Instant::ZERO, 31), "it was just told");
-        assert_eq!(witness.claim().own, age(9, 31));
+        assert_eq!(rollback.report().current, disk_version(5, 20));
+        rollback.stored();
+        assert!(rollback.advance(Instant::ZERO, 30));
+        assert!(!rollback.advance(Instant::ZERO, 31), "it was just told");
+        assert_eq!(rollback.report().current, disk_version(9, 31));
         for (seen, outdated) in [
-            (age(5, 20), false),
-            (age(4, 90), false),
-            (age(9, 25), false),
-            (age(5, 21), true),
-            (age(6, 1), true),
-            (age(12, 1), true),
+            (disk_version(5, 20), false),
+            (disk_version(4, 90), false),
+            (disk_version(9, 25), false),
+            (disk_version(5, 21), true),
+            (disk_version(6, 1), true),
+            (disk_version(12, 1), true),
         ] {
-            assert_eq!(witness.is_outdated(seen), outdated, "{seen}");
+            assert_eq!(rollback.is_rolled_back(seen), outdated, "{seen}");
         }
-        let mut next = Witness::default();
-        next.recover(witness.record().as_bytes());
-        assert_eq!((next.own.epoch, next.age_of(1)), (9, Some(age(3, 9))));
+        let mut next = RollbackDetector::default();
+        next.recover(rollback.record().as_bytes());
+        assert_eq!(
+            (next.current.epoch, next.disk_version_of(1)),
+            (9, Some(disk_version(3, 9)))
+        );
         assert_eq!(next.servers, 3);
         next.start(3, 2, 31);
         assert_eq!(next.epoch, 10, "the clock went backwards");
@@ -312,33 +318,55 @@ mod tests {
     fn a_refused_copy_stays_outdated_unless_the_peer_was_wrong() {
         let mut record = String::from("epoch=5");
         for incarnation in 9..12 {
-            let mut witness = Witness::default();
-            witness.recover(record.as_bytes());
-            witness.start(3, incarnation, 20);
-            witness.stored();
-            assert!(witness.is_outdated(age(7, 30)) && witness.claim().is_outdated(age(7, 30)));
-            assert!(!witness.is_outdated(age(5, 20)) && !witness.is_outdated(age(9, 20)));
-            witness.exposed_by = Some(1);
-            record = witness.record();
+            let mut rollback = RollbackDetector::default();
+            rollback.recover(record.as_bytes());
+            rollback.start(3, incarnation, 20);
+            rollback.stored();
+            assert!(
+                rollback.is_rolled_back(disk_version(7, 30))
+                    && rollback.report().is_rolled_back(disk_version(7, 30))
+            );
+            assert!(
+                !rollback.is_rolled_back(disk_version(5, 20))
+                    && !rollback.is_rolled_back(disk_version(9, 20))
+            );
+            rollback.detected_by = Some(1);
+            record = rollback.record();
         }
     }
 
     #[test]
-    fn peers_remember_the_highest_age() {
-        let mut witness = Witness::default();
-        let mut tell = |claim: &str| {
-            let claim: Claim = claim.parse().expect("it is one");
-            (witness.observe(1, claim), witness.age_of(1))
+    fn peers_remember_the_newest_disk_version() {
+        let mut rollback = RollbackDetector::default();
+        let mut tell = |report: &str| {
+            let report: VersionReport = report.parse().expect("it is one");
+            (rollback.observe(1, report), rollback.disk_version_of(1))
         };
-        assert_eq!(tell("3.10/-"), (true, Some(age(3, 10))));
-        assert_eq!(tell("3.20/-"), (false, Some(age(3, 20))));
-        assert_eq!(tell("3.15/-"), (false, Some(age(3, 20))), "it arrived late");
-        assert_eq!(tell("5.21/3.20"), (true, Some(age(5, 21))));
-        assert_eq!(tell("7.16/3.15"), (false, Some(age(5, 21))), "a copy");
-        assert_eq!(tell("0.0/-"), (false, Some(age(5, 21))), "not stored yet");
-        assert_eq!(tell("4.2/-"), (true, Some(age(4, 2))), "without files");
+        assert_eq!(tell("3.10/-"), (true, Some(disk_version(3, 10))));
+        assert_eq!(tell("3.20/-"), (false, Some(disk_version(3, 20))));
+        assert_eq!(
+            tell("3.15/-"),
+            (false, Some(disk_version(3, 20))),
+            "it arrived late"
+        );
+        assert_eq!(tell("5.21/3.20"), (true, Some(disk_version(5, 21))));
+        assert_eq!(
+            tell("7.16/3.15"),
+            (false, Some(disk_version(5, 21))),
+            "a copy"
+        );
+        assert_eq!(
+            tell("0.0/-"),
+            (false, Some(disk_version(5, 21))),
+            "not stored yet"
+        );
+        assert_eq!(
+            tell("4.2/-"),
+            (true, Some(disk_version(4, 2))),
+            "without files"
+        );
         for text in ["", "3.10", "3/-", "3.10/", "-/3.10"] {
-            assert!(text.parse::<Claim>().is_err(), "{text}");
+            assert!(text.parse::<VersionReport>().is_err(), "{text}");
         }
     }
 }

@@ -8,16 +8,16 @@ use super::{Mesh, Report};
 use crate::config::{ACK_EVERY, Limits, SAFE_TEXT};
 use crate::event::CloseReason;
 use crate::warning::Warning;
-use crate::wire::{self, Hello, Terms};
+use crate::wire::{self, Hello, PeerLimits};
 use alloc::format;
 use alloc::string::String;
 use chatroom_machine::Conn;
 
 impl Mesh {
     /// Returns the limits that this server announces.
-    pub(super) fn terms(&self) -> Terms {
-        Terms {
-            text: self.limits.message(),
+    pub(super) fn peer_limits(&self) -> PeerLimits {
+        PeerLimits {
+            max_message: self.limits.message(),
             lag: self.limits.lag as u64,
             suspicion: self.times.suspicion,
         }
@@ -25,37 +25,44 @@ impl Mesh {
 
     /// Adopts the message version and limits from a peer's `hello`, or defaults if it sent none.
     /// Only the first call in a session has an effect.
-    pub(super) fn settle(&mut self, conn: Conn, peer: u32, hello: Option<&Hello<'_>>) {
-        let (own, longest) = (self.terms(), self.limits.message());
+    pub(super) fn adopt_peer_limits(&mut self, conn: Conn, peer: u32, hello: Option<&Hello<'_>>) {
+        let (own, longest) = (self.peer_limits(), self.limits.message());
         let link = self.links[conn.slot()].as_mut();
         let Some(link) = link.filter(|link| link.messages.is_none()) else {
             return;
         };
         let version = hello.map_or(0, |hello| hello.messages);
-        let terms = hello.and_then(|hello| hello.terms);
-        // Earlier releases announce no limits. Nothing is known about a server that sends no `hello`.
-        let takes = hello.map(|_| terms.map_or(SAFE_TEXT, |terms| terms.text));
+        let peer_limits = hello.and_then(|hello| hello.peer_limits);
+        // Earlier releases announce no limits. Nothing is known about a server that sends no
+        // `hello`.
+        let max_message =
+            hello.map(|_| peer_limits.map_or(SAFE_TEXT, |peer_limits| peer_limits.max_message));
         link.messages = Some(version);
-        link.plain = match terms {
+        link.fast_path_max = match peer_limits {
             None if hello.is_some() => SAFE_TEXT,
             Some(_) | None => longest,
         };
-        link.patience = terms.map_or(own.suspicion, |terms| terms.suspicion);
-        let lag = terms.map_or(own.lag, |terms| terms.lag.min(own.lag));
+        link.peer_suspicion =
+            peer_limits.map_or(own.suspicion, |peer_limits| peer_limits.suspicion);
+        let lag = peer_limits.map_or(own.lag, |peer_limits| peer_limits.lag.min(own.lag));
         link.ack_every = ACK_EVERY.min(lag / 8);
-        self.reports.push_back(Report::Version(peer, version));
+        self.reports.push_back(Report::Version { peer, version });
         let known = &mut self.peers[peer as usize];
-        known.takes = takes;
-        known.suspicion = terms.map(|terms| terms.suspicion);
-        self.update_text();
+        known.max_message = max_message;
+        known.suspicion = peer_limits.map(|peer_limits| peer_limits.suspicion);
+        self.update_message_limit();
     }
 
     /// Returns a warning for each peer with a lower message size limit or a different suspicion
     /// timeout.
-    pub(crate) fn differences(&self) -> impl Iterator<Item = Warning> {
+    pub(crate) fn limit_warnings(&self) -> impl Iterator<Item = Warning> {
         (0..).zip(&self.peers).flat_map(|(peer, known)| {
-            let shorter = known.takes.filter(|takes| *takes < self.limits.text);
-            let other = known.suspicion.filter(|it| *it != self.times.suspicion);
+            let shorter = known
+                .max_message
+                .filter(|max_message| *max_message < self.limits.text);
+            let other = known
+                .suspicion
+                .filter(|timeout| *timeout != self.times.suspicion);
             let texts = shorter.map(|longest| Warning::ShorterTexts { peer, longest });
             let suspicion = other.map(|suspicion| Warning::OtherSuspicion { peer, suspicion });
             texts.into_iter().chain(suspicion)
@@ -65,33 +72,36 @@ impl Mesh {
     /// Returns a message size in bytes that every peer accepts, normally [`SAFE_TEXT`]. A peer of
     /// the first release announces no limit and is assumed to be configured like this server, so
     /// this server's limit applies then if it is lower.
-    pub(crate) fn safe_text(&self) -> usize {
+    pub(crate) fn safe_message_size(&self) -> usize {
         let mut peers = self.peers.iter();
-        match peers.any(|peer| peer.takes.is_some() && peer.suspicion.is_none()) {
-            true => self.limits.text.min(SAFE_TEXT),
-            false => SAFE_TEXT,
+        if peers.any(|peer| peer.max_message.is_some() && peer.suspicion.is_none()) {
+            self.limits.text.min(SAFE_TEXT)
+        } else {
+            SAFE_TEXT
         }
     }
 
     /// Recomputes the size limit for client messages from this server's limit and its peers'
     /// limits.
-    pub(super) fn update_text(&mut self) {
-        let takes = self.peers.iter().filter_map(|peer| peer.takes);
-        self.text = takes.fold(self.limits.text, usize::min);
+    pub(super) fn update_message_limit(&mut self) {
+        let max_message = self.peers.iter().filter_map(|peer| peer.max_message);
+        self.max_client_message = max_message.fold(self.limits.text, usize::min);
     }
 
     /// If a peer lowers the message size limit, returns this server's configured limits and an
     /// error text that names the peer.
-    pub(crate) fn reason_for_text(&self) -> Option<(Limits, String)> {
-        if self.text == self.limits.text {
+    pub(crate) fn peer_limit_error(&self) -> Option<(Limits, String)> {
+        if self.max_client_message == self.limits.text {
             return None;
         }
         let mut peers = (0..).zip(&self.peers);
-        let peer = peers.find_map(|(id, peer)| (peer.takes == Some(self.text)).then_some(id));
+        let peer = peers.find_map(|(id, peer)| {
+            (peer.max_message == Some(self.max_client_message)).then_some(id)
+        });
         let reason = format!(
             "server {} takes texts of at most {} bytes",
             peer.unwrap_or(self.id),
-            self.text
+            self.max_client_message
         );
         Some((self.limits.clone(), reason))
     }
@@ -109,10 +119,12 @@ impl Mesh {
         }
         let known = &mut self.peers[peer as usize];
         if let Some(link) = self.links[conn.slot()].as_mut()
-            && known.takes.is_some_and(|takes| takes < length)
+            && known
+                .max_message
+                .is_some_and(|max_message| max_message < length)
         {
-            (known.takes, link.plain) = (Some(length), length);
-            self.update_text();
+            (known.max_message, link.fast_path_max) = (Some(length), length);
+            self.update_message_limit();
         }
         Ok(())
     }
