@@ -134,7 +134,7 @@ pub(crate) struct Link {
     /// sent since.
     last_step_at: Instant,
     sent_since_step: u64,
-    /// How long the peer took to answer this server's greeting, once it has.
+    /// The round-trip time of the handshake, once the peer has answered.
     pub(crate) round_trip: Option<Duration>,
     /// The end of the grace period after this process was suspended. Until then the peer is not
     /// suspected; cleared when the peer is heard.
@@ -214,7 +214,7 @@ impl Link {
     /// Starts a session with `peer`. Broadcasts are sent from the send-log offset `end`, once
     /// `stream` is running.
     pub(crate) fn identify(&mut self, peer: u32, now: Instant, end: u64, stream: Stream) {
-        // The dialler greets first, and the peer's first line is the answer.
+        // The dialler opens the handshake, so the peer's first line completes a round trip.
         let dialled = matches!(self.role, Role::Outbound(_));
         self.round_trip = dialled.then(|| now.since(self.since));
         self.role = Role::Peer(peer);

@@ -386,7 +386,7 @@ impl Mesh {
             self.retain_from(peer, Some(end));
         }
         if let Some(link) = self.links[conn.slot()].as_mut() {
-            // The dialler has greeted first and waits for this answer.
+            // The dialler opened the handshake and waits for this answer.
             if link.role == Role::Inbound {
                 self.unicast += link.send(out, &[&greeting], &self.log);
             }

@@ -34,8 +34,7 @@ pub const MASTERS: ListenerId = ListenerId(1);
 /// The highest valid message size limit, in bytes.
 const MAX_MESSAGE_LIMIT: usize = 1 << 30;
 
-/// A server of a grid that runs the protocol `P`. See [`Machine`](chatroom_machine::Machine) for
-/// how to drive it.
+/// A server of a grid that runs the protocol `P`. See [`Machine`] for how to drive it.
 ///
 /// A node can be cloned and hashed, so that a model checker can backtrack and recognise states that
 /// it has already visited.

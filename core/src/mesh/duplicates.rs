@@ -7,7 +7,8 @@
 //! that restarts repeatedly keep their order. Otherwise the contenders are closed. The decision is
 //! made in a timer, because the driver reads all links before that timer fires.
 //!
-//! Contenders count as unidentified connections at the gate, which bounds their number.
+//! Contenders count towards the listener's limit on unidentified connections, which bounds their
+//! number.
 
 use super::{Mesh, Peer, Report};
 use crate::event::CloseReason;

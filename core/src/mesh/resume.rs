@@ -3,11 +3,11 @@
 //! restarted.
 //!
 //! A receiver counts the peer's broadcasts and acknowledges them at each heartbeat and whenever
-//! [`ACK_EVERY`] bytes have arrived. A sender retains unacknowledged broadcasts, up to the lag
-//! limit, even while the peer is down. When the two are linked again, the receiver's `hello` states
-//! what it has received, and the sender's `from` states where the broadcasts continue: at that
-//! position or, if the sender no longer retains it, at a later one, which tells the receiver how
-//! many it has lost.
+//! [`ACK_EVERY`](crate::ACK_EVERY) bytes have arrived. A sender retains unacknowledged broadcasts,
+//! up to the lag limit, even while the peer is down. When the two are linked again, the receiver's
+//! `hello` states what it has received, and the sender's `from` states where the broadcasts
+//! continue: at that position or, if the sender no longer retains it, at a later one, which tells
+//! the receiver how many it has lost.
 
 use super::{Mesh, Report};
 use crate::config::{HELLO_TIMEOUT, LATE_HELLO_TIMEOUT};

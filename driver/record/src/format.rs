@@ -23,7 +23,7 @@ pub(crate) const MAGIC: &[u8; 8] = b"chatrec\n";
 /// A call from the driver to the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call<'a> {
-    /// [`Machine::handle_start`](chatroom_machine::Machine::handle_start).
+    /// The machine was started with [`Machine::handle_start`].
     Start,
     /// A connection was accepted; [`Output::Accepted`] or [`Output::Refused`] comes next.
     Accepted(ListenerId, Incoming),
