@@ -62,6 +62,10 @@ class _Client(Generic[C]):
 class _Stream(_Client[S], Generic[S, T]):
     """An iterator that waits for its next item, and ends once it is closed."""
 
+    def __init__(self, core: S, timeout: float, take: object = None) -> None:
+        # `take` is part of the released signature. The core itself knows how to take an item.
+        super().__init__(core, timeout)
+
     def close(self) -> None:
         """Ends the connection and the iteration, also one that waits."""
         self._core.closings += 1
