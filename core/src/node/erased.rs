@@ -121,7 +121,7 @@ impl<P: Protocol> Typed<P> {
         event.expect("each placeholder is queued with its event")
     }
 
-    #[inline]
+    #[inline(always)]
     fn parse<'action>(
         limits: &Limits,
         input: Input<'action>,

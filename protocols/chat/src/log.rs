@@ -73,7 +73,7 @@ impl Log {
     /// Appends messages.
     pub(crate) fn extend<'a>(&mut self, mut messages: impl Iterator<Item = &'a [u8]>) {
         while let Some(overflowing) = self.fill_block(&mut messages) {
-            self.append_in_pieces(overflowing);
+            self.append_across_blocks(overflowing);
         }
     }
 
