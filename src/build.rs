@@ -1,4 +1,4 @@
-//! The build script: packs the lab's programs and cases, which `src/tools/lab.rs` unpacks wherever
+//! The build script: packs the lab's programs and cases, which `src/commands/lab.rs` unpacks wherever
 //! the program is installed.
 //!
 //! The archive has a line `LENGTH PATH` for each file, followed by its bytes. A table of slices

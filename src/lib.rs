@@ -5,13 +5,9 @@
 
 mod commands;
 #[cfg(all(unix, feature = "tools"))]
-mod ovid;
-#[cfg(all(unix, feature = "tools"))]
 mod people;
 #[cfg(feature = "tools")]
 mod recorded;
-#[cfg(feature = "tools")]
-mod tools;
 
 use chatroom_serve::failure::Failure;
 use chatroom_serve::output;

@@ -1,7 +1,7 @@
 //! `chatroom status`: the status of all servers of a group.
 
-use super::ask::Targets;
 use super::group::Group;
+use super::status_query::Targets;
 use chatroom_serve::failure::Failure;
 use chatroom_serve::output::print_line;
 use clap::Args;

@@ -1,6 +1,6 @@
 //! `chatroom top`: the table of `chatroom status`, updated on a terminal.
 
-use crate::commands::ask::{Asker, Targets};
+use super::status_query::{Asker, Targets};
 use chatroom_cli::failure::Failure;
 use chatroom_cli::output::print_line;
 use chatroom_cli::sim::duration;

@@ -1,6 +1,6 @@
 //! What the subcommands on `chatroom_client` share: their options, and the hints for its errors.
 
-use crate::commands::connection::Tls;
+use super::connection::Tls;
 use crate::people::escape::escape_untrusted;
 use chatroom_cli::failure::Failure;
 use chatroom_client::{Config, Error, ErrorCode};

@@ -1,7 +1,7 @@
 //! `chatroom say`, `chatroom watch` and `chatroom get`: a grid from a shell.
 
-use crate::commands::connection::{Stream, Tls};
-use crate::commands::servers::{Servers, address, connect};
+use super::connection::{Stream, Tls};
+use super::servers::{Servers, address, connect};
 use crate::people::app::now;
 use crate::people::escape::escape_untrusted;
 use crate::people::input::{self, OddLine};

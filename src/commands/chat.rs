@@ -1,6 +1,6 @@
 //! `chatroom chat`: a chat on a terminal, or in plain lines for a pipe.
 
-use crate::commands::servers::Servers;
+use super::servers::Servers;
 use crate::people::app::{App, Entry, now};
 use crate::people::client::Client;
 use crate::people::input::{self, OddLine};

@@ -1,6 +1,6 @@
 //! `chatroom kv`: the replicated key-value store from a shell.
 
-use super::client::{ClientOptions, failure};
+use super::client_options::{ClientOptions, failure};
 use crate::people::escape::escape_untrusted;
 use chatroom_cli::failure::Failure;
 use chatroom_client::{Error, ErrorCode, Store, Txn};

@@ -1,9 +1,9 @@
 //! `chatroom up`: a page that shows a grid, which it starts, which runs elsewhere, or which was
 //! recorded.
 
+use super::cert::role;
+use super::connection;
 use super::{programs, replay};
-use crate::commands::cert::role;
-use crate::commands::connection;
 use chatroom_agents::flaws::Flaw;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::input;

@@ -4,7 +4,7 @@
 mod draft;
 mod file;
 
-use super::client::{ClientOptions, failure};
+use super::client_options::{ClientOptions, failure};
 use chatroom_cli::failure::Failure;
 use chatroom_client::{Config, ErrorCode, Store};
 use chatroom_paxos::{KeyValue, Sessions, StateMachine};

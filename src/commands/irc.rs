@@ -1,6 +1,6 @@
 //! `chatroom irc`: a gateway for IRC clients.
 
-use crate::commands::servers::Servers;
+use super::servers::Servers;
 use crate::people::app::now;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::logging::{self, LogFormat, Verbosity};
