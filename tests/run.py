@@ -22,6 +22,8 @@ CARGO = ["cargo", "test", "--workspace", "--locked"]
 PROCESSORS = os.cpu_count() or 1
 # The suites that take longest begin first.
 SLOWEST = ["conformance", "lab", "sim/worlds/suite", "network"]
+# These programs combine unrelated modules to shorten the build. Each module is a suite, such as operations/tls.
+COMBINED = ["commands", "hostile", "operations", "services"]
 # These cases of `conformance` flood a server at a fixed rate, and assert a time limit. Beside other suites they
 # would measure the server's share of the processors, so they run last, one at a time.
 FLOODS, FLOOD_CASES = "conformance/floods", "clients_are_served_under"
@@ -49,6 +51,11 @@ def suites(long):
         found[os.path.normpath(os.path.join(os.path.relpath(folder, ROOT), made["target"]["name"]))] = (
             command if waits else ["nice"] + command, folder,
             {"CARGO_MANIFEST_DIR": folder, "RUST_TEST_THREADS": threads})
+    for program in COMBINED:
+        command, folder, environment = found.pop(program)
+        listed = subprocess.check_output([command[0], "--list", "--format=terse"], text=True)
+        for module in sorted({test.split(":")[0] for test in listed.splitlines()}):
+            found[f"{program}/{module}"] = (command + [f"{module}::"], folder, environment)
     if not long:
         command, folder, environment = found["conformance"]
         found["conformance"] = (command + ["--skip", FLOOD_CASES], folder, environment)

@@ -1,6 +1,6 @@
 """The exercises: scripts for real servers print what the solutions show, and no exercise is missing.
 
-tests/docs.py checks the output of the simulator.
+tests/manual/docs.py checks the output of the simulator.
 """
 import os
 import re

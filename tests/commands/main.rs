@@ -1,0 +1,15 @@
+//! The subcommands and the examples, run as a user would run them.
+
+#[path = "../server/mod.rs"]
+mod server;
+
+mod cli;
+mod clients;
+mod drawing;
+mod examples;
+mod ovid;
+mod people;
+mod recording;
+mod start;
+mod teaching;
+mod what_if;

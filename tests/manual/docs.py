@@ -1,0 +1,191 @@
+#!/usr/bin/env python3
+"""Checks that the documentation shows what its commands print, and that its links and paths exist.
+
+    python3 tests/manual/docs.py [--write] [--long] [--static] [PAGE...]
+
+Runs every `chatroom sim` and `./counter sim` command in the code blocks of the manual, and
+compares its output with the lines below it. A line `…` stands for any lines. Commands can read the plans on their page
+whose first comment begins with a file name, and what earlier commands wrote. --write updates the
+documentation instead, --long includes explorations, which take minutes. The drawings in docs/ are
+checked and updated too. --static runs no command, and checks only the links of all pages and the
+paths in docs/ARCHITECTURE.md.
+
+Of the pages in SESSIONS, one shell runs all commands, in an empty folder beside the checkout. A block whose
+first line is a comment with a file name is that file.
+"""
+import argparse
+import difflib
+import glob
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+
+ROOT = os.path.normpath(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", ".."))
+BLOCK = re.compile(r"^```\n(\$ .*?)^```$", re.DOTALL | re.MULTILINE)
+PLAN = re.compile(r"^```plan\n(chatroom-plan 1\n# (\S+\.plan): .*?)^```$", re.DOTALL | re.MULTILINE)
+# Each drawing, and the arguments of `chatroom sim trace` that make it.
+DRAWINGS = {
+    "docs/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
+}
+SESSIONS = ["docs/BACKUP.md", "docs/COMPOSING.md", "docs/CHANGING.md"]
+# A block of a page, and the name of a file in its first line.
+ANY = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
+MARK = "-- the output of a command ends --"
+# How long a sweep or an exploration takes differs from run to run, and so may how often a command is sent.
+# Lock tokens count from the time of day.
+SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)|(?<=token )\d{16}")
+LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)")
+# Inline code that contains a slash or names a source file.
+PATH = re.compile(r"`([\w.-]+/[\w./-]*|[\w-]+\.(?:rs|py))`")
+
+
+def prose(name: str) -> str:
+    """Returns a page without its code blocks."""
+    with open(name, encoding="utf-8") as file:
+        return ANY.sub("", file.read())
+
+
+def broken_links(name: str) -> Iterator[str]:
+    """Describes each link of a page whose file or heading does not exist."""
+    for path, anchor in LINK.findall(prose(name)):
+        target = os.path.normpath(os.path.join(os.path.dirname(name), path)) if path else name
+        if not os.path.exists(target):
+            yield "%s: there is no %s" % (name, target)
+        elif anchor:
+            headings = re.findall(r"^#+ (.*)", prose(target), re.MULTILINE)
+            if anchor not in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings]:
+                yield "%s: %s has no heading #%s" % (name, target, anchor)
+
+
+def missing_paths(name: str) -> Iterator[str]:
+    """Describes each path on a page that does not exist, relative to the repository's root."""
+    for path in PATH.findall(prose(name)):
+        if not os.path.exists(path):
+            yield "%s: there is no %s" % (name, path)
+
+
+def run(command):
+    """Returns the lines that a command prints."""
+    done = subprocess.run(["bash", "-c", command[2:]], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)
+    return done.stdout.decode().splitlines()
+
+
+def shown(printed, before):
+    """Returns the printed lines as the documentation shows them, with the same lines left out."""
+    if "…" not in before:
+        return printed
+    first = before.index("…")
+    last = len(before) - first - 1
+    return printed[:first] + ["…"] + printed[len(printed) - last:]
+
+
+def run_session(page):
+    """Runs all commands of a page in one shell. Returns the lines that each of them prints."""
+    folder = tempfile.mkdtemp()
+    os.symlink(ROOT, os.path.join(folder, "chatroom"))
+    work = os.path.join(folder, "work")
+    os.mkdir(work)
+    # The same versions as here, which are already compiled.
+    shutil.copy(os.path.join(ROOT, "Cargo.lock"), work)
+    script = ["trap 'kill $(jobs -p) 2>/dev/null' EXIT", "cd " + work]
+    for number, block in enumerate(ANY.findall(page)):
+        name = NAME.match(block)
+        if name:
+            with open(os.path.join(folder, str(number)), "w", encoding="utf-8") as file:
+                file.write(block.replace("../chatroom", ROOT))
+            script.append("mkdir -p %s && cp ../%d %s" % (os.path.dirname(name[1]) or ".", number, name[1]))
+        for line in block.splitlines():
+            if line.startswith("$ "):
+                script += [line[2:], "echo '%s'" % MARK]
+    environment = dict(os.environ, CARGO_TARGET_DIR=os.path.join(ROOT, "target"), CARGO_TERM_COLOR="never")
+    try:
+        done = subprocess.run(["bash", "-c", "\n".join(script)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+                              env=environment, check=False)
+    finally:
+        shutil.rmtree(folder)
+    outputs = done.stdout.decode().split(MARK + "\n")
+    return [output.splitlines() for output in outputs[:-1]]
+
+
+def update(block, options, outputs):
+    """Returns the lines of a code block with the output of its commands brought up to date. `outputs` has those
+    of a session."""
+    lines, new = block.splitlines(), []
+    while lines:
+        command = lines.pop(0)
+        output = []
+        while lines and not lines[0].startswith("$ "):
+            output.append(lines.pop(0))
+        new.append(command)
+        is_simulation = re.search(r"(chatroom|\./counter) sim ", command)
+        if outputs or is_simulation and (options.long or "sim explore" not in command):
+            printed = shown(outputs.pop(0) if outputs else run(command), output)
+            if SPEED.sub("", "\n".join(printed)) != SPEED.sub("", "\n".join(output)):
+                output = printed
+        new += output
+    return "".join(line + "\n" for line in new)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
+    parser.add_argument("--write", action="store_true")
+    parser.add_argument("--long", action="store_true")
+    parser.add_argument("--static", action="store_true")
+    parser.add_argument("pages", nargs="*", metavar="PAGE", help="run only the commands of these, as in docs/PLANS.md")
+    options = parser.parse_args()
+    pages = sorted(glob.glob("*.md") + glob.glob("docs/**/*.md", recursive=True))
+    faults = [fault for name in pages for fault in broken_links(name)] + list(missing_paths("docs/ARCHITECTURE.md"))
+    if options.static:
+        sys.exit("\n".join(faults) or None)
+    outdated = False
+    for name in options.pages or pages:
+        with open(name, encoding="utf-8") as file:
+            old = file.read()
+        for text, plan in PLAN.findall(old):
+            with open(plan, "w", encoding="utf-8") as file:
+                file.write(text)
+        outputs = run_session(old) if name in SESSIONS else []
+        new = BLOCK.sub(lambda block: "```\n" + update(block[1], options, outputs) + "```", old)
+        if new == old:
+            continue
+        if options.write:
+            with open(name, "w", encoding="utf-8") as file:
+                file.write(new)
+            print("updated " + name)
+        else:
+            outdated = True
+            sys.stdout.writelines(difflib.unified_diff(
+                old.splitlines(True), new.splitlines(True), name, "what it prints now", n=1))
+    for name, arguments in sorted(DRAWINGS.items()):
+        # The exit status and standard error tell of the violation that is drawn.
+        drawn = subprocess.run(["chatroom", "sim", "trace"] + arguments.split(), stdout=subprocess.PIPE,
+                               stderr=subprocess.DEVNULL, check=False).stdout
+        if options.write:
+            with open(name, "wb") as file:
+                file.write(drawn)
+            continue
+        with open(name, "rb") as file:
+            known = file.read()
+        if drawn != known:
+            print("%s is not what `chatroom sim trace %s` draws" % (name, arguments))
+            outdated = True
+    if outdated:
+        faults.append("the documentation is out of date: --write updates it")
+    if faults:
+        sys.exit("\n".join(faults))
+
+
+if __name__ == "__main__":
+    os.environ["PATH"] = os.path.join(ROOT, "target/release") + os.pathsep + os.environ["PATH"]
+    # Commands may write files, so they run in a folder that only links to the checkout.
+    with tempfile.TemporaryDirectory() as scratch:
+        for entry in os.listdir(ROOT):
+            os.symlink(os.path.join(ROOT, entry), os.path.join(scratch, entry))
+        os.symlink(os.path.join(ROOT, "target/debug/examples/counter"), os.path.join(scratch, "counter"))
+        os.chdir(scratch)
+        main()

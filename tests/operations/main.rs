@@ -1,0 +1,10 @@
+//! What operators rely on: grid files, TLS, logs, metrics and readiness.
+
+#[path = "../server/mod.rs"]
+mod server;
+
+mod grid;
+mod logging;
+mod metrics;
+mod readiness;
+mod tls;

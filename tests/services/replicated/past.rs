@@ -1,0 +1,57 @@
+//! What `watch COUNT` repeats of the ordered chat after snapshots, also beside earlier releases.
+
+use super::durable;
+use crate::server::{Server, Signal, master_port, program, releases, serve, until};
+
+fn wait_for_texts(server: &Server, texts: &[String]) {
+    let log = format!("messages {}", texts.join(","));
+    until("it has all texts", || server.master().ask("get") == log);
+}
+
+/// Checks the last 60 texts, most of which are in the snapshot.
+fn check_past(server: &Server, texts: &[String]) {
+    wait_for_texts(server, texts);
+    let mut master = server.master();
+    master.send("watch 60");
+    for text in &texts[texts.len() - 60..] {
+        let line = master.read_line().expect("a past text");
+        assert!(line == format!("delivered 0 {text}"), "{line:.30}");
+    }
+}
+
+#[test]
+fn past_texts_survive_restarts_and_transfers_of_snapshots() {
+    let mut group = durable("--order total");
+    group[0].master().send("broadcast first");
+    (0..3).for_each(|id| group.wait_for(id, "get", "messages first"));
+    group.kill(2);
+    let (mut master, mut texts) = (group[0].master(), vec!["first".to_owned()]);
+    // A snapshot is due after 4 MiB.
+    for number in 0..80 {
+        let text = format!("{number},\u{e4}{}", "x".repeat(60_000));
+        master.send(&format!("broadcast {text}"));
+        texts.push(text);
+    }
+    wait_for_texts(&group[0], &texts);
+    for id in 0..2 {
+        let snapshot = group.state(id).join("paxos-snapshot.snapshot");
+        until("a snapshot is stored", || snapshot.exists());
+    }
+    // After a restart they have no slots from before it, so server 2 gets a snapshot.
+    (0..2).for_each(|id| group.kill(id));
+    (0..3).for_each(|id| group.start(id));
+    (0..3).for_each(|id| check_past(&group[id], &texts));
+
+    // An earlier release reads these files, and takes a snapshot from this one.
+    group.kill(1);
+    for release in releases().iter().rev() {
+        let empty = group.folder.join(release.commit);
+        for state in [&*group.folder, &empty] {
+            let options = format!("--order total --state {}", state.display());
+            let command = program(&release.binary, &serve(group.host, 1, 3, &options));
+            let mut old = Server::spawn(command, group.host, master_port(1));
+            wait_for_texts(&old, &texts);
+            old.end(Signal::KILL);
+        }
+    }
+}
