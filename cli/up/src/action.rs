@@ -1,6 +1,6 @@
 //! The actions of a person on the grid, each written as one line.
 
-use crate::agents::Wish;
+use crate::agents::proposal::Wish;
 use std::time::Duration;
 
 /// The longest delay of a link, in milliseconds. Servers suspect each other long before.

@@ -1,8 +1,7 @@
 //! Client connections to servers.
 
-use crate::Source;
 use crate::grid::Grid;
-use crate::watched::Watched;
+use crate::settings::{Source, Watched};
 use chatroom_tls::rustls::pki_types::ServerName;
 use chatroom_tls::{Holder, Identity};
 use futures_rustls::TlsConnector;

@@ -1,6 +1,6 @@
 //! The logs of servers that replicate one log, from what a recorded run decided.
 
-use crate::Protocol;
+use crate::settings::Protocol;
 use chatroom_paxos::{Streams, Value};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,43 +5,19 @@
 
 use crate::grid::Grid;
 use crate::link_direction::LinkDirection;
-use crate::networks::{self, Networks};
 use crate::server::Status;
-use crate::{Protocol, Source, relay};
+use crate::settings::Protocol;
+use smol::Async;
 use smol::future::zip;
 use smol::io::copy;
-use smol::{Async, Task, Timer};
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::path::PathBuf;
-use std::process::Command;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
-/// How long the start of a server may take. The next one starts afterwards.
-const START: Duration = Duration::from_secs(3);
-/// The time from the start of a server until others can connect to it.
-const SETTLE: Duration = Duration::from_millis(50);
-/// How often to check on which ports the servers listen.
-const CHECK: Duration = Duration::from_millis(20);
-/// The time between the end of a process's connections and that of its listeners.
-const EXIT: Duration = Duration::from_millis(2);
 /// The number of unanswered checks after which a server counts as silent: two seconds.
 const SILENT: u32 = 20;
 /// The number of remembered texts, by which messages are recognised.
 const SAID: usize = 1000;
-
-/// Servers that others wrote, started on this machine.
-#[derive(Clone, Debug)]
-pub struct Foreign {
-    /// The absolute path of the directory in which they run. Its program `process` gets the
-    /// arguments `ID N PORT`.
-    pub directory: PathBuf,
-    /// A network for each server. Without them the servers share that of this machine, and their
-    /// links can neither be seen nor cut.
-    pub networks: Option<Networks>,
-}
 
 /// Returns the questions to the servers of a lab. In the lab of the playlist there is none for all songs.
 const fn questions(protocol: Protocol) -> &'static [&'static str] {
@@ -51,52 +27,6 @@ const fn questions(protocol: Protocol) -> &'static [&'static str] {
         &["get chatLog"]
     } else {
         &[]
-    }
-}
-
-impl Foreign {
-    pub(crate) fn command(&self) -> Command {
-        let mut command = Command::new(self.directory.join("process"));
-        command.current_dir(&self.directory);
-        // Otherwise Python keeps what a server prints until it ends.
-        command.env("PYTHONUNBUFFERED", "1");
-        command
-    }
-}
-
-/// A relay by the server that dials, the one that listens, and the port.
-type Link = (usize, usize, u16);
-
-#[derive(Debug, Default)]
-pub(crate) struct ForeignLinks {
-    relays: RefCell<BTreeMap<Link, Task<()>>>,
-    /// The last texts that were said on the page, each with its server.
-    said: RefCell<VecDeque<(usize, String)>>,
-}
-
-/// Starts the servers one after another, since some dial the others only once.
-pub(crate) async fn start(grid: Rc<Grid>) {
-    networks::adopt_orphans();
-    for id in 0..grid.n() {
-        grid.start_or_tell(id);
-        let begun = Instant::now();
-        while grid.status(id) == Status::Starting && begun.elapsed() < START {
-            Timer::after(CHECK).await;
-        }
-        if grid.status(id) == Status::Starting {
-            let port = grid.ports[id].0;
-            let text = format!("does not accept its master at port {port}");
-            grid.report(Some(id), "error", &text);
-        }
-        Timer::after(SETTLE).await;
-    }
-}
-
-/// Keeps the relays like the listeners that they stand for.
-pub(crate) async fn relay_all(grid: Rc<Grid>) {
-    loop {
-        grid.update_relays();
-        Timer::after(CHECK).await;
     }
 }
 
@@ -120,64 +50,6 @@ async fn pass(from: &Async<TcpStream>, to: &Async<TcpStream>) {
 }
 
 impl Grid {
-    pub(crate) fn foreign(&self) -> Option<&Foreign> {
-        match &self.settings.source {
-            Source::Foreign(foreign) => Some(foreign),
-            Source::Started(_) | Source::Watched(_) | Source::Recorded(_) => None,
-        }
-    }
-
-    pub(crate) fn networks(&self) -> Option<&Networks> {
-        self.foreign()?.networks.as_ref()
-    }
-
-    /// Listens in each network in place of the servers that listen in the others. A dial to a dead
-    /// server must be refused, because some servers take an open connection for a sign of life.
-    pub(crate) fn update_relays(self: &Rc<Self>) {
-        let Some(networks) = self.networks() else {
-            return;
-        };
-        let mut relays = self.links.relays.borrow_mut();
-        // The ports that are relays' already, each with the network in which it is.
-        let held = |relays: &BTreeMap<Link, _>| -> BTreeSet<(usize, u16)> {
-            relays.keys().map(|link| (link.0, link.2)).collect()
-        };
-        let relayed = held(&relays);
-        let mut wanted = BTreeSet::new();
-        for target in 0..self.n() {
-            let ports = networks.of(target).listening_ports().unwrap_or_default();
-            let is_own =
-                |port: &u16| *port != self.ports[target].0 && !relayed.contains(&(target, *port));
-            for port in ports.into_iter().filter(is_own) {
-                let is_cut = |from, to| self.direction(from, to).cut.get();
-                let dials =
-                    |id: &usize| *id != target && !is_cut(*id, target) && !is_cut(target, *id);
-                wanted.extend((0..self.n()).filter(dials).map(|id| (id, target, port)));
-            }
-        }
-        relays.retain(|link, _| wanted.contains(link));
-        let mut relayed = held(&relays);
-        for link @ (dialler, target, port) in wanted {
-            if !relayed.insert((dialler, port)) {
-                continue;
-            }
-            let listener = networks.of(dialler).listen(port).and_then(Async::new);
-            // The dialler itself may have that port.
-            let Ok(listener) = listener else { continue };
-            let relay = relay::serve(Rc::clone(self), dialler, target, listener, port);
-            relays.insert(link, self.task(relay));
-        }
-    }
-
-    /// Waits until a server that has just closed a connection has also closed its listeners, if it
-    /// is about to end.
-    pub(crate) async fn settle_relays(self: &Rc<Self>) {
-        if self.networks().is_some() {
-            Timer::after(EXIT).await;
-            self.update_relays();
-        }
-    }
-
     /// Remembers a text that a server is about to broadcast.
     pub(crate) fn remember_said(&self, id: usize, text: &str) {
         let mut said = self.links.said.borrow_mut();

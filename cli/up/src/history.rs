@@ -5,13 +5,17 @@
 //! position in the history. A slow reader skips to the latest key frame, so it does not cost any
 //! memory.
 
+use serde_json::Value;
 use smol::channel::{Receiver, Sender, bounded};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 /// The limits of the history: ten minutes of frames, and their size in bytes.
 const FRAMES: usize = 6_000;
 const BYTES: usize = 16 << 20;
+/// The interval between frames.
+pub(crate) const FRAME: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Frame {
@@ -79,6 +83,28 @@ impl History {
         let (sender, receiver) = bounded(1);
         self.readers.push(sender);
         receiver
+    }
+}
+
+/// The contents of the last frame. The next frame has only what changed.
+#[derive(Debug, Default)]
+pub(crate) struct LastFrame {
+    /// Its time, in milliseconds since the start.
+    pub(crate) at: u64,
+    pub(crate) servers: Value,
+    pub(crate) links: Value,
+    pub(crate) delays: Vec<u32>,
+    pub(crate) key: Option<Instant>,
+    pub(crate) measured: Option<Instant>,
+    /// The direction at which the selection of messages begins, so that each direction gets its
+    /// turn.
+    pub(crate) next_direction: usize,
+}
+
+impl LastFrame {
+    /// Makes the next frame a key frame.
+    pub(crate) fn begin_again(&mut self) {
+        self.key = None;
     }
 }
 

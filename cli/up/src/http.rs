@@ -12,7 +12,7 @@ use smol::future::or;
 use smol::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use smol::{Async, Timer};
 use std::cell::Cell;
-use std::io;
+use std::io::{self, Read};
 use std::net::{TcpListener, TcpStream};
 use std::rc::Rc;
 use std::time::Duration;
@@ -233,7 +233,7 @@ async fn handle_request(grid: &Rc<Grid>, site: &Site, socket: &Async<TcpStream>)
             send(socket, head("200 OK", more).as_bytes()).await
         }
         ("GET", "") => {
-            let nonce = crate::token()?;
+            let nonce = token()?;
             // Not every browser includes WebSockets in 'self'.
             let sockets: String = site
                 .hosts
@@ -352,6 +352,13 @@ async fn relay_client(
         }
     };
     or(hearing, asking).await
+}
+
+/// Generates a secret of 128 bits for the page's address.
+pub(crate) fn token() -> io::Result<String> {
+    let mut bytes = [0; 16];
+    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 #[cfg(test)]

@@ -11,7 +11,9 @@
 
 mod action;
 mod agents;
+mod client;
 mod connection;
+mod control;
 mod decisions;
 mod foreign;
 mod grid;
@@ -25,73 +27,31 @@ mod plan;
 mod ports;
 mod processes;
 mod recorded;
+mod recorded_event;
 mod relay;
 mod server;
+mod settings;
+mod startup;
 mod stream;
 mod texts;
 mod watched;
 
-pub use agents::{SERVE_SHOP, serve_shop};
-pub use chatroom_serve::Choice as Protocol;
-pub use foreign::Foreign;
+pub use agents::shop_server::{SERVE_SHOP, serve_shop};
 pub use networks::Networks;
-pub use recorded::RecordedEvent;
-pub use watched::Watched;
+pub use recorded_event::RecordedEvent;
+pub use settings::{Foreign, Protocol, Settings, Source, Started, Watched};
 
-use crate::agents::Workshop;
+use crate::agents::shop_server::Workshop;
 use crate::grid::Grid;
 use chatroom_agents::flaws::Flaw;
-use smol::{Async, LocalExecutor, Timer};
-use std::io::{self, Read};
+use smol::{Async, LocalExecutor};
+use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::rc::Rc;
-use std::time::Duration;
 
 /// The largest grid, as in a plan of the simulator.
 pub const MAX_SERVERS: u16 = 64;
-
-/// The interval between frames.
-const FRAME: Duration = Duration::from_millis(100);
-
-/// The grid to show, and the port of the page.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// The number of servers, from 1 to [`MAX_SERVERS`].
-    pub servers: u16,
-    /// The protocol of the servers.
-    pub protocol: Protocol,
-    /// The port of the page, or 0 for any free one.
-    pub port: u16,
-    /// Where the servers run.
-    pub source: Source,
-}
-
-/// Where the servers run.
-#[derive(Clone, Debug)]
-pub enum Source {
-    /// On this machine. They are started for the page and end with it.
-    Started(Started),
-    /// On this machine too, but others wrote them.
-    Foreign(Foreign),
-    /// Elsewhere.
-    Watched(Watched),
-    /// In the past. These events are ordered by time.
-    Recorded(Vec<RecordedEvent>),
-}
-
-/// Servers that are started on this machine.
-#[derive(Clone, Debug)]
-pub struct Started {
-    /// The program whose `serve` command runs a server. For agents, it must call [`serve_shop`] if its
-    /// first argument is [`SERVE_SHOP`].
-    pub binary: PathBuf,
-    /// The runtime of the servers, a value of `serve --runtime`.
-    pub runtime: &'static str,
-    /// The directory for their persistent state. It is created at the start and removed at the end.
-    pub state: PathBuf,
-}
 
 /// Shows the grid on a page until `stop` becomes readable, then ends the servers that were started
 /// for it.
@@ -125,7 +85,7 @@ pub fn run_with_flaw(
     let workshop = is_shop.then(|| Workshop::new(flaw)).transpose()?;
     let page = TcpListener::bind((Ipv4Addr::LOCALHOST, settings.port))?;
     let port = page.local_addr()?.port();
-    let token = token()?;
+    let token = http::token()?;
     let stop = Async::new(stop.try_clone()?)?;
     let executor = Rc::new(LocalExecutor::new());
     let grid = Grid::new(settings, workshop, Rc::clone(&executor))?;
@@ -142,21 +102,6 @@ pub fn run_with_flaw(
         grid.end().await;
         begun
     }))
-}
-
-/// Adds a frame to the history at every interval.
-async fn frames(grid: Rc<Grid>) {
-    loop {
-        Timer::after(FRAME).await;
-        grid.frame();
-    }
-}
-
-/// Generates a secret of 128 bits for the page's address.
-fn token() -> io::Result<String> {
-    let mut bytes = [0; 16];
-    std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 /// Raises the limit on descriptors. Relays need two per link, so a large grid needs thousands. If

@@ -1,7 +1,13 @@
 //! Splits a stream into lines, and truncates each to the part that is inspected.
 
+use smol::io::{AsyncBufReadExt, AsyncReadExt};
+use std::io;
+
 /// The maximum length of a line, in bytes. The rest is dropped.
 pub(crate) const KEPT: usize = 240;
+/// The maximum length of a line, in bytes. Only the complete log of a replicated chat room is
+/// longer than a few texts.
+const LINE: u64 = 16 << 20;
 
 /// The incomplete line at the end of a stream.
 #[derive(Debug, Default)]
@@ -43,6 +49,17 @@ pub(crate) fn excerpt(text: &str, most: usize) -> String {
         end -= 1;
     }
     format!("{}…", &text[..end])
+}
+
+/// Reads a line without its newline. Returns false at the end of the stream.
+pub(crate) async fn next_line(
+    from: &mut (impl AsyncBufReadExt + Unpin),
+    line: &mut Vec<u8>,
+) -> io::Result<bool> {
+    line.clear();
+    let count = (&mut *from).take(LINE).read_until(b'\n', line).await?;
+    line.pop_if(|last| *last == b'\n');
+    Ok(count > 0)
 }
 
 #[cfg(test)]

@@ -4,12 +4,11 @@
 //! has a separate network, this program can listen there in place of the others, and relay all links.
 
 use std::fs::File;
-use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 /// How long a dial may take. It only takes long if the server accepts no connections.
 const DIAL: Duration = Duration::from_secs(1);

@@ -1,8 +1,9 @@
 //! The HTML of the page, and the frames that it draws.
 
 use crate::grid::{Grid, Recent};
+use crate::history::LastFrame;
 use crate::server::Status;
-use crate::{Protocol, Source};
+use crate::settings::{Protocol, Source};
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -34,33 +35,11 @@ const ENTRIES_EACH: usize = 8;
 /// The interval between two measurements of how long texts take.
 const MEASURE: Duration = Duration::from_secs(1);
 
-/// The contents of the last frame. The next frame has only what changed.
-#[derive(Debug, Default)]
-pub(crate) struct LastFrame {
-    /// Its time, in milliseconds since the start.
-    at: u64,
-    servers: Value,
-    links: Value,
-    delays: Vec<u32>,
-    key: Option<Instant>,
-    measured: Option<Instant>,
-    /// The direction at which the selection of messages begins, so that each direction gets its
-    /// turn.
-    next_direction: usize,
-}
-
 /// Returns the last part of a path.
 fn name(path: &Path) -> Cow<'_, str> {
     path.file_name()
         .unwrap_or(path.as_os_str())
         .to_string_lossy()
-}
-
-impl LastFrame {
-    /// Makes the next frame a key frame.
-    pub(crate) fn begin_again(&mut self) {
-        self.key = None;
-    }
 }
 
 /// Returns the page. Its script and style carry `nonce`, without which the browser blocks them.

@@ -1,21 +1,26 @@
 //! The processes of servers that are started on this machine.
 
+use crate::client::run_master;
 use crate::grid::{Grid, MAX_COMMANDS, host};
-use crate::server::{self, Server, Status};
-use crate::{Protocol, Source, Started, networks};
+use crate::lines::next_line;
+use crate::networks;
+use crate::server::{Server, Status};
+use crate::settings::{Protocol, Source, Started};
 use chatroom_sim::plan::{Change, CrashMode};
 use rustix::process::{
     Pid, Signal, WaitOptions, kill_process_group, setpriority_process, test_kill_process_group,
     waitpgid,
 };
 use smol::channel::bounded;
+use smol::io::BufReader;
 use smol::{Async, Timer};
 use std::ffi::OsString;
+use std::io::{self, PipeReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use std::{env, fs, io};
+use std::{env, fs};
 
 /// How long servers may take to shut down cleanly.
 const END: Duration = Duration::from_secs(2);
@@ -81,18 +86,13 @@ impl Grid {
             .borrow_mut()
             .begin(id, protocol != Protocol::Chat);
         self.record_action(Change::Start(host(id)));
-        self.spawn(server::read_log(
-            Rc::clone(self),
-            id,
-            server.incarnation,
-            log,
-        ));
+        self.spawn(read_log(Rc::clone(self), id, server.incarnation, log));
         if self.foreign().is_some() {
             // Its output may stay open, in a process that it leaves behind.
             let (grid, incarnation) = (Rc::clone(self), server.incarnation);
             self.spawn(async move { grid.ended(id, incarnation).await });
         }
-        self.spawn(server::run_master(
+        self.spawn(run_master(
             Rc::clone(self),
             id,
             server.incarnation,
@@ -276,4 +276,26 @@ fn status_of(child: &mut Child) -> io::Result<Option<ExitStatus>> {
     let group = group(child)?;
     while let Ok(Some(_)) = waitpgid(group, WaitOptions::NOHANG) {}
     Ok(test_kill_process_group(group).is_err().then_some(status))
+}
+
+/// Reads a server's log, which is its output. When that closes, the server has ended.
+async fn read_log(grid: Rc<Grid>, id: usize, incarnation: u32, log: Async<PipeReader>) {
+    let mut log = BufReader::new(log);
+    let mut line = Vec::new();
+    while matches!(next_line(&mut log, &mut line).await, Ok(true)) {
+        let text = String::from_utf8_lossy(&line);
+        if grid.foreign().is_some() {
+            grid.report(Some(id), "output", &text);
+            continue;
+        }
+        // A line begins with a time and a level, unless the server failed to start.
+        let mut words = text.splitn(2, ' ');
+        let begins = words.next().is_some_and(|time| time.ends_with('Z'));
+        let rest = words.next().unwrap_or_default().trim_start();
+        match rest.split_once(' ') {
+            Some((level, rest)) if begins => grid.handle_log_line(id, level, rest),
+            _ => grid.handle_log_line(id, "ERROR", &text),
+        }
+    }
+    grid.ended(id, incarnation).await;
 }

@@ -1,100 +1,21 @@
 //! Replays a past run of a grid for the page, from recordings or from the trace of a simulation.
 
-use crate::Protocol;
 use crate::decisions::{Decisions, LogEntry};
 use crate::grid::Grid;
+use crate::history::FRAME;
 use crate::lines::Lines;
+use crate::recorded_event::RecordedEvent;
 use crate::server::{Server, Status};
-use chatroom_sim::trace::Record;
-use serde_json::Value;
+use crate::settings::Protocol;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The number of frames in a run. A long run has more, because a frame lasts at most
-/// [`FRAME`](crate::FRAME).
+/// [`FRAME`].
 const FRAMES: u32 = 2_000;
 /// The minimum duration of a frame.
 const LEAST: Duration = Duration::from_millis(1);
-
-/// An event of a server, a client or the network of a grid.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordedEvent {
-    /// The time since the start.
-    at: Duration,
-    lane: String,
-    kind: String,
-    link: Option<u64>,
-    peer: Option<String>,
-    text: String,
-}
-
-impl From<&Record> for RecordedEvent {
-    fn from(record: &Record) -> Self {
-        Self {
-            at: Duration::from_micros(record.at.as_micros()),
-            lane: record.lane.to_string(),
-            kind: record.kind.to_owned(),
-            link: record.link,
-            peer: record.peer.map(|peer| peer.to_string()),
-            text: record.text.clone(),
-        }
-    }
-}
-
-impl RecordedEvent {
-    /// Parses a line of a JSON trace. Returns `None` if it is not one.
-    #[must_use]
-    pub fn parse(line: &str) -> Option<Self> {
-        let fields: Value = serde_json::from_str(line).ok()?;
-        let word = |name: &str| Some(fields.get(name)?.as_str()?.to_owned());
-        Some(Self {
-            at: Duration::from_micros(fields.get("at")?.as_u64()?),
-            lane: word("lane")?,
-            kind: word("kind")?,
-            link: fields.get("link").and_then(Value::as_u64),
-            peer: word("peer"),
-            text: word("text")?,
-        })
-    }
-
-    /// Returns the server to which the event belongs.
-    fn server(&self) -> Option<usize> {
-        server_id(&self.lane)
-    }
-
-    /// Returns the server at the other end of its link.
-    fn peer(&self) -> Option<usize> {
-        server_id(self.peer.as_deref()?)
-    }
-
-    /// Returns the number of servers and their protocol, as far as the events show them.
-    #[must_use]
-    pub fn grid(events: &[Self]) -> (usize, Protocol) {
-        let known = events
-            .iter()
-            .flat_map(|event| [event.server(), event.peer()]);
-        let last = known.flatten().max();
-        let mut greetings = events.iter().filter(|event| event.kind == "sent");
-        let protocol = greetings.find_map(|event| {
-            let (_, greeting) = event.text.split_once("hello ")?;
-            let word = greeting.split(' ').next()?;
-            Protocol::ALL
-                .iter()
-                .copied()
-                .find(|each| each.word() == word)
-        });
-        (
-            last.map_or(0, |last| last + 1),
-            protocol.unwrap_or(Protocol::Chat),
-        )
-    }
-}
-
-/// Parses the id in a name such as `server3`.
-fn server_id(lane: &str) -> Option<usize> {
-    lane.strip_prefix("server")?.parse().ok()
-}
 
 /// The state of the links during a replay.
 struct Links {
@@ -112,7 +33,7 @@ impl Grid {
     /// Creates all frames of the run.
     pub(crate) fn replay(self: &Rc<Self>, events: &[RecordedEvent]) {
         let last = events.last().map_or(Duration::ZERO, |event| event.at);
-        let step = (last / FRAMES).clamp(LEAST, crate::FRAME);
+        let step = (last / FRAMES).clamp(LEAST, FRAME);
         self.step.set(step);
         self.history.borrow_mut().keep_all();
         let has = |id: usize, started: bool| {
@@ -315,7 +236,7 @@ impl Grid {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Settings, Source};
+    use crate::settings::{Settings, Source};
     use serde_json::json;
     use smol::LocalExecutor;
 

@@ -1,6 +1,6 @@
 //! The relays between servers. They forward every byte, and can block or delay either direction.
 
-use crate::grid::Grid;
+use crate::grid::{Grid, Link};
 use crate::lines::Lines;
 use crate::link_direction::{LinkDirection, Reception};
 use smol::channel::{Receiver, Sender, bounded};
@@ -8,6 +8,7 @@ use smol::future::{yield_now, zip};
 use smol::io::AsyncWriteExt;
 use smol::{Async, Timer};
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::rc::Rc;
@@ -24,6 +25,8 @@ const TICK: Duration = Duration::from_millis(5);
 const HOLD: Duration = Duration::from_secs(1);
 /// The pause after a failed accept, most likely for lack of a descriptor.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The time between the end of a process's connections and that of its listeners.
+const EXIT: Duration = Duration::from_millis(2);
 
 /// Accepts the connections from `dialler` to `target`, which listens on `port`.
 pub(crate) async fn serve(
@@ -184,5 +187,70 @@ async fn write(
 async fn wait_until_restored(direction: &LinkDirection) {
     while direction.cut.get() {
         Timer::after(TICK).await;
+    }
+}
+
+impl Grid {
+    /// Listens in each network in place of the servers that listen in the others. A dial to a dead
+    /// server must be refused, because some servers take an open connection for a sign of life.
+    pub(crate) fn update_relays(self: &Rc<Self>) {
+        let Some(networks) = self.networks() else {
+            return;
+        };
+        let mut relays = self.links.relays.borrow_mut();
+        // The ports that are relays' already, each with the network in which it is.
+        let held = |relays: &BTreeMap<Link, _>| -> BTreeSet<(usize, u16)> {
+            relays.keys().map(|link| (link.0, link.2)).collect()
+        };
+        let relayed = held(&relays);
+        let mut wanted = BTreeSet::new();
+        for target in 0..self.n() {
+            let ports = networks.of(target).listening_ports().unwrap_or_default();
+            let is_own =
+                |port: &u16| *port != self.ports[target].0 && !relayed.contains(&(target, *port));
+            for port in ports.into_iter().filter(is_own) {
+                let is_cut = |from, to| self.direction(from, to).cut.get();
+                let dials =
+                    |id: &usize| *id != target && !is_cut(*id, target) && !is_cut(target, *id);
+                wanted.extend((0..self.n()).filter(dials).map(|id| (id, target, port)));
+            }
+        }
+        relays.retain(|link, _| wanted.contains(link));
+        let mut relayed = held(&relays);
+        for link @ (dialler, target, port) in wanted {
+            if !relayed.insert((dialler, port)) {
+                continue;
+            }
+            let listener = networks.of(dialler).listen(port).and_then(Async::new);
+            // The dialler itself may have that port.
+            let Ok(listener) = listener else { continue };
+            let relay = serve(Rc::clone(self), dialler, target, listener, port);
+            relays.insert(link, self.task(relay));
+        }
+    }
+
+    /// Waits until a server that has just closed a connection has also closed its listeners, if it
+    /// is about to end.
+    pub(crate) async fn settle_relays(self: &Rc<Self>) {
+        if self.networks().is_some() {
+            Timer::after(EXIT).await;
+            self.update_relays();
+        }
+    }
+
+    /// Inspects bytes that pass a relay.
+    pub(crate) fn inspect(&self, direction: &LinkDirection, lines: &mut Lines, bytes: &[u8]) {
+        let word = self.settings.protocol.word();
+        let mut messages = 0;
+        if self.foreign().is_some() {
+            messages = self.find_texts(direction, bytes);
+        } else {
+            lines.read(bytes, |line| {
+                messages += u64::from(direction.record_line(line, word, self.now()))
+            });
+        }
+        let mut recent = self.recent.borrow_mut();
+        recent.messages += messages;
+        recent.bytes += bytes.len() as u64;
     }
 }

@@ -1,32 +1,12 @@
 //! One server: its state, its log, and the connection of its master.
 
-use crate::Protocol;
-use crate::connection::Connection;
-use crate::grid::Grid;
 use crate::texts::Text;
-use smol::channel::{Receiver, Sender};
-use smol::future::or;
-use smol::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use smol::{Async, Timer};
+use smol::channel::Sender;
 use std::collections::VecDeque;
-use std::io::{self, PipeReader};
 use std::process::Child;
-use std::rc::Rc;
-use std::time::Duration;
 
 /// The number of entries of each log in a key frame.
 pub(crate) const TAIL: usize = 60;
-/// The maximum length of a line, in bytes. Only the complete log of a replicated chat room is
-/// longer than a few texts.
-const LINE: u64 = 16 << 20;
-/// The interval between dials to a server that has just been started.
-const DIAL: Duration = Duration::from_millis(10);
-/// The interval between requests for the log, for protocols that do not send it by themselves.
-const ASK: Duration = Duration::from_millis(200);
-/// The interval between the questions to a server that others wrote, and the pause after each line to
-/// it: many take what they read at once for one command.
-const ASK_FOREIGN: Duration = Duration::from_millis(100);
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// The state of a server. The page uses the same numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -132,118 +112,6 @@ impl Server {
 pub(crate) fn field<'a>(fields: &'a str, name: &str) -> Option<&'a str> {
     let mut fields = fields.split(' ').filter_map(|field| field.split_once('='));
     fields.find_map(|(known, value)| (known == name).then_some(value))
-}
-
-/// Reads a server's log, which is its output. When that closes, the server has ended.
-pub(crate) async fn read_log(grid: Rc<Grid>, id: usize, incarnation: u32, log: Async<PipeReader>) {
-    let mut log = BufReader::new(log);
-    let mut line = Vec::new();
-    while matches!(next_line(&mut log, &mut line).await, Ok(true)) {
-        let text = String::from_utf8_lossy(&line);
-        if grid.foreign().is_some() {
-            grid.report(Some(id), "output", &text);
-            continue;
-        }
-        // A line begins with a time and a level, unless the server failed to start.
-        let mut words = text.splitn(2, ' ');
-        let begins = words.next().is_some_and(|time| time.ends_with('Z'));
-        let rest = words.next().unwrap_or_default().trim_start();
-        match rest.split_once(' ') {
-            Some((level, rest)) if begins => grid.handle_log_line(id, level, rest),
-            _ => grid.handle_log_line(id, "ERROR", &text),
-        }
-    }
-    grid.ended(id, incarnation).await;
-}
-
-/// Reads a line without its newline. Returns false at the end of the stream.
-pub(crate) async fn next_line(
-    from: &mut (impl AsyncBufReadExt + Unpin),
-    line: &mut Vec<u8>,
-) -> io::Result<bool> {
-    line.clear();
-    let count = (&mut *from).take(LINE).read_until(b'\n', line).await?;
-    line.pop_if(|last| *last == b'\n');
-    Ok(count > 0)
-}
-
-/// Acts as a server's master. Connects again if the server closes the connection, as it does if
-/// this program falls too far behind.
-pub(crate) async fn run_master(
-    grid: Rc<Grid>,
-    id: usize,
-    incarnation: u32,
-    commands: Receiver<String>,
-) {
-    let protocol = grid.settings.protocol;
-    let is_foreign = grid.foreign().is_some();
-    let begin = match protocol.is_chat() && !is_foreign {
-        true => "watch\n",
-        false => "",
-    };
-    loop {
-        let connected = grid.connect(id).await;
-        if commands.is_closed() {
-            return;
-        }
-        let Ok(connection) = connected else {
-            Timer::after(DIAL).await;
-            continue;
-        };
-        grid.handle_master_connected(id, incarnation);
-        let asking = async {
-            loop {
-                if is_foreign {
-                    Timer::after(ASK_FOREIGN).await;
-                    grid.ask_foreign(id);
-                    continue;
-                }
-                Timer::after(ASK).await;
-                if grid.should_request_status(id) {
-                    let _ = grid.send_command(id, "status\n".into());
-                }
-                if protocol == Protocol::Paxos && grid.should_request_log(id) {
-                    let _ = grid.send_command(id, "get chatLog\n".into());
-                }
-            }
-        };
-        or(exchange(&grid, id, connection, begin, &commands), asking).await;
-    }
-}
-
-/// Sends `begin` and the queued lines, and handles the replies. Returns why the connection ended.
-pub(crate) async fn exchange(
-    grid: &Grid,
-    id: usize,
-    (reads, mut writes): Connection,
-    begin: &str,
-    commands: &Receiver<String>,
-) -> String {
-    let mut replies = BufReader::with_capacity(64 << 10, reads);
-    let hearing = async {
-        let mut line = Vec::new();
-        while next_line(&mut replies, &mut line).await? {
-            match std::str::from_utf8(&line) {
-                Ok(line) => grid.handle_line(id, line),
-                Err(_) => grid.report(Some(id), "warn", "sent a reply that is not UTF-8"),
-            }
-        }
-        Ok("the server closed the connection")
-    };
-    let speaking = async {
-        writes.write_all(begin.as_bytes()).await?;
-        writes.flush().await?;
-        while let Ok(line) = commands.recv().await {
-            writes.write_all(line.as_bytes()).await?;
-            writes.flush().await?;
-            if grid.foreign().is_some() {
-                Timer::after(PAUSE).await;
-            }
-        }
-        Ok("the command queue was closed")
-    };
-    let ended: io::Result<&str> = or(hearing, speaking).await;
-    ended.map_or_else(|error| error.to_string(), str::to_owned)
 }
 
 #[cfg(test)]

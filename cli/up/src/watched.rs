@@ -1,72 +1,17 @@
 //! Watches a grid that runs elsewhere, through the ports on which its servers accept clients.
 
 use crate::grid::{Grid, MAX_COMMANDS};
-use crate::server::{Server, Status, TAIL, exchange, field};
-use crate::{Protocol, Source};
-use chatroom_tls::{Credentials, Role};
-use smol::Timer;
+use crate::server::{Server, Status, field};
+use crate::settings::Protocol;
 use smol::channel::{Receiver, bounded};
-use smol::future::or;
-use std::rc::Rc;
-use std::time::Duration;
 
-/// The interval between status requests to a server.
-const ASK: Duration = Duration::from_millis(500);
 /// A server with more unanswered status requests than this is shown as stopped.
 const UNANSWERED: u32 = 4;
-/// The pause before a server is dialled again.
-const AGAIN: Duration = Duration::from_millis(500);
-
-/// Servers that run elsewhere.
-#[derive(Clone, Debug)]
-pub struct Watched {
-    /// The grid's name.
-    pub name: String,
-    /// The address on which each server accepts clients, by id, as `HOST:PORT`.
-    pub addresses: Vec<String>,
-    /// What the page may do.
-    pub role: Role,
-    /// The page's credentials, if the servers use TLS.
-    pub credentials: Option<Credentials>,
-}
-
-/// Watches one server for as long as the program runs.
-pub(crate) async fn watch(grid: Rc<Grid>, id: usize) {
-    let protocol = grid.settings.protocol;
-    let begin = match protocol.is_chat() {
-        // The reply to `alive` separates replayed events from new ones.
-        true if protocol == Protocol::Chat => format!("watch {TAIL}\nalive\n"),
-        true => "watch\nalive\n".to_owned(),
-        false => String::new(),
-    };
-    loop {
-        let reason = match grid.connect(id).await {
-            Ok(connection) => {
-                let commands = grid.handle_connected(id);
-                let asking = async {
-                    loop {
-                        grid.request_status(id);
-                        Timer::after(ASK).await;
-                    }
-                };
-                or(exchange(&grid, id, connection, &begin, &commands), asking).await
-            }
-            Err(error) => error.to_string(),
-        };
-        grid.handle_connection_lost(id, &reason);
-        Timer::after(AGAIN).await;
-    }
-}
 
 impl Grid {
-    /// Returns whether the grid runs elsewhere, so that only the ports for clients are available.
-    pub(crate) fn is_watched(&self) -> bool {
-        matches!(self.settings.source, Source::Watched(_))
-    }
-
     /// Handles a new connection to a server, which counts as up once it replies. Returns the queue
     /// of its commands.
-    fn handle_connected(&self, id: usize) -> Receiver<String> {
+    pub(crate) fn handle_connected(&self, id: usize) -> Receiver<String> {
         let (commands, receiver) = bounded(MAX_COMMANDS);
         let is_chat = self.settings.protocol.is_chat();
         let server = &mut self.servers.borrow_mut()[id];
@@ -82,7 +27,7 @@ impl Grid {
     }
 
     /// Handles a failed or lost connection to a server.
-    fn handle_connection_lost(&self, id: usize, reason: &str) {
+    pub(crate) fn handle_connection_lost(&self, id: usize, reason: &str) {
         let server = &mut self.servers.borrow_mut()[id];
         server.commands = None;
         server.leads = None;
@@ -93,7 +38,7 @@ impl Grid {
         (0..self.n()).for_each(|from| self.direction(from, id).set_heard(false));
     }
 
-    fn request_status(&self, id: usize) {
+    pub(crate) fn request_status(&self, id: usize) {
         let server = &mut self.servers.borrow_mut()[id];
         server.unanswered += 1;
         if server.unanswered > UNANSWERED && server.status == Status::Up {

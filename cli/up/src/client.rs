@@ -1,0 +1,196 @@
+//! The page's client connection to each server, which sends commands and handles the replies.
+
+use crate::connection::Connection;
+use crate::grid::Grid;
+use crate::lines::next_line;
+use crate::server::{Status, TAIL};
+use crate::settings::Protocol;
+use smol::Timer;
+use smol::channel::Receiver;
+use smol::future::or;
+use smol::io::{AsyncWriteExt, BufReader};
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The interval between dials to a server that has just been started.
+const DIAL: Duration = Duration::from_millis(10);
+/// The interval between requests for the log, for protocols that do not send it by themselves.
+const ASK: Duration = Duration::from_millis(200);
+/// The interval between the questions to a server that others wrote, and the pause after each line to
+/// it: many take what they read at once for one command.
+const ASK_FOREIGN: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_millis(20);
+/// The interval between status requests to a server.
+const WATCHED_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause before a server is dialled again.
+const WATCHED_REDIAL_PAUSE: Duration = Duration::from_millis(500);
+
+/// Acts as a server's master. Connects again if the server closes the connection, as it does if
+/// this program falls too far behind.
+pub(crate) async fn run_master(
+    grid: Rc<Grid>,
+    id: usize,
+    incarnation: u32,
+    commands: Receiver<String>,
+) {
+    let protocol = grid.settings.protocol;
+    let is_foreign = grid.foreign().is_some();
+    let begin = match protocol.is_chat() && !is_foreign {
+        true => "watch\n",
+        false => "",
+    };
+    loop {
+        let connected = grid.connect(id).await;
+        if commands.is_closed() {
+            return;
+        }
+        let Ok(connection) = connected else {
+            Timer::after(DIAL).await;
+            continue;
+        };
+        grid.handle_master_connected(id, incarnation);
+        let asking = async {
+            loop {
+                if is_foreign {
+                    Timer::after(ASK_FOREIGN).await;
+                    grid.ask_foreign(id);
+                    continue;
+                }
+                Timer::after(ASK).await;
+                if grid.should_request_status(id) {
+                    let _ = grid.send_command(id, "status\n".into());
+                }
+                if protocol == Protocol::Paxos && grid.should_request_log(id) {
+                    let _ = grid.send_command(id, "get chatLog\n".into());
+                }
+            }
+        };
+        or(exchange(&grid, id, connection, begin, &commands), asking).await;
+    }
+}
+
+/// Watches one server for as long as the program runs.
+pub(crate) async fn watch(grid: Rc<Grid>, id: usize) {
+    let protocol = grid.settings.protocol;
+    let begin = match protocol.is_chat() {
+        // The reply to `alive` separates replayed events from new ones.
+        true if protocol == Protocol::Chat => format!("watch {TAIL}\nalive\n"),
+        true => "watch\nalive\n".to_owned(),
+        false => String::new(),
+    };
+    loop {
+        let reason = match grid.connect(id).await {
+            Ok(connection) => {
+                let commands = grid.handle_connected(id);
+                let asking = async {
+                    loop {
+                        grid.request_status(id);
+                        Timer::after(WATCHED_POLL_INTERVAL).await;
+                    }
+                };
+                or(exchange(&grid, id, connection, &begin, &commands), asking).await
+            }
+            Err(error) => error.to_string(),
+        };
+        grid.handle_connection_lost(id, &reason);
+        Timer::after(WATCHED_REDIAL_PAUSE).await;
+    }
+}
+
+/// Sends `begin` and the queued lines, and handles the replies. Returns why the connection ended.
+pub(crate) async fn exchange(
+    grid: &Grid,
+    id: usize,
+    (reads, mut writes): Connection,
+    begin: &str,
+    commands: &Receiver<String>,
+) -> String {
+    let mut replies = BufReader::with_capacity(64 << 10, reads);
+    let hearing = async {
+        let mut line = Vec::new();
+        while next_line(&mut replies, &mut line).await? {
+            match std::str::from_utf8(&line) {
+                Ok(line) => grid.handle_line(id, line),
+                Err(_) => grid.report(Some(id), "warn", "sent a reply that is not UTF-8"),
+            }
+        }
+        Ok("the server closed the connection")
+    };
+    let speaking = async {
+        writes.write_all(begin.as_bytes()).await?;
+        writes.flush().await?;
+        while let Ok(line) = commands.recv().await {
+            writes.write_all(line.as_bytes()).await?;
+            writes.flush().await?;
+            if grid.foreign().is_some() {
+                Timer::after(PAUSE).await;
+            }
+        }
+        Ok("the command queue was closed")
+    };
+    let ended: io::Result<&str> = or(hearing, speaking).await;
+    ended.map_or_else(|error| error.to_string(), str::to_owned)
+}
+
+impl Grid {
+    /// Handles the connection of a server's master.
+    pub(crate) fn handle_master_connected(&self, id: usize, incarnation: u32) {
+        let server = &mut self.servers.borrow_mut()[id];
+        // A request over an earlier connection gets no reply.
+        (server.log_requested, server.status_requested) = (false, false);
+        if server.incarnation == incarnation && server.status == Status::Starting {
+            server.status = Status::Up;
+        }
+    }
+
+    /// Handles a line from a server to its master.
+    pub(crate) fn handle_line(&self, id: usize, line: &str) {
+        let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
+        if self.is_watched() && self.handle_status_reply(id, word, rest) {
+            return;
+        }
+        if self.foreign().is_some() && self.handle_foreign_answer(id, word, rest) {
+            return;
+        }
+        if word == "status" {
+            let server = &mut self.servers.borrow_mut()[id];
+            if std::mem::take(&mut server.status_requested) {
+                server.handle_status(rest);
+                return;
+            }
+        }
+        match (self.settings.protocol.is_chat(), word) {
+            (true, "delivered") => {
+                let (sender, text) = rest.split_once(' ').unwrap_or((rest, ""));
+                self.deliver(id, sender.parse().ok(), text);
+            }
+            (true, "up" | "down") => {}
+            (true, "gap") => self.report(Some(id), "warn", &format!("missing messages: {line}")),
+            (false, "chatLog") => {
+                let known = {
+                    let server = &mut self.servers.borrow_mut()[id];
+                    server.log_requested = false;
+                    server.logged as usize
+                };
+                if !rest.is_empty() {
+                    for word in rest.split(',').skip(known) {
+                        self.deliver(id, None, word);
+                    }
+                }
+            }
+            (_, "error") => self.report(Some(id), "error", line),
+            _ => self.report(Some(id), "reply", line),
+        }
+    }
+
+    /// Returns whether to request a server's log: only if no earlier request is pending.
+    pub(crate) fn should_request_log(&self, id: usize) -> bool {
+        !std::mem::replace(&mut self.servers.borrow_mut()[id].log_requested, true)
+    }
+
+    /// Returns whether to request a server's status: only if no earlier request is pending.
+    pub(crate) fn should_request_status(&self, id: usize) -> bool {
+        !std::mem::replace(&mut self.servers.borrow_mut()[id].status_requested, true)
+    }
+}

@@ -1,0 +1,143 @@
+//! Creates the grid and starts its background tasks.
+
+use crate::agents::shop_server::Workshop;
+use crate::grid::{ForeignLinks, Grid};
+use crate::history::FRAME;
+use crate::link_direction::LinkDirection;
+use crate::server::{Server, Status};
+use crate::settings::{Protocol, Settings, Source};
+use crate::texts::Texts;
+use crate::{client, foreign, networks, ports, relay};
+use smol::{Async, LocalExecutor, Timer};
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+/// How long the start of a server may take. The next one starts afterwards.
+const START: Duration = Duration::from_secs(3);
+/// The time from the start of a server until others can connect to it.
+const SETTLE: Duration = Duration::from_millis(50);
+/// How often to check on which ports the servers listen.
+const CHECK: Duration = Duration::from_millis(20);
+
+impl Grid {
+    /// Creates a grid whose relays listen and whose servers are not running yet.
+    pub(crate) fn new(
+        settings: Settings,
+        workshop: Option<Workshop>,
+        executor: Rc<LocalExecutor<'static>>,
+    ) -> io::Result<Rc<Self>> {
+        let n = usize::from(settings.servers);
+        let (mut found, mut masters) = (Vec::new(), Vec::new());
+        match &settings.source {
+            Source::Started(_) => found = ports::find(settings.servers, std::process::id())?,
+            Source::Foreign(_) => masters = ports::masters(settings.servers, std::process::id())?,
+            Source::Watched(_) | Source::Recorded(_) => {}
+        }
+        let ports: Vec<_> = match &found[..] {
+            [] => masters.iter().map(|(port, _)| (*port, 0)).collect(),
+            found => found.iter().map(|each| (each.master, each.base)).collect(),
+        };
+        let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string();
+        let grid = Rc::new(Self {
+            executor,
+            began: Instant::now(),
+            replayed_at: Cell::new(None),
+            step: Cell::new(FRAME),
+            addresses: match &settings.source {
+                Source::Watched(watched) => watched.addresses.clone(),
+                Source::Started(_) | Source::Foreign(_) | Source::Recorded(_) => {
+                    ports.iter().map(|(master, _)| local(*master)).collect()
+                }
+            },
+            ports,
+            servers: RefCell::new((0..n).map(|_| Server::default()).collect()),
+            directions: (0..n * n).map(|_| LinkDirection::default()).collect(),
+            texts: RefCell::new(Texts::new(n)),
+            recent: RefCell::default(),
+            history: RefCell::default(),
+            last_frame: RefCell::default(),
+            actions: RefCell::default(),
+            next_message: Cell::new(1),
+            is_ending: Cell::new(false),
+            links: ForeignLinks::default(),
+            composed: RefCell::default(),
+            workshop,
+            settings,
+        });
+        for (dialler, found) in found.into_iter().enumerate() {
+            for (target, listener) in found.relays.into_iter().enumerate() {
+                let (_, base) = grid.ports[target];
+                let (listener, port) = (Async::new(listener)?, base + target as u16);
+                let relay = relay::serve(Rc::clone(&grid), dialler, target, listener, port);
+                grid.spawn(relay);
+            }
+        }
+        if grid.networks().is_some() {
+            for (id, (_, listener)) in masters.into_iter().enumerate() {
+                let clients = foreign::accept_clients(Rc::clone(&grid), id, Async::new(listener)?);
+                grid.spawn(clients);
+            }
+        }
+        Ok(grid)
+    }
+
+    /// Starts the servers, watches them, or replays a recording.
+    pub(crate) fn begin(self: &Rc<Self>) -> io::Result<()> {
+        match &self.settings.source {
+            Source::Started(_) => (0..self.n()).try_for_each(|id| self.start(id))?,
+            Source::Foreign(_) => {
+                self.spawn(start_foreign(Rc::clone(self)));
+                self.spawn(relay_all(Rc::clone(self)));
+            }
+            Source::Watched(_) => {
+                (0..self.n()).for_each(|id| self.spawn(client::watch(Rc::clone(self), id)));
+            }
+            Source::Recorded(events) => {
+                self.replay(events);
+                return Ok(());
+            }
+        }
+        if self.settings.protocol == Protocol::Agents {
+            self.follow_agents();
+        }
+        self.spawn(frames(Rc::clone(self)));
+        Ok(())
+    }
+}
+
+/// Adds a frame to the history at every interval.
+async fn frames(grid: Rc<Grid>) {
+    loop {
+        Timer::after(FRAME).await;
+        grid.frame();
+    }
+}
+
+/// Starts the servers one after another, since some dial the others only once.
+async fn start_foreign(grid: Rc<Grid>) {
+    networks::adopt_orphans();
+    for id in 0..grid.n() {
+        grid.start_or_tell(id);
+        let begun = Instant::now();
+        while grid.status(id) == Status::Starting && begun.elapsed() < START {
+            Timer::after(CHECK).await;
+        }
+        if grid.status(id) == Status::Starting {
+            let port = grid.ports[id].0;
+            let text = format!("does not accept its master at port {port}");
+            grid.report(Some(id), "error", &text);
+        }
+        Timer::after(SETTLE).await;
+    }
+}
+
+/// Keeps the relays like the listeners that they stand for.
+async fn relay_all(grid: Rc<Grid>) {
+    loop {
+        grid.update_relays();
+        Timer::after(CHECK).await;
+    }
+}
