@@ -1,5 +1,5 @@
-//! The build script: packs the lab's programs and cases, which `src/commands/lab.rs` unpacks wherever
-//! the program is installed.
+//! The build script: packs the lab's programs and cases, which `src/commands/lab.rs` unpacks
+//! wherever the program is installed.
 //!
 //! The archive has a line `LENGTH PATH` for each file, followed by its bytes. A table of slices
 //! would need relocations, whose pages count as the memory of every server.
@@ -60,8 +60,8 @@ fn main() -> io::Result<()> {
     }
     let mut archive = Vec::new();
     for path in lab()? {
-        // Cargo would watch a folder with all that is below it, such as Python's caches, and compile
-        // the program again after every script. So a new file is packed with the next changed one.
+        // Cargo watches folders recursively, so Python's caches would cause a rebuild after every
+        // script. Watching only files means that a new file is packed when another one changes.
         println!("cargo::rerun-if-changed={}", path.display());
         let bytes = fs::read(&path)?;
         writeln!(archive, "{} {}", bytes.len(), path.display())?;

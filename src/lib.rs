@@ -1,4 +1,5 @@
-//! The command line of `chatroom`, also for a program with own agents. Each subcommand has its own file.
+//! The command line of `chatroom`. A program can embed it to add its own types of agents
+//! (replicated services).
 #![forbid(unsafe_code)]
 // These macros panic if the stream is closed. Use `output` to print.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -18,9 +19,9 @@ use std::process::ExitCode;
 
 /// Servers in a full mesh: a chat, atomic commit, Paxos, a replicated store, and composed services.
 ///
-/// Every server has a link to every other server, and a separate port for masters. A broadcast
-/// reaches every server that is up, and the messages of one server arrive everywhere in the order
-/// in which it sent them.
+/// The servers form a cluster, called a grid. Every server has a link to every other server, and a
+/// separate port for clients. A broadcast reaches every server that is up, and the messages of one
+/// server arrive everywhere in the order in which it sent them.
 #[derive(Debug, Parser)]
 #[command(
     name = "chatroom",
@@ -31,7 +32,7 @@ use std::process::ExitCode;
 )]
 #[command(after_long_help = "\
 EXAMPLE
-    A grid of two servers, each with its own master port, and a master in bash:
+    A grid of two servers, each with its own client port, and a client in bash:
 
         chatroom serve 0 2 10000 &
         chatroom serve 1 2 10001 &
@@ -60,7 +61,7 @@ enum Server {
     Serve(Box<chatroom_serve::Serve>),
 }
 
-/// Runs any other subcommand.
+/// Parses the full command line, and runs a subcommand other than `serve`.
 fn run() -> Result<ExitCode, Failure> {
     let mut options = Arguments::<Command>::command();
     #[cfg(unix)]
@@ -76,7 +77,8 @@ fn run() -> Result<ExitCode, Failure> {
     command.run()
 }
 
-/// Runs the command line in a program of this name that also knows these types of agents.
+/// Runs the command line with additional agent `types`. `program` is the executable's name, for the
+/// commands that the output suggests.
 #[cfg(all(unix, feature = "tools"))]
 #[must_use]
 pub fn main_with(
@@ -97,7 +99,9 @@ pub fn main() -> ExitCode {
         #[cfg(all(unix, feature = "tools"))]
         Some(word) if word == chatroom_up::SERVE_SHOP => {
             let arguments = env::args_os().skip(2);
-            chatroom_up::serve_shop(arguments.map(|it| it.to_string_lossy().into_owned()))
+            chatroom_up::serve_shop(
+                arguments.map(|argument| argument.to_string_lossy().into_owned()),
+            )
         }
         #[cfg(not(unix))]
         Some(word) if word == "serve" => Err(Failure::denied(

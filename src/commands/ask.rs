@@ -11,7 +11,8 @@ use std::process::ExitCode;
 
 /// Send a message to an agent, and print its answer.
 ///
-/// Any server of the grid passes it on.
+/// An agent is a replicated service that the grid file declares. Any server forwards messages to
+/// it.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -39,9 +40,10 @@ impl Ask {
         let mut is_answered = true;
         let mut ask = |message: &str| {
             let answer = agent.ask(message).or_else(|error| {
-                match matches!(error.code, ErrorCode::Unavailable | ErrorCode::Uncertain) {
-                    true => Err(failure(error)),
-                    false => Ok(format!("error {}", error.message)),
+                if matches!(error.code, ErrorCode::Unavailable | ErrorCode::Uncertain) {
+                    Err(failure(error))
+                } else {
+                    Ok(format!("error {}", error.message))
                 }
             })?;
             is_answered &= !answer.starts_with("error ");

@@ -1,5 +1,5 @@
-//! `chatroom backup` and `chatroom restore`: the key-value store into a file, and from there into a new
-//! group.
+//! `chatroom backup` saves the key-value store to a file, and `chatroom restore` loads that file
+//! into a new cluster.
 
 mod draft;
 mod file;
@@ -13,13 +13,13 @@ use clap::Args;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// How often a backup begins again because its server failed.
+/// The maximum number of attempts. A backup starts over if its server fails.
 const ATTEMPTS: usize = 5;
 
 /// Save the key-value store to a file, while it runs.
 ///
-/// The file has the store of one moment, with everything that was acknowledged before. It replaces
-/// an older one only once it is whole and on the disk.
+/// The backup is a consistent point-in-time snapshot with every write that was acknowledged before
+/// it began. An existing file is replaced only once the new one is complete and synced to disk.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -32,18 +32,18 @@ EXIT STATUS
 pub(crate) struct Backup {
     /// The file to write.
     file: PathBuf,
-    /// Do without a majority, because its disks are lost: save what the server has that knows
-    /// most, and say what may be missing.
+    /// Back up without a quorum, after a majority of the disks is lost. Saves the state of the most
+    /// up-to-date server that answers, and reports what may be missing.
     #[arg(long)]
     alone: bool,
     #[command(flatten)]
     client: ClientOptions,
 }
 
-/// Bring a backup into a new group of the key-value store.
+/// Restore a backup into a new cluster of the key-value store.
 ///
-/// The group must have no keys. It serves nobody else until all of them are there: if this is
-/// interrupted, run it again.
+/// The store must be empty. It serves no other client until all keys are restored. If the restore
+/// is interrupted, run it again.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -60,13 +60,14 @@ pub(crate) struct Restore {
     client: ClientOptions,
 }
 
-/// A store as one server had it.
-struct Copy {
+/// A snapshot of the store, downloaded from one server.
+struct Snapshot {
     store: KeyValue,
     server: String,
     /// How many commands of the log it reflects.
     commands: u64,
-    /// Of the commands whose decision the server did not know: how many it reflects, and how many not.
+    /// How many included commands the server did not know to be committed. `skipped` counts those
+    /// left out because they follow a gap in its log.
     undecided: u64,
     skipped: u64,
 }
@@ -82,13 +83,16 @@ fn unexpected() -> Failure {
     )
 }
 
-/// Reads a backup. Returns `None` if its server failed meanwhile, since no other one can continue it.
-fn try_copy(client: &mut Store, command: &[&[u8]]) -> Result<Option<Copy>, Failure> {
+/// Downloads a snapshot. Returns `None` if the server failed meanwhile, since no other server can
+/// resume the download.
+fn try_download(client: &mut Store, command: &[&[u8]]) -> Result<Option<Snapshot>, Failure> {
     let head = client.query(command).map_err(failure)?;
     let head = String::from_utf8_lossy(&head);
     let field = |name: &str| {
         let value = head.split(' ').find_map(|word| word.strip_prefix(name));
-        value.and_then(|it| it.parse().ok()).ok_or_else(unexpected)
+        value
+            .and_then(|digits| digits.parse().ok())
+            .ok_or_else(unexpected)
     };
     let (commands, undecided) = (field("commands=")?, field("undecided=")?);
     let server = client.server().map_err(failure)?.to_owned();
@@ -105,7 +109,7 @@ fn try_copy(client: &mut Store, command: &[&[u8]]) -> Result<Option<Copy>, Failu
         }
     }
     let all = Sessions::<KeyValue>::restore_bytes(&snapshot).ok_or_else(unexpected)?;
-    Ok(Some(Copy {
+    Ok(Some(Snapshot {
         store: all.service().clone(),
         server,
         commands,
@@ -114,10 +118,10 @@ fn try_copy(client: &mut Store, command: &[&[u8]]) -> Result<Option<Copy>, Failu
     }))
 }
 
-fn copy(config: Config, command: &[&[u8]]) -> Result<Copy, Failure> {
-    // A change of the leader is no reason to leave the server.
+fn copy(config: Config, command: &[&[u8]]) -> Result<Snapshot, Failure> {
+    // Following a new leader would abort the download.
     let mut client = Store::new(config.follow_leader(false));
-    let copy = (0..ATTEMPTS).find_map(|_| try_copy(&mut client, command).transpose());
+    let copy = (0..ATTEMPTS).find_map(|_| try_download(&mut client, command).transpose());
     copy.unwrap_or_else(|| {
         Err(Failure::denied(
             format!("{ATTEMPTS} connections in a row ended during the backup"),
@@ -126,9 +130,10 @@ fn copy(config: Config, command: &[&[u8]]) -> Result<Copy, Failure> {
     })
 }
 
-/// Returns the copy with the most commands. A server that lost its disk answers too, with nothing.
-fn best_copy(config: &Config) -> Result<Copy, Failure> {
-    let mut best: Result<Copy, Failure> = Err(unexpected());
+/// Returns the most up-to-date snapshot of all servers. The first reply would not do, because a
+/// server that lost its disk returns an empty one.
+fn download_newest(config: &Config) -> Result<Snapshot, Failure> {
+    let mut best: Result<Snapshot, Failure> = Err(unexpected());
     for (server, config) in config.each_server() {
         match (copy(config, &[b"backup", b"alone"]), &best) {
             (Ok(copy), Ok(known)) if copy.commands <= known.commands => {}
@@ -145,9 +150,10 @@ fn best_copy(config: &Config) -> Result<Copy, Failure> {
 impl Backup {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         let config = self.client.config()?;
-        let copy = match self.alone {
-            true => best_copy(&config)?,
-            false => copy(config, &[b"backup"])?,
+        let copy = if self.alone {
+            download_newest(&config)?
+        } else {
+            copy(config, &[b"backup"])?
         };
         if copy.commands == 0 && self.alone {
             return Err(Failure::denied(
@@ -194,7 +200,8 @@ impl Restore {
             let words = [b"restore", number].into_iter();
             let words: Vec<_> = words.chain(step.iter().map(Vec::as_slice)).collect();
             client.command(&words).map_err(|error| {
-                let hint = "run this again: the group serves nobody until a restoration has ended";
+                let hint =
+                    "run this again: the store serves no client until a restore has completed";
                 Failure::denied(error, hint)
             })?;
         }

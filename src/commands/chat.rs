@@ -3,7 +3,7 @@
 use super::servers::Servers;
 use crate::people::app::{App, Entry, now};
 use crate::people::client::Client;
-use crate::people::input::{self, OddLine};
+use crate::people::input::{self, InvalidLine};
 use crate::people::link::{self, ConnectionEvent};
 use crate::people::screen;
 use chatroom_cli::failure::Failure;
@@ -18,16 +18,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 use time::UtcOffset;
 
-/// How long to wait for a server to deliver the last texts after the input has ended.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long to wait for a server to deliver the last messages after the input has ended.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Chat with the people on a grid.
 ///
-/// All servers lead to the same rooms. If several are given, the chat continues on the next one
-/// when its server dies: nothing that was typed is lost or said twice.
+/// All servers have the same rooms. If several are given, the chat fails over to the next one when
+/// its server dies, and no message is lost or duplicated.
 ///
-/// Without a terminal, each line of standard input is said, and everything that happens in the
-/// rooms is printed, one line each. The chat ends with the input.
+/// Without a terminal, each line of standard input is sent as a message, and each event in the
+/// rooms is printed as a line. The command exits at the end of the input.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -60,7 +60,7 @@ pub(crate) struct Chat {
 /// The events that the plain chat waits for.
 enum Input {
     Connection(ConnectionEvent),
-    Line(Result<String, OddLine>),
+    Line(Result<String, InvalidLine>),
     End,
 }
 
@@ -113,7 +113,7 @@ impl Chat {
 }
 
 /// Says each line of the input, and prints the events. After each line, the reader of the input
-/// waits for `resume`, because the session refuses texts if too many wait for a server.
+/// waits for `resume`, because the session refuses messages if too many wait for a server.
 fn plain(
     mut client: Client,
     receiver: &Receiver<Input>,
@@ -127,7 +127,8 @@ fn plain(
             // This fails only if the reader has ended.
             let _ = resume.send(());
         }
-        // The person first has to join: those who have quit are not announced to a server.
+        // Quit only once connected. Otherwise the session would never announce that the user
+        // joined.
         if has_ended && !client.app.has_quit && client.app.session.is_ready() {
             client.app.quit(now(), None);
         }
@@ -142,13 +143,13 @@ fn plain(
             return Ok(ExitCode::from(u8::from(client.app.has_lost)));
         }
         if has_ended || client.app.has_quit {
-            let by = *ends_by.get_or_insert_with(|| Instant::now() + PATIENCE);
+            let by = *ends_by.get_or_insert_with(|| Instant::now() + DELIVERY_TIMEOUT);
             if by <= Instant::now() {
                 // The last message, that the person quits, may not have been queued yet.
                 let count = client.app.session.undelivered().max(1);
                 return Err(Failure::denied(
-                    format!("{count} texts were not delivered: {}", client.app.status),
-                    "is this the master port of a server?",
+                    format!("{count} messages were not delivered: {}", client.app.status),
+                    "is this the client port of a server?",
                 ));
             }
         }
@@ -157,8 +158,8 @@ fn plain(
             Ok(Input::Line(line)) => {
                 match line {
                     Ok(line) => client.app.handle_input(now(), &line),
-                    Err(odd) => {
-                        odd.report();
+                    Err(invalid) => {
+                        invalid.report();
                         client.app.has_lost = true;
                     }
                 }

@@ -13,10 +13,10 @@ use std::time::Duration;
 /// Which servers a client uses, and how.
 #[derive(Debug, Args)]
 pub(crate) struct ClientOptions {
-    /// Use the servers in this file of a grid.
+    /// Use the servers in this grid file.
     #[arg(long, value_name = "FILE")]
     grid: Option<PathBuf>,
-    /// The master ports of the servers, as HOST:PORT, or PORT on this machine. Ignored with --grid.
+    /// The client ports of the servers, as HOST:PORT, or PORT on this machine. Ignored with --grid.
     #[arg(
         long = "server",
         value_name = "ADDRESS",
@@ -25,7 +25,7 @@ pub(crate) struct ClientOptions {
         default_value = "127.0.0.1:10000"
     )]
     servers: Vec<String>,
-    /// The time limit of each request, with its attempts on all servers.
+    /// The timeout of each request, including its retries on all servers.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -52,7 +52,7 @@ impl ClientOptions {
 pub(crate) fn failure(error: Error) -> Failure {
     let hint = match error.code {
         ErrorCode::Unavailable => {
-            "this had no effect. --server names the master ports, of which a majority must be up; with \
+            "this had no effect. --server names the client ports, of which a majority must be up; with \
              TLS, also set --tls-cert"
         }
         ErrorCode::Uncertain => {
@@ -60,11 +60,13 @@ pub(crate) fn failure(error: Error) -> Failure {
         }
         ErrorCode::Forbidden => {
             "set --tls-cert, --tls-key and --tls-ca to a certificate with the role for this, as from \
-             `chatroom cert client GRID speak`"
+             `chatroom cert client GRID write`"
         }
-        ErrorCode::TooLong => "split it, or start the servers with a higher --max-text",
+        ErrorCode::TooLong => "split it, or start the servers with a higher --max-message",
         ErrorCode::Full => "delete something first",
-        ErrorCode::Expired => "what has ended is not kept: begin again from the current state",
+        ErrorCode::Expired => {
+            "the lease, session or revision no longer exists: start again from the current state"
+        }
         ErrorCode::Invalid | ErrorCode::Rejected | _ => {
             "`chatroom status` shows what the servers run"
         }

@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of bytes per read.
-const PIECE: usize = 16 << 10;
-pub(crate) const HINT: &str = "`chatroom cert client GRID speak` creates the certificate and key, `chatroom cert ca GRID` the authority; \
+const CHUNK_SIZE: usize = 16 << 10;
+pub(crate) const HINT: &str = "`chatroom cert client GRID write` creates the certificate and key, `chatroom cert ca GRID` the authority; \
                     see docs/OPERATIONS.md in Chatroom's source";
 
 /// A client's credentials for servers with TLS.
@@ -136,14 +136,14 @@ impl Dialler {
         Ok(self)
     }
 
-    /// Connects to a server. `patience` limits the time for the connection, and for each read of
+    /// Connects to a server. `timeout` limits the time for the connection, and for each read of
     /// the TLS handshake.
-    pub(crate) fn connect(&self, server: SocketAddr, patience: Duration) -> io::Result<Stream> {
-        let socket = chatroom_driver::connect(server, patience)?;
+    pub(crate) fn connect(&self, server: SocketAddr, timeout: Duration) -> io::Result<Stream> {
+        let socket = chatroom_driver::connect(server, timeout)?;
         let tls = match &self.0 {
             None => None,
             Some(tls) => {
-                socket.set_read_timeout(Some(patience))?;
+                socket.set_read_timeout(Some(timeout))?;
                 let (tls, node) = tls.handshake(&mut &socket)?;
                 socket.set_read_timeout(None)?;
                 Some(TlsSession {
@@ -220,7 +220,7 @@ impl Read for Stream {
         let Some(tunnel) = &self.0.1 else {
             return socket.read(buffer);
         };
-        let mut piece = vec![0; PIECE];
+        let mut chunk = vec![0; CHUNK_SIZE];
         loop {
             {
                 let Session {
@@ -236,7 +236,7 @@ impl Read for Stream {
                 }
             }
             // The session is not locked here, so that another thread can write.
-            let count = socket.read(&mut piece)?;
+            let count = socket.read(&mut chunk)?;
             if count == 0 {
                 // Without a `close_notify`, data may be missing.
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -246,7 +246,7 @@ impl Read for Stream {
                 plain,
                 closed_by_peer,
             } = &mut *lock(&tunnel.session);
-            let mut rest = &piece[..count];
+            let mut rest = &chunk[..count];
             while !rest.is_empty() && tls.read_tls(&mut rest)? > 0 {
                 let state = tls.process_new_packets().map_err(io::Error::other)?;
                 *closed_by_peer |= state.peer_has_closed();

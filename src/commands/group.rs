@@ -1,4 +1,4 @@
-//! What the servers of a group say of themselves and of each other, as a table or as JSON.
+//! Formats the status that servers report about themselves and their peers, as a table or as JSON.
 
 use chatroom_serve::format_ids;
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ impl Member {
     /// Returns why the server is not ready, as it says itself.
     fn unready(&self) -> Option<String> {
         let lacks_quorum = || {
-            // A server of the first release does not say more.
+            // Servers of the first release have no field `unready`.
             let decides = self.field("quorum") != Some("false") || self.field("leader").is_some();
             (!decides).then_some("no quorum")
         };
@@ -47,7 +47,7 @@ impl Member {
     }
 }
 
-/// Returns a value in which `%20` stands for a space and `%25` for `%`.
+/// Decodes `%20` to a space and `%25` to `%`.
 fn unescaped(value: &str) -> String {
     value.replace("%20", " ").replace("%25", "%")
 }
@@ -58,7 +58,7 @@ fn elements(value: &str) -> Option<impl Iterator<Item = &str>> {
     Some(list.split(',').filter(|element| !element.is_empty()))
 }
 
-/// A field with a value for each server, as every server answered it.
+/// One per-peer status field from all servers: each reporter's id, and its values indexed by peer.
 struct Reports(Vec<(u32, Vec<Option<u64>>)>);
 
 impl Reports {
@@ -203,11 +203,11 @@ impl Group {
     }
 }
 
-/// The number of agents that a cell names.
+/// The maximum number of agents that the column `role` lists for one server.
 const MAX_AGENTS: usize = 8;
 
-/// Returns the role of a server with a replicated log and the leader that it follows, or the agents that
-/// it leads.
+/// Returns the role of a server with a replicated log and the leader that it follows, or the agents
+/// that it leads.
 fn role(member: &Member) -> Option<String> {
     if member.field("leads").is_some() {
         let leads = member.list("leads");
@@ -242,8 +242,8 @@ fn round_trip(micros: u64) -> String {
     }
 }
 
-/// Returns a value as JSON: lists, numbers and booleans as such, `-` as null, and everything else as
-/// a string.
+/// Returns a value as JSON: lists, numbers and booleans as such, `-` as null, and everything else
+/// as a string.
 fn value_json(value: &str) -> Value {
     if let Some(elements) = elements(value) {
         return elements.map(value_json).collect();

@@ -13,7 +13,7 @@ use clap::Args;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-/// Let IRC clients into the rooms of a grid.
+/// Run a gateway through which IRC clients join the chat rooms.
 ///
 /// Each room is a channel, shared with the users of all other clients. The gateway connects to the
 /// first server that responds, and to the next one when that dies; its clients notice nothing. One
@@ -37,8 +37,8 @@ pub(crate) struct Irc {
     /// Without TLS, allow an address that other machines can reach.
     ///
     /// Nothing is encrypted or authenticated then: anyone who can reach the port can read all
-    /// rooms, and speak in them under any name. With --tls-cert any address is allowed, but IRC
-    /// clients must use TLS too, with a certificate of the grid that has the role speak.
+    /// rooms, and write to them under any name. With --tls-cert any address is allowed, but IRC
+    /// clients must use TLS too, with a certificate of the grid that has the role `write`.
     #[arg(long)]
     expose: bool,
     /// The log level on standard error.

@@ -22,8 +22,8 @@ const MAX_VALUE: u64 = 16 << 20;
 
 /// Read, write and watch the replicated key-value store.
 ///
-/// A command is repeated on other servers until it is answered or the time is up, and takes effect
-/// once. `scan` and `watch` write %XX for control characters, for % and for spaces in keys.
+/// A command is retried on other servers until it is answered or times out, and takes effect at
+/// most once. `scan` and `watch` write %XX for control characters, for % and for spaces in keys.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -48,7 +48,7 @@ enum Action {
     Get {
         /// The key.
         key: OsString,
-        /// Print the bytes of the value alone.
+        /// Print the exact bytes of the value, without a newline.
         #[arg(long)]
         raw: bool,
         #[command(flatten)]
@@ -67,7 +67,8 @@ enum Action {
         #[command(flatten)]
         client: ClientOptions,
     },
-    /// Set the value of a key if it is OLD, or if it has none.
+    /// Compare-and-swap: set a key to NEW if its value is OLD, or with --absent if it does not
+    /// exist.
     #[command(override_usage = "chatroom kv cas [OPTIONS] <KEY> <OLD|--absent> <NEW>")]
     Cas {
         /// The key.
@@ -108,7 +109,7 @@ enum Action {
         /// Begin after this revision instead of now.
         #[arg(long, value_name = "REVISION")]
         after: Option<u64>,
-        /// End after this many changes.
+        /// Exit after this many changes.
         #[arg(long)]
         count: Option<usize>,
         #[command(flatten)]
@@ -170,18 +171,20 @@ impl Action {
                 let Some(value) = store.get(key.as_bytes())? else {
                     return Ok(false);
                 };
-                match raw {
-                    true => stdout()
+                if raw {
+                    stdout()
                         .write_all(&value)
                         .and_then(|()| stdout().flush())
-                        .map_err(Stop::Output)?,
-                    false => print_line(&value)?,
+                        .map_err(Stop::Output)?
+                } else {
+                    print_line(&value)?
                 }
             }
             Self::Put {
                 key, value, ttl, ..
             } => {
-                let value = value.map_or_else(read_value, |it| Ok(it.into_encoded_bytes()))?;
+                let value =
+                    value.map_or_else(read_value, |value| Ok(value.into_encoded_bytes()))?;
                 match ttl.map(|time| lease(&mut store, time)).transpose()? {
                     Some(lease) => store.hold(lease, key.as_bytes(), value)?,
                     None => store.put(key.as_bytes(), value)?,
@@ -225,7 +228,8 @@ impl Action {
             } => {
                 let after = after.map_or_else(|| store.revision(), Ok)?;
                 let changes = store.watch(prefix.unwrap_or_default().as_bytes(), after);
-                // Its connection would take one of a server's places.
+                // The watch has its own connection, so free this one's connection slot on the
+                // server.
                 drop(store);
                 for change in changes.take(count.unwrap_or(usize::MAX)) {
                     let change = change?;
@@ -243,7 +247,7 @@ impl Action {
 
 fn lease(store: &mut Store, time: Duration) -> Result<chatroom_client::Lease, Error> {
     store.lease(time).map_err(|mut error| {
-        // A lease without keys is no effect that anybody sees.
+        // A lease without keys has no visible effect, so the outcome is not uncertain.
         if error.code == ErrorCode::Uncertain {
             error.code = ErrorCode::Unavailable;
         }
@@ -267,7 +271,8 @@ fn cas(
     let lease = lease(store, time)?;
     let is_set = store.txn(&txn.hold(lease, key, new))?;
     if !is_set {
-        // A script that waits for a lock would pile up leases. If this fails, it ends by itself.
+        // A script that polls for a lock would pile up leases. If revoking fails, the lease
+        // expires.
         let _ = store.revoke(lease);
     }
     Ok(is_set)
@@ -288,9 +293,10 @@ fn read_value() -> Result<Vec<u8>, Failure> {
 
 fn print_line(line: &[u8]) -> Result<(), Stop> {
     let mut out = stdout().lock();
-    let written = match out.is_terminal() {
-        true => out.write_all(escape_untrusted(&String::from_utf8_lossy(line)).as_bytes()),
-        false => out.write_all(line),
+    let written = if out.is_terminal() {
+        out.write_all(escape_untrusted(&String::from_utf8_lossy(line)).as_bytes())
+    } else {
+        out.write_all(line)
     };
     written
         .and_then(|()| out.write_all(b"\n"))
@@ -301,7 +307,8 @@ fn pair_text(key: &[u8], value: &[u8]) -> String {
     format!("{} {}", escaped(key, "% "), escaped(value, "%"))
 }
 
-/// Writes `%XX` for control characters, for bytes that are no UTF-8, and for the characters in `also`.
+/// Writes `%XX` for control characters, for bytes that are no UTF-8, and for the characters in
+/// `also`.
 fn escaped(bytes: &[u8], also: &str) -> String {
     let mut text = String::new();
     let hex = |text: &mut String, bytes: &[u8]| {
@@ -311,9 +318,10 @@ fn escaped(bytes: &[u8], also: &str) -> String {
     };
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
-            match char.is_control() || also.contains(char) {
-                true => hex(&mut text, char.encode_utf8(&mut [0; 4]).as_bytes()),
-                false => text.push(char),
+            if char.is_control() || also.contains(char) {
+                hex(&mut text, char.encode_utf8(&mut [0; 4]).as_bytes())
+            } else {
+                text.push(char)
             }
         }
         hex(&mut text, chunk.invalid());

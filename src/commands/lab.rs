@@ -1,8 +1,8 @@
 //! `chatroom lab`, `master` and `grade`: the lab without a checkout.
 //!
-//! The program carries the lab's files (src/build.rs), and writes them to a folder that looks like a
-//! built checkout. That folder gets a copy of the program: its `stopall` then ends only its own
-//! servers, and the grader's sandbox needs nothing outside it.
+//! The executable embeds the lab's files (src/build.rs), and unpacks them into a folder that looks
+//! like a built checkout. The folder gets its own copy of the executable, so that its `stopall`
+//! kills only servers started from there, and the grader's sandbox needs nothing outside it.
 
 use chatroom_cli::failure::Failure;
 use chatroom_cli::output;
@@ -21,9 +21,10 @@ static ARCHIVE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lab"));
 /// Where the lab's scripts expect the program.
 const PROGRAM: &str = "target/release/chatroom";
 
-/// Write the lab's scripts and cases to a folder, with this program.
+/// Write the lab's scripts and test cases to a folder, along with a copy of this program.
 ///
-/// master.py, grading.py, process and stopall then work there as in a checkout. No file is replaced.
+/// master.py, grading.py, process and stopall then work there as in a checkout. No file is
+/// replaced.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -118,7 +119,10 @@ fn cached_lab(program: &Path) -> Result<PathBuf, Failure> {
     const HINT: &str = "set XDG_CACHE_HOME to a folder that you may write to";
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = env::home_dir().map(|home| home.join(".cache"));
-    let cache = cache.into_iter().chain(home).find(|it| it.is_absolute());
+    let cache = cache
+        .into_iter()
+        .chain(home)
+        .find(|path| path.is_absolute());
     let cache = cache.ok_or_else(|| Failure::denied("there is no home directory", HINT))?;
     let cache = cache.join("chatroom");
     let mut hasher = DefaultHasher::new();
@@ -133,7 +137,7 @@ fn cached_lab(program: &Path) -> Result<PathBuf, Failure> {
     };
     let _lock = locked().map_err(failed(&cache, HINT))?;
     let file = fs::metadata(program).map_err(failed(program, "run the command again"))?;
-    // Installers may keep the time of modification, but can't set that of the last change.
+    // Installers may preserve a file's mtime, but they can't set its ctime.
     let (size, seconds, nanoseconds) = (file.len(), file.ctime(), file.ctime_nsec());
     let unpacked = folder.join(format!("unpacked-{size}-{seconds}-{nanoseconds}"));
     if !unpacked.exists() {
@@ -159,7 +163,8 @@ fn files<'a>() -> impl Iterator<Item = (&'a str, &'a [u8])> {
     })
 }
 
-/// Writes the files that a folder lacks, or nothing if it has other files with their names.
+/// Writes the lab's files that `folder` lacks. Fails before writing if one exists with other
+/// contents.
 fn unpack(folder: &Path, program: &Path, hint: &str) -> Result<(), Failure> {
     let copy = fs::read(program).map_err(failed(program, "this program must be readable"))?;
     let mut missing = Vec::new();
@@ -186,7 +191,7 @@ fn unpack(folder: &Path, program: &Path, hint: &str) -> Result<(), Failure> {
 fn create(path: &Path, bytes: &[u8], is_program: bool) -> io::Result<()> {
     fs::create_dir_all(path.parent().expect("a file in a folder"))?;
     let mode = if is_program { 0o777 } else { 0o666 };
-    // A part of a file under its own name would keep the next attempt from writing it.
+    // Write under a temporary name: the next attempt would refuse to replace a truncated file.
     let draft = path.with_file_name(".chatroom-lab.partial");
     // The draft of a killed run may have another mode.
     let _ = fs::remove_file(&draft);

@@ -32,12 +32,13 @@ pub(super) fn build(directory: &Path) -> Result<PathBuf, Failure> {
 pub(super) fn remove_files(root: &Path) {
     let stopall = root.join("stopall");
     if stopall.exists() {
-        // If it fails, the servers go on with what they knew.
+        // If this fails, the servers start with their old state.
         let _ = Command::new(stopall).current_dir(root).status();
     }
 }
 
-/// Checks that the system can start a program. Its own errors do not say what is wrong with a script.
+/// Checks that a program is executable and has no CR LF after `#!`. The system's errors for these
+/// are obscure.
 fn check(program: &Path) -> Result<(), String> {
     let begin = || -> io::Result<(u32, Vec<u8>)> {
         let (mut file, mut begin) = (File::open(program)?, Vec::new());

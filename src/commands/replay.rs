@@ -16,7 +16,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Replay recordings on new servers and compare all outputs, or draw them.
+/// Replay recorded server runs and check that the outputs are the same, or draw the runs.
 ///
 /// `chatroom serve --record FILE` makes a recording. A replay repeats its calls with the recorded
 /// times, but without waiting. All outputs must be the same, byte for byte; the first difference is
@@ -92,9 +92,10 @@ impl Replay {
         let notes = notes(&recordings, &merged);
         // Servers without an observer do not report deliveries.
         let records = &merged.recorder.records;
-        let log: &dyn Fn(&_) -> _ = match records.iter().any(|each| delivery(each).is_some()) {
-            true => &delivery,
-            false => &events,
+        let log: &dyn Fn(&_) -> _ = if records.iter().any(|each| delivery(each).is_some()) {
+            &delivery
+        } else {
+            &events
         };
         let page = Page {
             title: &title(&recordings),

@@ -8,14 +8,14 @@ use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 /// The timeout for a dial.
-pub(crate) const DIAL: Duration = Duration::from_secs(1);
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a dial after no server answered in time, because all may be far away.
-pub(crate) const PATIENT_DIAL: Duration = Duration::from_secs(8);
+pub(crate) const MAX_DIAL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The servers to connect to.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Servers {
-    /// The master ports of the servers, as HOST:PORT, or PORT on this machine.
+    /// The client ports of the servers, as HOST:PORT, or PORT on this machine.
     #[arg(
         value_name = "ADDRESS",
         env = "CHATROOM_SERVERS",
@@ -51,17 +51,17 @@ pub(crate) fn connect(servers: &[SocketAddr], tls: &Tls) -> Result<(Stream, Sock
     connect_by(&tls.dialler()?, servers)
 }
 
-/// Does the same with a dialler.
+/// Connects to the first of `servers` that responds, with the dialler's credentials.
 pub(crate) fn connect_by(
     dialler: &Dialler,
     servers: &[SocketAddr],
 ) -> Result<(Stream, SocketAddr), Failure> {
     let mut refusals = Vec::new();
-    for patience in [DIAL, PATIENT_DIAL] {
+    for timeout in [DIAL_TIMEOUT, MAX_DIAL_TIMEOUT] {
         let mut is_slow = false;
         refusals.clear();
         for server in servers {
-            match dialler.connect(*server, patience) {
+            match dialler.connect(*server, timeout) {
                 Ok(stream) => return Ok((stream, *server)),
                 Err(e) => {
                     is_slow |= matches!(e.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock);
@@ -75,6 +75,6 @@ pub(crate) fn connect_by(
     }
     Err(Failure::denied(
         format!("no server answers: {}", refusals.join("; ")),
-        "use the master port of a server: for `chatroom serve 0 1 10000`, it is 127.0.0.1:10000",
+        "use the client port of a server: for `chatroom serve 0 1 10000`, it is 127.0.0.1:10000",
     ))
 }

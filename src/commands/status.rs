@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
-    Three servers on this machine, which do not know each other's master ports:
+    Three servers on this machine, which do not know each other's client ports:
 
         chatroom status 10000 10001 10002
 
@@ -32,7 +32,7 @@ COLUMNS
     sees                      the servers that are up for this one
     newest link               how long its youngest link has been up
     slowest link              its longest round trip, measured when the link came up
-    bytes behind              how much another server has for it that it has not received
+    bytes behind              the most data that a peer has yet to deliver to this server
     slots behind              the same for a replicated log, in slots
     !                         why the server did not answer, who does not see it, or why it is
                               not ready, for example because its group has no quorum
@@ -54,9 +54,9 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
-        let mut asker = self.targets.asker()?;
+        let mut poller = self.targets.poller()?;
         if !self.watch {
-            let group = asker.ask()?;
+            let group = poller.ask()?;
             print_line(self.show(&group))?;
             return Ok(ExitCode::from(u8::from(!group.is_complete())));
         }
@@ -66,9 +66,9 @@ impl Status {
             ""
         };
         loop {
-            match asker.ask() {
+            match poller.ask() {
                 Ok(group) => print_line(format_args!("{clear}{}", self.show(&group)))?,
-                // They may come back.
+                // Keep polling, because the servers may come back.
                 Err(failure) => _ = failure.report(),
             }
             sleep(INTERVAL);

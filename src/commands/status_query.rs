@@ -1,4 +1,4 @@
-//! Asks the servers of a group for their status, at their master ports.
+//! Collects the status of all servers through their client ports, for `status` and `top`.
 
 use super::connection::Dialler;
 use super::group::{Group, Member};
@@ -23,7 +23,7 @@ const MAX_REPLY: usize = 1 << 20;
 /// The servers to ask.
 #[derive(Debug, Args)]
 pub(crate) struct Targets {
-    /// Ask the servers in this file of a grid. Its certificate is used unless --tls-cert is given.
+    /// Query the servers in this grid file. Its certificate is used unless --tls-cert is given.
     #[arg(long, value_name = "FILE", conflicts_with = "servers")]
     grid: Option<PathBuf>,
     #[command(flatten)]
@@ -33,18 +33,19 @@ pub(crate) struct Targets {
 /// The address of a server, as `HOST:PORT`, and its id if that is known.
 type Address = (Option<u32>, String);
 
-/// Asks a group, as often as needed.
-pub(crate) struct Asker {
+/// Queries the status of all servers, and remembers the addresses that it discovers.
+pub(crate) struct StatusPoller {
     dialler: Dialler,
-    /// The given servers, and those that they knew.
+    /// The servers that the user named, and those discovered from their replies.
     servers: Vec<Address>,
-    /// Addresses that lead to another server on each machine, or to none.
+    /// Machine-local addresses in the grid file. They reach whichever server runs on this machine,
+    /// if any.
     local: BTreeSet<SocketAddr>,
 }
 
 impl Targets {
     /// Reads the grid's file and the certificates.
-    pub(crate) fn asker(&self) -> Result<Asker, Failure> {
+    pub(crate) fn poller(&self) -> Result<StatusPoller, Failure> {
         let grid = self.grid.as_deref().map(ClientAddresses::read);
         let grid = grid.transpose()?;
         let mut dialler = self.servers.tls.dialler()?;
@@ -62,7 +63,7 @@ impl Targets {
         if grid.is_none() {
             servers.extend(self.servers.servers.iter().map(|at| (None, at.to_string())));
         }
-        Ok(Asker {
+        Ok(StatusPoller {
             dialler,
             servers,
             local,
@@ -70,7 +71,7 @@ impl Targets {
     }
 }
 
-impl Asker {
+impl StatusPoller {
     /// Asks the given servers, then those whose addresses they know.
     pub(crate) fn ask(&mut self) -> Result<Group, Failure> {
         let mut servers = self.servers.clone();
@@ -88,7 +89,7 @@ impl Asker {
             });
             return Err(Failure::denied(
                 format!("no status from {}", errors.collect::<Vec<_>>().join("; ")),
-                "use the address and master port of a running server, as in 127.0.0.1:10000; with \
+                "use the address and client port of a running server, as in 127.0.0.1:10000; with \
                  TLS, also set --tls-cert",
             ));
         };
@@ -185,7 +186,7 @@ fn request(dialler: &Dialler, address: &str) -> io::Result<String> {
     let mut server = dialler.connect(resolve(address)?, TIMEOUT)?;
     server.write_all(b"status\n")?;
     let by = Instant::now() + TIMEOUT;
-    let (mut read, mut piece) = (Vec::new(), [0; 4096]);
+    let (mut read, mut chunk) = (Vec::new(), [0; 4096]);
     loop {
         if let Some(reply) = first_reply(&read) {
             let reply = String::from_utf8_lossy(reply);
@@ -205,9 +206,9 @@ fn request(dialler: &Dialler, address: &str) -> io::Result<String> {
             return Err(ErrorKind::TimedOut.into());
         }
         server.socket().set_read_timeout(Some(left))?;
-        match server.read(&mut piece) {
+        match server.read(&mut chunk) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-            Ok(count) => read.extend_from_slice(&piece[..count]),
+            Ok(count) => read.extend_from_slice(&chunk[..count]),
             Err(e) if e.kind() == ErrorKind::Interrupted => {}
             Err(e) if e.kind() == ErrorKind::WouldBlock => return Err(ErrorKind::TimedOut.into()),
             Err(e) => return Err(e),

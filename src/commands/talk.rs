@@ -4,7 +4,7 @@ use super::connection::{Stream, Tls};
 use super::servers::{Servers, address, connect};
 use crate::people::app::now;
 use crate::people::escape::escape_untrusted;
-use crate::people::input::{self, OddLine};
+use crate::people::input::{self, InvalidLine};
 use chatroom_chat::ErrorCode;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::output::{print, print_line};
@@ -14,10 +14,10 @@ use std::io::{BufRead, BufReader, ErrorKind, IsTerminal, Write, stdout};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-/// Broadcast texts: the arguments, or each line of standard input.
+/// Broadcast messages: the arguments, or each line of standard input.
 ///
-/// The command ends once the server has accepted all of them. They are then in its log and on their
-/// way to the other servers.
+/// The command exits once the server has accepted all messages. They are then in its log and on
+/// their way to the other servers.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -29,16 +29,16 @@ EXIT STATUS
     1  no server answers, or it refused a text
     2  the command line is wrong")]
 pub(crate) struct Say {
-    /// The text. Without one, every line of standard input is a text.
+    /// The message. Without one, every line of standard input is a message.
     #[arg(value_name = "TEXT")]
     words: Vec<String>,
-    /// Say it as this person, in a room, instead of as a program.
+    /// Send to a chat room under this user name, instead of broadcasting the bare message.
     #[arg(long = "as", value_name = "NAME", value_parser = Name::new)]
     name: Option<Name>,
     /// The person's room.
     #[arg(long, value_name = "ROOM", default_value = "#lobby", value_parser = Room::typed, requires = "name")]
     room: Room,
-    /// The master ports of the servers, as HOST:PORT, or PORT on this machine. The first server
+    /// The client ports of the servers, as HOST:PORT, or PORT on this machine. The first server
     /// that responds is used.
     #[arg(
         long = "server",
@@ -56,7 +56,7 @@ pub(crate) struct Say {
 /// Print the events of a grid as they happen, one per line.
 ///
 /// The lines are those of the server: `delivered SENDER TEXT`, `up ID`, `down ID` and
-/// `gap SENDER COUNT`. On a terminal, control characters in texts are escaped.
+/// `gap SENDER COUNT`. On a terminal, control characters in messages are escaped.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -71,17 +71,17 @@ pub(crate) struct Watch {
     /// Begin with the last COUNT lines.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     past: u32,
-    /// Print only the texts.
+    /// Print only the messages.
     #[arg(long)]
     texts: bool,
-    /// End after this many texts.
+    /// Exit after this many messages.
     #[arg(long, value_name = "COUNT")]
     count: Option<u64>,
     #[command(flatten)]
     servers: Servers,
 }
 
-/// Print the log of a server: every text that it received, joined by commas.
+/// Print the log of a server: every message that it received, joined by commas.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXIT STATUS
@@ -101,7 +101,7 @@ struct Client {
     reads: BufReader<Stream>,
     server: SocketAddr,
     /// Whether the server's errors have codes.
-    is_coded: bool,
+    has_error_codes: bool,
 }
 
 impl Client {
@@ -111,27 +111,28 @@ impl Client {
         let mut client = Self {
             reads,
             server,
-            is_coded: false,
+            has_error_codes: false,
         };
         // A server of an earlier release answers the first line with an error.
         client.send("codes\nalive\n")?;
         let mut answer = client.read_line()?;
         if !answer.starts_with(b"alive ") {
-            client.is_coded = answer == b"codes";
+            client.has_error_codes = answer == b"codes";
             answer = client.read_line()?;
         }
-        match answer.starts_with(b"alive ") {
-            true => Ok(client),
-            false => Err(client.refusal(&answer)),
+        if answer.starts_with(b"alive ") {
+            Ok(client)
+        } else {
+            Err(client.refusal(&answer))
         }
     }
 
-    /// Returns the code and the reason of an answer that is an error. Without codes, only texts that are
-    /// too long are recognised.
+    /// Returns the code and the reason of an answer that is an error. Without codes, only messages
+    /// that are too long are recognised.
     fn error(&self, answer: &[u8]) -> Option<(ErrorCode, String)> {
         let error = String::from_utf8_lossy(answer.strip_prefix(b"error ")?);
         let (code, why) = match ErrorCode::split(&error) {
-            Some(split) if self.is_coded => split,
+            Some(split) if self.has_error_codes => split,
             _ if is_too_long(&error) => (ErrorCode::TooLong, &*error),
             _ => (ErrorCode::Rejected, &*error),
         };
@@ -146,7 +147,7 @@ impl Client {
         let hint = match code {
             ErrorCode::Invalid => "this requires a server with --protocol chat",
             ErrorCode::Forbidden => {
-                "use a certificate with that role, as from `chatroom cert client GRID speak`"
+                "use a certificate with that role, as from `chatroom cert client GRID write`"
             }
             ErrorCode::Unavailable | ErrorCode::Uncertain => {
                 "--server sets which one is asked; with --order total, a majority must be up"
@@ -190,7 +191,7 @@ impl Say {
         if !self.words.is_empty() {
             return match self.say(&mut server, &mut last, &self.words.join(" "))? {
                 None => Ok(ExitCode::SUCCESS),
-                Some(why) => Err(Failure::denied(why, "say it in several texts")),
+                Some(why) => Err(Failure::denied(why, "split it into several messages")),
             };
         }
         let mut is_complete = true;
@@ -198,26 +199,26 @@ impl Say {
             let line = line.map_err(|e| {
                 Failure::denied(
                     format!("cannot read standard input: {e}"),
-                    "texts are lines of UTF-8",
+                    "messages are lines of UTF-8",
                 )
             })?;
             let said = match line {
                 Ok(line) => {
                     let refused = self.say(&mut server, &mut last, &line)?;
-                    refused.map_or(Ok(()), |why| Err(OddLine::new(number, why)))
+                    refused.map_or(Ok(()), |why| Err(InvalidLine::new(number, why)))
                 }
-                Err(odd) => Err(odd),
+                Err(invalid) => Err(invalid),
             };
-            if let Err(odd) = said {
-                odd.report();
+            if let Err(invalid) = said {
+                invalid.report();
                 is_complete = false;
             }
         }
         Ok(ExitCode::from(u8::from(!is_complete)))
     }
 
-    /// Sends each line of `given` as a text, and waits until the server has accepted it. Returns the
-    /// error if the server refused one because of the text itself.
+    /// Sends each line of `given` as a message, and waits until the server has accepted it. Returns
+    /// the error if the server refused one because of the message itself.
     fn say(
         &self,
         server: &mut Client,
@@ -248,11 +249,11 @@ impl Say {
             }
         };
         for text in texts {
-            // The reply to `alive` confirms that the text was accepted.
+            // The reply to `alive` confirms that the message was accepted.
             server.send(&format!("broadcast {text}\nalive\n"))?;
             let mut answer = server.read_line()?;
             if let Some((ErrorCode::TooLong, why)) = server.error(&answer) {
-                refused.get_or_insert(format!("the server refused the text: {why}"));
+                refused.get_or_insert(format!("the server refused the message: {why}"));
                 answer = server.read_line()?;
             }
             if !answer.starts_with(b"alive ") {
@@ -288,17 +289,16 @@ impl Watch {
                 (true, None) => None,
             };
             if let Some(part) = part {
-                match on_terminal {
-                    true => {
-                        let text = escape_untrusted(&String::from_utf8_lossy(part));
-                        shown.extend_from_slice(text.as_bytes());
-                    }
-                    false => shown.extend_from_slice(part),
+                if on_terminal {
+                    let text = escape_untrusted(&String::from_utf8_lossy(part));
+                    shown.extend_from_slice(text.as_bytes());
+                } else {
+                    shown.extend_from_slice(part)
                 }
                 shown.push(b'\n');
             }
-            // Lines that arrived together are written together: the server disconnects a client that
-            // cannot keep up.
+            // Lines that arrived together are written together: the server disconnects a client
+            // that cannot keep up.
             if left != Some(0) && server.reads.buffer().contains(&b'\n') {
                 continue;
             }

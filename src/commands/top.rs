@@ -1,6 +1,6 @@
 //! `chatroom top`: the table of `chatroom status`, updated on a terminal.
 
-use super::status_query::{Asker, Targets};
+use super::status_query::{StatusPoller, Targets};
 use chatroom_cli::failure::Failure;
 use chatroom_cli::output::print_line;
 use chatroom_cli::sim::duration;
@@ -52,14 +52,14 @@ enum Next {
 
 impl Top {
     pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
-        let mut asker = self.targets.asker()?;
+        let mut poller = self.targets.poller()?;
         if !stdout().is_terminal() {
-            let group = asker.ask()?;
+            let group = poller.ask()?;
             print_line(group.table())?;
             return Ok(ExitCode::from(u8::from(!group.is_complete())));
         }
         let shown = ratatui::try_init().and_then(|mut terminal| {
-            let outcome = show(&mut terminal, asker, self.every);
+            let outcome = show(&mut terminal, poller, self.every);
             ratatui::restore();
             outcome
         });
@@ -73,15 +73,19 @@ impl Top {
     }
 }
 
-/// Shows the latest table until a key ends it.
-fn show(terminal: &mut DefaultTerminal, mut asker: Asker, every: Duration) -> io::Result<()> {
+/// Shows the latest table until the user quits.
+fn show(
+    terminal: &mut DefaultTerminal,
+    mut poller: StatusPoller,
+    every: Duration,
+) -> io::Result<()> {
     let (tables, next) = sync_channel(1);
     let inputs = tables.clone();
     thread::spawn(move || {
         loop {
-            let table = match asker.ask() {
+            let table = match poller.ask() {
                 Ok(group) => group.table(),
-                // They may come back.
+                // Keep polling, because the servers may come back.
                 Err(failure) => failure.message().to_owned(),
             };
             if tables.send(Next::Table(table)).is_err() {

@@ -42,7 +42,7 @@ EXAMPLE
 
         chatroom up 7 --protocol paxos
 
-    A shop of agents to move, replicate and split, and one with a bug for its judge to find:
+    A shop of agents to move, replicate and split, and one with a bug for the checker to find:
 
         chatroom up --protocol agents
         chatroom up --protocol agents --broken all-send
@@ -69,17 +69,18 @@ pub(crate) struct Up {
     /// The runtime of the servers.
     #[arg(long, value_enum, default_value = "std")]
     runtime: Runtime,
-    /// Start servers that others wrote: runs ./build in this directory, then ./process ID N PORT for
-    /// each server. --protocol says which lab they play: chat, paxos or commit.
+    /// Start third-party servers, such as a student's: runs ./build in this directory, then
+    /// ./process ID N PORT for each server. --protocol says which lab they implement: chat, paxos
+    /// or commit.
     #[arg(
         long = "servers",
         value_name = "DIR",
         conflicts_with_all = ["order", "runtime", "grid", "recording"]
     )]
     foreign: Option<PathBuf>,
-    /// Plant a bug in the servers of --protocol agents: `chatroom sim broken --protocol agents` lists
-    /// them.
-    #[arg(long, value_name = "NAME", value_parser = flaw, conflicts_with_all = ["foreign", "grid", "recording"])]
+    /// Inject a bug into the servers of --protocol agents. `chatroom sim broken --protocol agents`
+    /// lists the bugs.
+    #[arg(long, value_name = "NAME", value_parser = injected_bug, conflicts_with_all = ["foreign", "grid", "recording"])]
     broken: Option<Flaw>,
     /// The port of the page, or 0 for any free one.
     #[arg(long, default_value_t = 0)]
@@ -87,10 +88,10 @@ pub(crate) struct Up {
     /// Watch the grid in this file, which runs elsewhere, and start nothing.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["servers", "protocol", "order", "runtime"])]
     grid: Option<PathBuf>,
-    /// What the page may do there: read, speak (say texts) or admin (also crash servers, and change
-    /// agents).
+    /// What the page may do to the watched grid: read, write (send messages) or admin (also crash
+    /// servers and reconfigure agents).
     ///
-    /// With TLS, the page's certificate may allow less.
+    /// `speak` is another name for `write`. With TLS, the page's certificate may allow less.
     #[arg(long, value_parser = role(), default_value = "speak", requires = "grid")]
     role: Role,
     /// The page's certificate, instead of the one in the grid's file.
@@ -136,11 +137,11 @@ impl Up {
         };
         let is_foreign = matches!(settings.source, Source::Foreign(_));
         let has_rooms = settings.protocol == Choice::Chat && !is_foreign;
-        let ready = |address: &str, masters: &[u16]| {
+        let ready = |address: &str, client_ports: &[u16]| {
             let mut text = format!("{about} at\n\n    {address}\n\n");
-            let joins = has_rooms && !masters.is_empty();
+            let joins = has_rooms && !client_ports.is_empty();
             if let (true, Some(program)) = (joins, env::args().next()) {
-                let ports: String = masters
+                let ports: String = client_ports
                     .iter()
                     .take(2)
                     .map(|port| format!(" {port}"))
@@ -155,9 +156,10 @@ impl Up {
         };
         chatroom_up::run_with_flaw(settings, self.broken, stop.source(), ready).map_err(
             |error| {
-                let hint = match self.port != 0 && error.kind() == ErrorKind::AddrInUse {
-                    true => "the port is in use; without --port, the page uses a free one",
-                    false => LIMITS,
+                let hint = if self.port != 0 && error.kind() == ErrorKind::AddrInUse {
+                    "the port is in use; without --port, the page uses a free one"
+                } else {
+                    LIMITS
                 };
                 Failure::denied(format!("cannot show the grid: {error}"), hint)
             },
@@ -169,7 +171,7 @@ impl Up {
         if self.broken.is_some() && self.protocol != Choice::Agents {
             return Err(Failure::usage(
                 "--broken is an option of --protocol agents only",
-                "add that, or leave it out",
+                "add --protocol agents, or remove --broken",
             ));
         }
         let binary = env::current_exe().map_err(|error| {
@@ -198,10 +200,10 @@ impl Up {
         if !labs.contains(&self.protocol) {
             return Err(Failure::usage(
                 format!("--protocol {} is no lab", self.protocol.name()),
-                "servers that others wrote play chat, paxos or commit",
+                "third-party servers can implement chat, paxos or commit",
             ));
         }
-        // First, because this needs a program without threads.
+        // This comes first, because creating a user namespace requires a single-threaded process.
         let networks = Networks::new(self.servers);
         if let Err(error) = &networks {
             let text = format!(
@@ -212,7 +214,7 @@ impl Up {
         }
         let directory = programs::build(directory)?;
         if self.protocol != Choice::Chat {
-            // In these labs the state survives, and every test begins with nothing.
+            // These labs' servers persist their state, and each run should start empty.
             programs::remove_files(&directory);
         }
         Ok(Settings {
@@ -294,9 +296,9 @@ impl Up {
     }
 }
 
-fn flaw(name: &str) -> Result<Flaw, &'static str> {
-    let flaw = Flaw::ALL.iter().copied().find(|it| it.name() == name);
-    flaw.ok_or("expected a name that `chatroom sim broken --protocol agents` lists")
+fn injected_bug(name: &str) -> Result<Flaw, &'static str> {
+    let injected_bug = Flaw::ALL.iter().copied().find(|bug| bug.name() == name);
+    injected_bug.ok_or("expected a name that `chatroom sim broken --protocol agents` lists")
 }
 
 /// Checks that the page can show this number of servers.

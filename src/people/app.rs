@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use time::UtcOffset;
 
 /// The maximum number of entries to keep.
-const MOST: usize = 5000;
+const MAX_ENTRIES: usize = 5000;
 
 const HELP: &str = "/join ROOM  /leave [WHY]  /me DOES  /nick NAME  /who  /rooms  /quit [WHY]; \
     a line that begins with // is sent with a single /";
@@ -47,9 +47,10 @@ pub(crate) struct App {
     /// The state of the connection, as text.
     pub(crate) status: String,
     pub(crate) has_quit: bool,
-    /// Whether the lines come from a pipe. Of those, unknown commands are texts, such as paths.
+    /// Whether the input is a pipe. An unknown `/command`, such as a path, is then sent as a
+    /// message.
     pub(crate) is_piped: bool,
-    /// Whether a text was not sent, or refused by a server.
+    /// Whether a message was not sent, or refused by a server.
     pub(crate) has_lost: bool,
     /// Whether a server has replayed its history.
     has_history: bool,
@@ -138,7 +139,7 @@ impl App {
     fn write(&mut self, entry: Entry) {
         self.written += 1;
         self.entries.push_back(entry);
-        if self.entries.len() > MOST {
+        if self.entries.len() > MAX_ENTRIES {
             self.entries.pop_front();
         }
     }
@@ -360,7 +361,7 @@ impl App {
             Event::Missed(server, count) => {
                 self.write_event(
                     None,
-                    format!("{count} texts of server {server} are missing"),
+                    format!("{count} messages of server {server} are missing"),
                 );
             }
         }

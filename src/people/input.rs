@@ -1,12 +1,12 @@
-//! Reads texts from standard input, when it is not a terminal.
+//! Reads messages from standard input, when it is not a terminal.
 
 use std::io::{self, BufRead, stdin};
 
-/// A line of standard input that is not a text, and why.
+/// The error for a line of standard input that can't be sent, with its line number.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct OddLine(String);
+pub(crate) struct InvalidLine(String);
 
-impl OddLine {
+impl InvalidLine {
     pub(crate) fn new(number: usize, why: impl std::fmt::Display) -> Self {
         Self(format!("standard input, line {number}: {why}"))
     }
@@ -18,14 +18,14 @@ impl OddLine {
 }
 
 /// Returns the lines of standard input, without their endings.
-pub(crate) fn lines() -> impl Iterator<Item = io::Result<Result<String, OddLine>>> {
+pub(crate) fn lines() -> impl Iterator<Item = io::Result<Result<String, InvalidLine>>> {
     let lines = stdin().lock().split(b'\n');
     (1..)
         .zip(lines)
         .map(|(number, line)| Ok(text(number, line?)))
 }
 
-fn text(number: usize, mut line: Vec<u8>) -> Result<String, OddLine> {
+fn text(number: usize, mut line: Vec<u8>) -> Result<String, InvalidLine> {
     line.pop_if(|last| *last == b'\r');
     // A byte order mark, as some editors write at the beginning of a file.
     let has_mark = number == 1 && line.starts_with("\u{feff}".as_bytes());
@@ -37,7 +37,7 @@ fn text(number: usize, mut line: Vec<u8>) -> Result<String, OddLine> {
             "not sent, because its byte {} (0x{byte:02x}) is not UTF-8",
             at + 1
         );
-        OddLine::new(number, why)
+        InvalidLine::new(number, why)
     })
 }
 
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn odd_bytes_are_named() {
-        let read = |number, line: &[u8]| text(number, line.to_vec()).map_err(|odd| odd.0);
+        let read = |number, line: &[u8]| text(number, line.to_vec()).map_err(|invalid| invalid.0);
         assert_eq!(read(1, b"\xef\xbb\xbfone\r"), Ok("one".to_owned()));
         assert_eq!(
             read(2, b"caf\xe9"),

@@ -1,7 +1,7 @@
 //! The connection of a chat to its grid: a thread that connects to one server after another.
 
 use crate::commands::connection::{Dialler, Stream};
-use crate::commands::servers::{DIAL, PATIENT_DIAL};
+use crate::commands::servers::{DIAL_TIMEOUT, MAX_DIAL_TIMEOUT};
 use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
 use std::sync::mpsc::SyncSender;
@@ -32,11 +32,11 @@ pub(crate) fn spawn<T: From<ConnectionEvent> + Send + 'static>(
     to: SyncSender<T>,
 ) {
     thread::spawn(move || {
-        let mut patience = DIAL;
+        let mut timeout = DIAL_TIMEOUT;
         loop {
             let mut answered = false;
             for server in &servers {
-                if let Ok(stream) = dialler.connect(*server, patience) {
+                if let Ok(stream) = dialler.connect(*server, timeout) {
                     answered = true;
                     if read(stream, *server, &to).is_none() {
                         return;
@@ -44,9 +44,10 @@ pub(crate) fn spawn<T: From<ConnectionEvent> + Send + 'static>(
                 }
             }
             // All servers may be far away.
-            patience = match answered {
-                true => DIAL,
-                false => (patience * 2).min(PATIENT_DIAL),
+            timeout = if answered {
+                DIAL_TIMEOUT
+            } else {
+                (timeout * 2).min(MAX_DIAL_TIMEOUT)
             };
             if !answered {
                 if to.send(ConnectionEvent::Unreachable.into()).is_err() {

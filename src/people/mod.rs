@@ -1,5 +1,5 @@
-//! The clients for people: a chat on a terminal, and commands for a shell. All of them connect to a
-//! server as a master does.
+//! The parts of the chat clients for people: the terminal interface, its connection, and input
+//! handling.
 
 pub(crate) mod app;
 pub(crate) mod client;

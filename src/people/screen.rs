@@ -50,8 +50,8 @@ impl From<ConnectionEvent> for Next {
 struct Screen {
     /// What was typed. A paste of several lines keeps its newlines here.
     input: Input,
-    /// Typed characters that are not in `input` yet, because inserting them one by one takes quadratic
-    /// time.
+    /// Typed characters that are not in `input` yet, because inserting them one by one takes
+    /// quadratic time.
     typed: String,
     /// Whether the person was asked to confirm a text of several lines.
     has_asked: bool,
@@ -181,12 +181,13 @@ impl Screen {
         self.input = input.with_cursor(cursor + typed.chars().count());
     }
 
-    /// Sends the input. That of several lines has to be confirmed, and too many stay in the input.
+    /// Sends the input. Several lines need a second Enter. If the send queue has no room, the input
+    /// is kept.
     fn enter(&mut self, app: &mut App) {
         let count = Text::typed(self.input.value()).len();
         let most = MAX_UNDELIVERED.saturating_sub(app.session.undelivered());
         if count > most {
-            let why = format!("not sent: {count} texts, but at most {most} more can wait");
+            let why = format!("not sent: {count} messages, but at most {most} more can wait");
             return app.write_reply(why);
         }
         let has_lines = self.input.value().contains('\n');
@@ -195,10 +196,12 @@ impl Screen {
         }
         self.has_asked = false;
         let line = self.input.value_and_reset();
-        match has_lines {
-            true => app.send_text(now(), &line),
-            false if line.trim().is_empty() => return,
-            false => app.handle_input(now(), &line),
+        if has_lines {
+            app.send_text(now(), &line);
+        } else if line.trim().is_empty() {
+            return;
+        } else {
+            app.handle_input(now(), &line);
         }
         self.above = 0;
     }
@@ -318,8 +321,8 @@ fn line(app: &App, entry: &Entry) -> Line<'static> {
     }
 }
 
-/// Returns the colour of a name, which is the same on the live page and does not depend on the server.
-/// Each colour is readable on black and on white.
+/// Returns the colour of a name, which is the same on the live page and does not depend on the
+/// server. Each colour is readable on black and on white.
 fn colour(name: &str) -> Color {
     const COLOURS: [Color; 5] = [
         Color::Blue,

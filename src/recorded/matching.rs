@@ -197,9 +197,9 @@ fn micros(one: u64, other: u64) -> i128 {
 /// Returns the smallest difference between the time of a receipt and the time at which its last
 /// byte was sent, each on its own clock.
 fn least_difference(sent: &Stream, received: &Stream) -> Option<i128> {
-    let mut sendings = sent.pieces.iter().peekable();
+    let mut sendings = sent.chunks.iter().peekable();
     let mut least = None;
-    for (at, end) in &received.pieces {
+    for (at, end) in &received.chunks {
         while sendings.next_if(|(_, sent)| sent < end).is_some() {}
         let Some((when, _)) = sendings.peek() else {
             break;

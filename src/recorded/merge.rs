@@ -34,8 +34,8 @@ pub(crate) struct Aligned {
     /// The maximum error of `zero` relative to the group's first recording, in microseconds; `None`
     /// if messages bound it on one side only.
     pub(crate) error: Option<i128>,
-    /// The first of the recordings that links connect with this one. The clocks of different groups
-    /// cannot be compared, so each group starts at zero.
+    /// The index of the first recording in this one's group: those that links connect, directly or
+    /// not. The clocks of different groups cannot be compared, so each group starts at zero.
     pub(crate) group: usize,
 }
 
@@ -48,7 +48,7 @@ enum RemoteEnd {
     Single(Incarnation),
     /// A server without a recording, and whether its end was already added.
     Unrecorded(Incarnation, bool),
-    /// A master or an unidentified peer.
+    /// A client or an unidentified peer.
     Client(Client),
     /// Unknown yet.
     Unknown,
@@ -159,9 +159,10 @@ impl<'a> Merge<'a> {
                     continue;
                 };
                 let recorded = recordings.iter().any(|other| other.id == peer);
-                merge.others[at][index] = match recorded {
-                    true => RemoteEnd::Single(incarnation(peer)),
-                    false => RemoteEnd::Unrecorded(incarnation(peer), false),
+                merge.others[at][index] = if recorded {
+                    RemoteEnd::Single(incarnation(peer))
+                } else {
+                    RemoteEnd::Unrecorded(incarnation(peer), false)
                 };
                 let carried = !each.received.bytes.is_empty();
                 merge.single += usize::from(recorded && carried);

@@ -48,8 +48,8 @@ pub(crate) enum Side {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
     pub(crate) bytes: Vec<u8>,
-    /// The time of each piece, and the offset at which it ends, in ascending order.
-    pub(crate) pieces: Vec<(Instant, usize)>,
+    /// The time of each chunk, and the offset at which it ends, in ascending order.
+    pub(crate) chunks: Vec<(Instant, usize)>,
 }
 
 /// An event, and its time on the server's clock.
@@ -84,13 +84,13 @@ impl Stream {
     fn push(&mut self, at: Instant, bytes: &[u8]) -> Range<usize> {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
-        self.pieces.push((at, self.bytes.len()));
+        self.chunks.push((at, self.bytes.len()));
         start..self.bytes.len()
     }
 
     fn pop(&mut self) {
-        self.pieces.pop();
-        let end = self.pieces.last().map_or(0, |(_, end)| *end);
+        self.chunks.pop();
+        let end = self.chunks.last().map_or(0, |(_, end)| *end);
         self.bytes.truncate(end);
     }
 }
@@ -108,7 +108,7 @@ impl Connection {
     }
 
     /// Returns the server at the other end: the one that was dialled, or the one that the first
-    /// line of an accepted link names. `None` for a master or an unidentified peer.
+    /// line of an accepted link names. `None` for a client or an unidentified peer.
     pub(crate) fn peer(&self, own: u32, servers: u32) -> Option<u32> {
         let named = match self.side {
             Side::Dialled(peer) => Some(peer),
@@ -261,9 +261,10 @@ impl Reader {
             return;
         };
         let connection = &mut self.recording.connections[index];
-        let kind = match received {
-            true => EventKind::Received(index, connection.received.push(self.now, bytes)),
-            false => EventKind::Sent(index, connection.sent.push(self.now, bytes)),
+        let kind = if received {
+            EventKind::Received(index, connection.received.push(self.now, bytes))
+        } else {
+            EventKind::Sent(index, connection.sent.push(self.now, bytes))
         };
         self.push(kind);
     }

@@ -126,9 +126,10 @@ fn record(plan: &Plan, last: bool) -> (Vec<Recording>, Vec<Incarnation>, Truth) 
     let disks = world.disks.into_inner();
     let mut incarnations: BTreeMap<_, Incarnation> = BTreeMap::new();
     for who in disks.keys() {
-        match last {
-            true => drop(incarnations.insert(who.host, *who)),
-            false => drop(incarnations.entry(who.host).or_insert(*who)),
+        if last {
+            incarnations.insert(who.host, *who);
+        } else {
+            incarnations.entry(who.host).or_insert(*who);
         }
     }
     let incarnations: Vec<Incarnation> = incarnations.into_values().collect();
@@ -149,7 +150,7 @@ fn shift(recording: &mut Recording, by: u64) {
     for each in &mut recording.connections {
         on(&mut each.began);
         for stream in [&mut each.sent, &mut each.received] {
-            stream.pieces.iter_mut().for_each(|(at, _)| on(at));
+            stream.chunks.iter_mut().for_each(|(at, _)| on(at));
         }
     }
 }
@@ -171,8 +172,8 @@ fn assert_ordered(merged: &Merged, recordings: &[Recording]) {
         }
     }
     for (index, record) in records.iter().enumerate() {
-        let masters = matches!(record.peer, Some(Lane::Client(_)));
-        if record.kind == "received" && (merged.single == 0 || masters) {
+        let is_client = matches!(record.peer, Some(Lane::Client(_)));
+        if record.kind == "received" && (merged.single == 0 || is_client) {
             assert!(arrived.contains(&index), "{record:?}");
         }
     }
@@ -309,11 +310,11 @@ fn early_receipts_are_moved_after_their_sending() {
                 let read = event.at.as_micros().saturating_sub(early.as_micros());
                 event.at = before.max(Instant::from_micros(read));
                 let received = &mut recording.connections[*index].received;
-                let piece = received
-                    .pieces
+                let chunk = received
+                    .chunks
                     .iter_mut()
                     .find(|(_, end)| *end == range.end);
-                piece.unwrap().0 = event.at;
+                chunk.unwrap().0 = event.at;
             }
             before = event.at;
         }

@@ -72,7 +72,7 @@ fn invalid_values_get_an_error_and_a_hint() {
         (
             "up --servers . --protocol kv",
             "error: --protocol kv is no lab\n\
-             hint: servers that others wrote play chat, paxos or commit\n",
+             hint: third-party servers can implement chat, paxos or commit\n",
         ),
         (
             "serve 0 3 10000 --host ::ffff:10.0.0.1",

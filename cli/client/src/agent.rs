@@ -1,8 +1,8 @@
-//! The agents of a grid's file.
+//! A client for an agent: a named, replicated service that the grid file declares.
 
 use crate::chat::one_line;
 use crate::connection::Service;
-use crate::link::{Link, Repeat};
+use crate::link::{Link, Retry};
 use crate::{Config, Error, ErrorCode};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl Agent {
         Ok(Self(Link::new(config, Service::Agent(name.to_owned()))))
     }
 
-    /// Sets the time limit of each further call.
+    /// Sets the timeout of each later call.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.0.set_timeout(timeout);
     }
@@ -36,12 +36,13 @@ impl Agent {
         self.0.server()
     }
 
-    /// Sends a message of one line, without white space at its ends, and returns the answer, which may
-    /// have several lines.
+    /// Sends a message of one line, without white space at its ends, and returns the answer, which
+    /// may have several lines.
     ///
     /// # Errors
-    /// Agents have no sessions, so a message is sent once: without an answer the code is
-    /// [`ErrorCode::Uncertain`]. An answer that begins with `error` is [`ErrorCode::Rejected`].
+    /// Agents do not deduplicate client requests, so a message is never retried: if no reply
+    /// arrives, the code is [`ErrorCode::Uncertain`]. A reply that begins with `error` is
+    /// [`ErrorCode::Rejected`].
     pub fn ask(&mut self, message: &str) -> Result<String, Error> {
         let message = one_line(message)?.trim_matches([' ', '\t', '\r', '\x0b', '\x0c']);
         if message.starts_with("agent ") || ["codes", "status"].contains(&message) {
@@ -49,7 +50,7 @@ impl Agent {
             return Err(Error::new(ErrorCode::Invalid, why));
         }
         let (mut call, line) = (self.0.call(), format!("{message}\n"));
-        let answer = self.0.ask(&mut call, line.as_bytes(), Repeat::Never)?;
+        let answer = self.0.ask(&mut call, line.as_bytes(), Retry::Never)?;
         Ok(String::from_utf8_lossy(&answer).into_owned())
     }
 }

@@ -1,7 +1,7 @@
-//! The chat, in FIFO order or in total order.
+//! A client for the chat, which broadcasts messages in FIFO order or in total order.
 
 use crate::connection::{Connection, Service};
-use crate::link::{Link, Repeat};
+use crate::link::{Link, Retry};
 use crate::words::{Words, number};
 use crate::{Config, Error, ErrorCode};
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Chat(Link);
 
-/// Refuses a text whose second line would be another command.
+/// Rejects a message with a newline, because the server would run its second line as a command.
 pub(crate) fn one_line(text: &str) -> Result<&str, Error> {
     let Some((first, _)) = text.split_once('\n') else {
         return Ok(text);
@@ -30,7 +30,7 @@ impl Chat {
         Self(Link::new(config, Service::Chat))
     }
 
-    /// Sets the time limit of each further call.
+    /// Sets the timeout of each later call.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.0.set_timeout(timeout);
     }
@@ -40,26 +40,26 @@ impl Chat {
         self.0.server()
     }
 
-    /// Broadcasts a line, without white space at its end. Returns once it is in the server's log, which
-    /// in total order means that it is never lost.
+    /// Broadcasts a one-line message, without trailing white space. Returns once the message is in
+    /// the server's log. If the servers run with `--order total`, the message is committed by then.
     ///
     /// # Errors
-    /// Chats have no sessions, so a text is sent once: without a confirmation the code is
-    /// [`ErrorCode::Uncertain`].
+    /// The chat does not deduplicate client requests, so a message is never retried: if no
+    /// acknowledgement arrives, the code is [`ErrorCode::Uncertain`].
     pub fn say(&mut self, text: &str) -> Result<(), Error> {
-        // A broadcast has no reply, but the next command waits for it.
+        // A broadcast has no reply. Commands run in order, so the reply to `alive` acknowledges it.
         let lines = format!("broadcast {}\nalive\n", one_line(text)?);
-        self.ask(&lines, Repeat::Never, "alive ").map(drop)
+        self.ask(&lines, Retry::Never, "alive ").map(drop)
     }
 
-    /// Returns all texts in the server's log, joined by commas.
+    /// Returns all messages in the server's log, joined by commas.
     pub fn log(&mut self) -> Result<String, Error> {
-        self.ask("get\n", Repeat::Freely, "messages ")
+        self.ask("get\n", Retry::Freely, "messages ")
     }
 
     /// Returns the ids of the servers that are up.
     pub fn alive(&mut self) -> Result<Vec<u32>, Error> {
-        let ids = self.ask("alive\n", Repeat::Freely, "alive ")?;
+        let ids = self.ask("alive\n", Retry::Freely, "alive ")?;
         let parsed: Option<_> = ids.split(',').map(|id| number(id.as_bytes())).collect();
         parsed.ok_or_else(|| Error::unexpected(ids.as_bytes()))
     }
@@ -71,10 +71,10 @@ impl Chat {
         Ok(Events { link, received })
     }
 
-    /// Returns the reply without its `head`.
-    fn ask(&mut self, lines: &str, repeat: Repeat, head: &str) -> Result<String, Error> {
+    /// Sends commands, and returns the reply without its expected prefix `head`.
+    fn ask(&mut self, lines: &str, policy: Retry, head: &str) -> Result<String, Error> {
         let mut call = self.0.call();
-        let reply = self.0.ask(&mut call, lines.as_bytes(), repeat)?;
+        let reply = self.0.ask(&mut call, lines.as_bytes(), policy)?;
         let rest = reply.strip_prefix(head.as_bytes());
         let rest = rest.ok_or_else(|| Error::unexpected(&reply))?;
         Ok(String::from_utf8_lossy(rest).into_owned())
@@ -85,26 +85,26 @@ impl Chat {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A text was added to the log.
+    /// A message was added to the log.
     Delivered {
         /// The server that broadcast it.
         sender: u32,
-        /// The text.
+        /// The message.
         text: String,
     },
     /// This server came up.
     Up(u32),
     /// This server went down.
     Down(u32),
-    /// The watched server has missed texts.
+    /// The watched server has missed messages.
     Gap {
         /// The server that broadcast them.
         sender: u32,
-        /// How many.
+        /// The number of missed messages.
         count: u64,
     },
-    /// The connection was lost, and the events continue on a new one. Texts have no numbers from which
-    /// to resume, so some may be missing or come again here.
+    /// The connection was lost, and the events continue on a new one. Messages have no sequence
+    /// numbers from which to resume, so some may be missing or repeated at this point.
     Reconnected,
 }
 
@@ -125,11 +125,12 @@ impl Event {
     }
 }
 
-/// The events of a chat. As an iterator it waits for the next one, and can be continued after an error.
+/// A stream of chat events. The iterator blocks until the next event, and stays usable after an
+/// error.
 #[derive(Debug)]
 pub struct Events {
     link: Link,
-    /// What arrived while the watch began: the past events, of which a server keeps 10,000.
+    /// The past events that the server replayed when the watch began. A server keeps 10,000.
     received: VecDeque<Event>,
 }
 
@@ -139,7 +140,7 @@ fn subscribe(link: &mut Link, past: u32) -> Result<VecDeque<Event>, Error> {
         0 => "watch\nalive\n".to_owned(),
         _ => format!("watch {past}\nalive\n"),
     };
-    link.retry(&mut link.call(), Repeat::Freely, |connection, call| {
+    link.retry(&mut link.call(), Retry::Freely, |connection, call| {
         connection.send(lines.as_bytes(), call.attempt())?;
         let mut events = VecDeque::new();
         loop {
@@ -151,7 +152,7 @@ fn subscribe(link: &mut Link, past: u32) -> Result<VecDeque<Event>, Error> {
     })
 }
 
-/// Returns the next line, which is the reply to `alive` if nothing else comes.
+/// Returns the server's next line. After [`SILENCE`] without one, probes the server with `alive`.
 fn listen(connection: &mut Connection, timeout: Duration) -> Result<Vec<u8>, Error> {
     let silent_at = Instant::now() + SILENCE;
     connection.wait_until(silent_at);
@@ -165,8 +166,8 @@ fn listen(connection: &mut Connection, timeout: Duration) -> Result<Vec<u8>, Err
 }
 
 impl Events {
-    /// Returns the next event, or `None` if there was none for about a second. That second is added to
-    /// the time limit.
+    /// Returns the next event, or `None` if there was none for about a second. That wait does not
+    /// count towards the client's timeout.
     pub fn poll(&mut self) -> Result<Option<Event>, Error> {
         if let Some(event) = self.received.pop_front() {
             return Ok(Some(event));
@@ -176,7 +177,7 @@ impl Events {
             return Ok(Some(Event::Reconnected));
         };
         let line = listen(connection, self.link.config.timeout);
-        let line = line.inspect_err(|_| self.link.leave());
+        let line = line.inspect_err(|_| self.link.fail_over());
         Ok(line.ok().and_then(|line| Event::parse(&line)))
     }
 }

@@ -3,10 +3,10 @@
 use crate::{Error, ErrorCode, Tls};
 use std::time::Duration;
 
-/// The longest time limit, so that a deadline can't overflow.
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The maximum timeout, so that computing a deadline can't overflow.
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Which servers a client uses, and how.
+/// A client's server addresses, timeout and TLS credentials.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) servers: Vec<String>,
@@ -16,13 +16,16 @@ pub struct Config {
 }
 
 impl Config {
-    /// Takes the master ports of a grid's servers, each as `HOST:PORT`, or as `PORT` on this machine.
-    /// They are tried in this order, and a name is looked up whenever it is dialled.
+    /// Creates a configuration from the servers' client addresses, each as `HOST:PORT`, or as
+    /// `PORT` on this machine. Servers are tried in this order, and host names are resolved for
+    /// every connection.
     ///
     /// # Errors
     /// There is no server, or an address has another form.
     pub fn new(servers: impl IntoIterator<Item: ToString>) -> Result<Self, Error> {
-        let servers = servers.into_iter().map(|it| address(it.to_string().trim()));
+        let servers = servers
+            .into_iter()
+            .map(|server| address(server.to_string().trim()));
         let servers: Vec<_> = servers.collect::<Result<_, _>>()?;
         if servers.is_empty() {
             let message = "no servers: expected at least one address";
@@ -36,15 +39,15 @@ impl Config {
         })
     }
 
-    /// Sets the time limit of each call with all its attempts: 10 s by default, a year at most.
+    /// Sets the timeout of each call, including all its retries: 10 s by default, a year at most.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout.min(YEAR);
+        self.timeout = timeout.min(MAX_TIMEOUT);
         self
     }
 
-    /// Sets whether the client moves to the leader, which saves a round trip in each call. It does by
-    /// default; otherwise it stays with a server until that fails.
+    /// Sets whether the client reconnects to the leader, which saves a round trip in each call. The
+    /// default is `true`. With `false`, the client stays with a server until that server fails.
     #[must_use]
     pub const fn follow_leader(mut self, follows: bool) -> Self {
         self.follows_leader = follows;
@@ -60,7 +63,7 @@ impl Config {
         })
     }
 
-    /// Makes the client speak TLS.
+    /// Makes the client connect with TLS.
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);

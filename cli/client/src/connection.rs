@@ -1,4 +1,4 @@
-//! A connection to one server: its greeting, and its replies.
+//! A connection to one server: the initial handshake, and the parsing of replies.
 
 use crate::socket::Socket;
 use crate::words::{frame, number};
@@ -7,14 +7,16 @@ use chatroom_tls::rustls::{ClientConnection, Stream};
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
-/// The longest reply, in bytes: the whole log of a chat. Beyond it the connection is given up.
+/// The maximum size of a reply in bytes, enough for a chat's whole log. A larger one fails the
+/// connection.
 const MAX_REPLY: usize = (1 << 30) + 64;
 /// How much is read at once, in bytes.
-const PIECE: usize = 16 << 10;
+const CHUNK_SIZE: usize = 16 << 10;
 /// The most digits in the length of a frame.
 const MAX_DIGITS: usize = 10;
 
-/// What a client talks to. The store is sent frames, the others lines.
+/// The service that a client uses. Requests to the store are length-prefixed frames; the others are
+/// lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Service {
     Store,
@@ -30,13 +32,14 @@ pub(crate) struct Connection {
     has_codes: bool,
     /// Whether the server announces a reply of several lines with `@lines COUNT`.
     counts_lines: bool,
-    /// What has arrived of the next replies, and how much of it is known to have no newline.
+    /// Received bytes that are not parsed yet. The first `searched` of them contain no newline.
     input: Vec<u8>,
     searched: usize,
-    piece: Vec<u8>,
-    /// Whether the server led when it was last asked, or the service has no leader.
+    chunk: Vec<u8>,
+    /// Whether the server was the leader when last asked. Always true for a service without a
+    /// leader.
     pub(crate) leads: bool,
-    /// How long it took to connect and greet.
+    /// How long connecting took, including the handshake.
     pub(crate) greeting: Duration,
 }
 
@@ -58,7 +61,7 @@ impl Connection {
             counts_lines: false,
             input: Vec::new(),
             searched: 0,
-            piece: vec![0; PIECE],
+            chunk: vec![0; CHUNK_SIZE],
             leads: false,
             greeting: Duration::ZERO,
         };
@@ -73,7 +76,7 @@ impl Connection {
         }
         new.send(&greeting, deadline)?;
         let first = new.receive().map_err(|mut error| {
-            // Other services wait for the end of a line.
+            // A server that runs another service would still be waiting for a newline.
             if *service == Service::Store && Instant::now() >= deadline {
                 error.message = "no greeting: the server hangs, or runs no store".into();
             }
@@ -84,12 +87,15 @@ impl Connection {
         if !new.has_codes && !first.starts_with(b"error ") {
             return Err(Error::unexpected(&first));
         }
-        new.read_status()
-            .map_err(|error| match error.code == ErrorCode::Rejected {
-                // Without codes, that is how a server says that it has no place.
-                true => Error::new(ErrorCode::Unavailable, error.message),
-                false => error,
-            })?;
+        new.read_status().map_err(|error| {
+            if error.code == ErrorCode::Rejected {
+                // A server without error codes answers like this when it has no free connection
+                // slot.
+                Error::new(ErrorCode::Unavailable, error.message)
+            } else {
+                error
+            }
+        })?;
         // Earlier releases answer with an error.
         new.counts_lines = is_agent && new.receive()? == b"lines";
         new.greeting = began.elapsed();
@@ -112,7 +118,7 @@ impl Connection {
     fn read_status(&mut self) -> Result<(), Error> {
         let reply = self.reply()?;
         let status = String::from_utf8_lossy(&reply);
-        let field = |name| status.split(' ').find_map(|it| it.strip_prefix(name));
+        let field = |name| status.split(' ').find_map(|field| field.strip_prefix(name));
         self.leads = match (&self.service, field("leads=")) {
             _ if !status.starts_with("status ") => return Err(Error::unexpected(&reply)),
             (Service::Agent(name), Some(groups)) => {
@@ -120,14 +126,15 @@ impl Connection {
                 groups.any(|group| group.split('/').next() == Some(name))
             }
             (Service::Store | Service::Chat, None) => {
-                field("role=").is_none_or(|it| it == "leader")
+                field("role=").is_none_or(|role| role == "leader")
             }
             _ => return Err(Error::unexpected(&reply)),
         };
         Ok(())
     }
 
-    /// Returns whether a request sent now would get the next reply, as far as can be seen.
+    /// Returns whether the connection seems open and has no unread data, so that the next reply
+    /// would belong to the next request.
     pub(crate) fn is_quiet(&self) -> bool {
         self.input.is_empty() && self.socket.is_quiet()
     }
@@ -148,13 +155,13 @@ impl Connection {
         stream.flush()
     }
 
-    /// Returns the next reply, and one that is an error as such.
+    /// Returns the next reply. An `error` reply becomes an `Err`.
     pub(crate) fn reply(&mut self) -> Result<Vec<u8>, Error> {
         let reply = self.receive()?;
         self.accept(reply)
     }
 
-    /// Returns a reply, unless it is an error.
+    /// Converts an `error` reply to an `Err`, and returns any other reply unchanged.
     pub(crate) fn accept(&self, reply: Vec<u8>) -> Result<Vec<u8>, Error> {
         match reply.strip_prefix(b"error ") {
             Some(why) => Err(Error::parse(&String::from_utf8_lossy(why), self.has_codes)),
@@ -193,14 +200,14 @@ impl Connection {
                 return Ok(reply);
             }
             let count = match &mut self.tls {
-                Some(tls) => Stream::new(tls, &mut self.socket).read(&mut self.piece)?,
-                None => self.socket.read(&mut self.piece)?,
+                Some(tls) => Stream::new(tls, &mut self.socket).read(&mut self.chunk)?,
+                None => self.socket.read(&mut self.chunk)?,
             };
             if count == 0 {
                 let message = "the server closed the connection";
                 return Err(Error::new(ErrorCode::Unavailable, message));
             }
-            self.input.extend_from_slice(&self.piece[..count]);
+            self.input.extend_from_slice(&self.chunk[..count]);
         }
     }
 
@@ -212,7 +219,10 @@ impl Connection {
             return Err(Error::new(ErrorCode::Forbidden, message));
         }
         let (reply, end) = if self.service == Service::Store {
-            let digits = input.iter().take_while(|it| it.is_ascii_digit()).count();
+            let digits = input
+                .iter()
+                .take_while(|byte| byte.is_ascii_digit())
+                .count();
             let length = number::<usize>(&input[..digits]).filter(|length| *length <= MAX_REPLY);
             let end = match (input.get(digits), length) {
                 (None, _) if digits <= MAX_DIGITS => return Ok(None),
@@ -221,7 +231,9 @@ impl Connection {
             };
             (input.get(digits + 1..end), end)
         } else {
-            let newline = input[self.searched..].iter().position(|it| *it == b'\n');
+            let newline = input[self.searched..]
+                .iter()
+                .position(|byte| *byte == b'\n');
             self.searched = newline.map_or(input.len(), |at| self.searched + at);
             if self.searched > MAX_REPLY {
                 return Err(Error::unexpected(input));
@@ -231,7 +243,7 @@ impl Connection {
         let reply = reply.map(<[u8]>::to_vec);
         if reply.is_some() {
             self.input.drain(..end);
-            self.input.shrink_to(8 * PIECE);
+            self.input.shrink_to(8 * CHUNK_SIZE);
             self.searched = 0;
         }
         Ok(reply)

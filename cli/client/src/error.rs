@@ -9,9 +9,9 @@ use std::io::{self, ErrorKind};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Error {
-    /// For programs. A call that ran out of time is `Unavailable` or `Uncertain`.
+    /// The kind of failure, for programs to match on. A timeout is `Unavailable` or `Uncertain`.
     pub code: ErrorCode,
-    /// For people. It may quote a server.
+    /// A human-readable description. It may quote a server.
     pub message: String,
 }
 
@@ -21,7 +21,8 @@ impl Error {
         Self { code, message }
     }
 
-    /// Parses what follows `error` in a reply. Servers of the first release send no codes, nor do agents.
+    /// Parses what follows `error` in a reply. Servers of the first release send no codes, nor do
+    /// agents.
     pub(crate) fn parse(text: &str, has_codes: bool) -> Self {
         let begins = |words| !has_codes && text.starts_with(words);
         let (code, message) = match ErrorCode::split(text) {
@@ -33,7 +34,7 @@ impl Error {
         Self::new(code, message)
     }
 
-    /// A reply that the command does not have.
+    /// Creates the error for a reply that is not valid for the command that was sent.
     pub(crate) fn unexpected(reply: &[u8]) -> Self {
         let begin = reply[..reply.len().min(40)].escape_ascii();
         let message = format!("unexpected reply \"{begin}\": is this the right kind of server?");
@@ -53,10 +54,13 @@ impl Error {
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        let is_tls = error.get_ref().is_some_and(|it| it.is::<rustls::Error>());
-        match is_tls || error.kind() == ErrorKind::PermissionDenied {
-            true => Self::new(ErrorCode::Forbidden, error),
-            false => Self::new(ErrorCode::Unavailable, error),
+        let is_tls = error
+            .get_ref()
+            .is_some_and(|inner| inner.is::<rustls::Error>());
+        if is_tls || error.kind() == ErrorKind::PermissionDenied {
+            Self::new(ErrorCode::Forbidden, error)
+        } else {
+            Self::new(ErrorCode::Unavailable, error)
         }
     }
 }

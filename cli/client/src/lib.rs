@@ -1,4 +1,5 @@
-//! Blocking clients of a grid: of its key-value [`Store`], its [`Chat`] and its [`Agent`]s.
+//! Blocking clients for a grid, which is a cluster of Chatroom servers: for its key-value
+//! [`Store`], its [`Chat`] and its [`Agent`]s (named, replicated services).
 //!
 //! ```no_run
 //! use chatroom_client::{Config, Store};
@@ -9,12 +10,12 @@
 //! # Ok::<(), chatroom_client::Error>(())
 //! ```
 //!
-//! A client connects at its first call, prefers the server that leads, and moves on when its server
-//! fails. It makes one call at a time: give each thread its own.
+//! A client connects at its first call, prefers the leader, and fails over to the next server. It
+//! makes one call at a time, so give each thread its own client.
 //!
 //! # Errors
-//! Every call ends within its [time limit](Config::timeout), and none takes effect twice. After an
-//! [`Error`] it had no effect, unless the code is [`ErrorCode::Uncertain`].
+//! Every call returns within its [timeout](Config::timeout), and none takes effect twice. A call
+//! that returns an [`Error`] had no effect, unless the code is [`ErrorCode::Uncertain`].
 
 mod agent;
 mod chat;

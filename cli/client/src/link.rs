@@ -1,4 +1,4 @@
-//! Which server a client uses, and when it repeats a request.
+//! Server selection, failover and retries.
 
 use crate::connection::{Connection, Service};
 use crate::{Config, Error, ErrorCode};
@@ -6,27 +6,29 @@ use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How long the first attempt of a call waits, or a quarter of the time limit if that is less. By then
-/// the servers suspect a silent one too. It doubles whenever it has run out.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// The pause after all servers have failed, which doubles up to the second one.
-const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(160)];
-/// After this time a call first asks whether its server still leads.
-const RECHECK: Duration = Duration::from_secs(5);
-/// In the search for the leader, a server may take four times as long to greet as the current one, and
-/// this much more.
-const SEARCH: Duration = Duration::from_millis(50);
-/// A call gives up this much before its limit, or a twentieth of it if that is less: waking takes time.
+/// The timeout of a call's first attempt, capped at a quarter of the call's timeout. By then the
+/// other servers suspect a silent server too. The timeout doubles each time it expires.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The initial and the maximum backoff after a round in which all servers failed. It doubles each
+/// round.
+const BACKOFF: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(160)];
+/// How long the client trusts that its server is the leader. The next call after that checks again.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// While the client looks for the leader, each server's handshake may take four times as long as
+/// the current server's did, plus this slack.
+const LEADER_PROBE_SLACK: Duration = Duration::from_millis(50);
+/// A call gives up this long before its timeout, because waking the thread takes time. The margin
+/// is capped at a twentieth of the timeout.
 const MARGIN: Duration = Duration::from_millis(100);
 
-/// What may be done with a request that got no answer.
+/// The retry policy for a request that got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Repeat {
-    /// It is sent again, since it has no effect that matters.
+pub(crate) enum Retry {
+    /// Retry, because executing the request twice is harmless.
     Freely,
-    /// It is sent again, since its session lets it take effect once.
+    /// Retry, because the servers deduplicate the request by its session and sequence number.
     InSession,
-    /// It is not sent again.
+    /// Do not retry.
     Never,
 }
 
@@ -35,16 +37,16 @@ pub(crate) struct Call {
     limit: Duration,
     deadline: Instant,
     /// How long an attempt may take, and when the current one ends.
-    patience: Duration,
+    attempt_timeout: Duration,
     attempt_ends: Instant,
     /// Whether a request may have taken effect without an answer.
     pub(crate) is_in_doubt: bool,
 }
 
 impl Call {
-    /// Begins a wait for one server, and returns its deadline.
+    /// Starts an attempt on one server, and returns the attempt's deadline.
     pub(crate) fn attempt(&mut self) -> Instant {
-        self.attempt_ends = self.deadline.min(Instant::now() + self.patience);
+        self.attempt_ends = self.deadline.min(Instant::now() + self.attempt_timeout);
         self.attempt_ends
     }
 
@@ -75,7 +77,8 @@ impl Link {
         }
     }
 
-    /// Returns a link for a watcher, which gains nothing from the leader.
+    /// Returns a new link for a watch. Any server can serve a watch, so it does not follow the
+    /// leader.
     pub(crate) fn for_watcher(&self) -> Self {
         let config = self.config.clone().follow_leader(false);
         Self::new(config, self.service.clone())
@@ -89,13 +92,14 @@ impl Link {
         self.long_call(Duration::ZERO)
     }
 
-    /// Begins a call that a server may hold back for so long.
+    /// Starts a long poll. The server may delay its reply by `held`, which is added to the
+    /// timeouts.
     pub(crate) fn long_call(&self, held: Duration) -> Call {
         let (now, limit) = (Instant::now(), self.config.timeout);
         Call {
             limit: limit + held,
             deadline: now + held + (limit - MARGIN.min(limit / 20)),
-            patience: held + PATIENCE.min(limit / 4),
+            attempt_timeout: held + FIRST_ATTEMPT_TIMEOUT.min(limit / 4),
             attempt_ends: now,
             is_in_doubt: false,
         }
@@ -103,7 +107,7 @@ impl Link {
 
     /// Connects if necessary, and returns the server's address.
     pub(crate) fn server(&mut self) -> Result<&str, Error> {
-        self.retry(&mut self.call(), Repeat::Freely, |_, _| Ok(()))?;
+        self.retry(&mut self.call(), Retry::Freely, |_, _| Ok(()))?;
         Ok(&self.config.servers[self.server])
     }
 
@@ -112,48 +116,54 @@ impl Link {
         &mut self,
         call: &mut Call,
         request: &[u8],
-        repeat: Repeat,
+        policy: Retry,
     ) -> Result<Vec<u8>, Error> {
-        self.retry(call, repeat, |connection, call| {
-            let deadline = match repeat {
-                Repeat::Freely | Repeat::InSession => call.attempt(),
-                Repeat::Never => call.deadline,
+        self.retry(call, policy, |connection, call| {
+            let deadline = match policy {
+                Retry::Freely | Retry::InSession => call.attempt(),
+                Retry::Never => call.deadline,
             };
             let sent = connection.send(request, deadline).map_err(Error::from);
             let received = sent.and_then(|()| connection.receive_whole());
             let reply = connection.accept(received.map_err(Error::in_doubt)?);
-            reply.map_err(
-                |error| match error.is_transient() && repeat == Repeat::Never {
-                    // After a broadcast, `unavailable` may answer the query that was to confirm it.
-                    true => error.in_doubt(),
-                    false => error,
-                },
-            )
+            reply.map_err(|error| {
+                if error.is_transient() && policy == Retry::Never {
+                    // `unavailable` may be the reply to the `alive` after a broadcast that was
+                    // accepted.
+                    error.in_doubt()
+                } else {
+                    error
+                }
+            })
         })
     }
 
-    /// Makes an attempt on one server after the other, until its outcome is final or the time is up.
+    /// Runs `attempt` on each server in turn, until it succeeds, fails permanently or the call
+    /// times out.
     pub(crate) fn retry<T>(
         &mut self,
         call: &mut Call,
-        repeat: Repeat,
+        policy: Retry,
         mut attempt: impl FnMut(&mut Connection, &mut Call) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let count = self.config.servers.len();
         let (mut failures, mut failed) = (BTreeMap::<usize, Error>::new(), None);
-        let (mut pause, mut attempts) = (PAUSES[0], 0);
+        let (mut pause, mut attempts) = (BACKOFF[0], 0);
         // A request that is not repeated must not be lost on a connection that has already ended.
         self.connection
-            .take_if(|it| repeat == Repeat::Never && !it.is_quiet());
+            .take_if(|connection| policy == Retry::Never && !connection.is_quiet());
         let code = loop {
             if call.left().is_zero() {
                 break ErrorCode::Unavailable;
             }
-            let failure = match self.connect(call, failed).map(|it| attempt(it, call)) {
+            let failure = match self
+                .connect(call, failed)
+                .map(|connection| attempt(connection, call))
+            {
                 Ok(Ok(outcome)) => return Ok(outcome),
                 Ok(Err(error)) if error.is_transient() => {
                     call.is_in_doubt |=
-                        error.code == ErrorCode::Uncertain && repeat != Repeat::Freely;
+                        error.code == ErrorCode::Uncertain && policy != Retry::Freely;
                     error
                 }
                 Ok(Err(error)) => return Err(self.refusal(call, error)),
@@ -161,20 +171,20 @@ impl Link {
             };
             failed = Some(self.server);
             failures.insert(self.server, failure);
-            self.leave();
-            if repeat == Repeat::Never && call.is_in_doubt {
+            self.fail_over();
+            if policy == Retry::Never && call.is_in_doubt {
                 break ErrorCode::Uncertain;
             }
             if failures.len() == count && !failures.values().any(Error::is_transient) {
                 break failures[&0].code;
             }
             if Instant::now() >= call.attempt_ends {
-                call.patience = call.limit.min(2 * call.patience);
+                call.attempt_timeout = call.limit.min(2 * call.attempt_timeout);
             }
             attempts += 1;
             if attempts % count == 0 {
                 sleep(pause.min(call.left()));
-                pause = PAUSES[1].min(2 * pause);
+                pause = BACKOFF[1].min(2 * pause);
             }
         };
         Err(self.give_up(call, code, &failures))
@@ -182,13 +192,14 @@ impl Link {
 
     /// Returns the outcome of a call that a server has refused.
     fn refusal(&mut self, call: &Call, error: Error) -> Error {
-        // The reply to what followed the refused line is still to come.
+        // A chat request has two lines, and the second reply would be taken for the next call's.
         self.connection.take_if(|_| self.service == Service::Chat);
-        // One server decides these alone, so another one may have accepted the request.
+        // These errors depend on the server, so another one may have accepted an earlier attempt.
         let local = [ErrorCode::Invalid, ErrorCode::TooLong, ErrorCode::Forbidden];
-        match call.is_in_doubt && local.contains(&error.code) {
-            true => error.in_doubt(),
-            false => error,
+        if call.is_in_doubt && local.contains(&error.code) {
+            error.in_doubt()
+        } else {
+            error
         }
     }
 
@@ -197,17 +208,18 @@ impl Link {
         let late = late.then(|| format!("no answer within {:?}", call.limit));
         let failures = failures.iter();
         let failures =
-            failures.map(|(at, it)| format!("{}: {}", self.config.servers[*at], it.message));
+            failures.map(|(at, error)| format!("{}: {}", self.config.servers[*at], error.message));
         let reasons: Vec<_> = late.into_iter().chain(failures).collect();
         let error = Error::new(code, reasons.join("; "));
-        match call.is_in_doubt {
-            true => error.in_doubt(),
-            false => error,
+        if call.is_in_doubt {
+            error.in_doubt()
+        } else {
+            error
         }
     }
 
-    /// Gives up the current server.
-    pub(crate) fn leave(&mut self) {
+    /// Closes the connection, and selects the next server.
+    pub(crate) fn fail_over(&mut self) {
         self.connection = None;
         self.server = (self.server + 1) % self.config.servers.len();
     }
@@ -217,27 +229,35 @@ impl Link {
         Connection::open(address, tls, &self.service, deadline)
     }
 
-    /// Returns the connection to use: that to the leader, unless it has just `failed`.
+    /// Connects if necessary, and returns the connection to use. The search for the leader skips
+    /// the server that has just `failed`.
     fn connect(
         &mut self,
         call: &mut Call,
         failed: Option<usize>,
     ) -> Result<&mut Connection, Error> {
         let mut connection = match self.connection.take() {
-            Some(it) if self.checked.elapsed() < RECHECK => return Ok(self.connection.insert(it)),
-            Some(mut it) => it.check(call.attempt()).map(|()| it)?,
+            Some(connection) if self.checked.elapsed() < LEADER_CHECK_INTERVAL => {
+                return Ok(self.connection.insert(connection));
+            }
+            Some(mut connection) => connection.check(call.attempt()).map(|()| connection)?,
             None => self.open(self.server, call.attempt())?,
         };
         if self.config.follows_leader && !connection.leads {
-            let (count, patience) = (self.config.servers.len(), 4 * connection.greeting + SEARCH);
-            let ends = Instant::now() + call.patience.min(call.left() / 2);
+            let (count, probe_timeout) = (
+                self.config.servers.len(),
+                4 * connection.greeting + LEADER_PROBE_SLACK,
+            );
+            let ends = Instant::now() + call.attempt_timeout.min(call.left() / 2);
             let others = (1..count).map(|step| (self.server + step) % count);
-            let leader = others.filter(|it| Some(*it) != failed).find_map(|server| {
-                let other = self
-                    .open(server, ends.min(Instant::now() + patience))
-                    .ok()?;
-                other.leads.then_some((server, other))
-            });
+            let leader = others
+                .filter(|server| Some(*server) != failed)
+                .find_map(|server| {
+                    let other = self
+                        .open(server, ends.min(Instant::now() + probe_timeout))
+                        .ok()?;
+                    other.leads.then_some((server, other))
+                });
             (self.server, connection) = leader.unwrap_or((self.server, connection));
         }
         self.checked = Instant::now();

@@ -1,4 +1,4 @@
-//! A TCP connection on which everything ends by a deadline.
+//! A TCP connection with a deadline for name resolution, connecting, reading and writing.
 
 use socket2::{Domain, Type};
 use std::io::{self, ErrorKind, Read, Write};
@@ -15,7 +15,7 @@ pub(crate) struct Socket {
 
 fn left(deadline: Instant) -> io::Result<Duration> {
     let left = deadline.checked_duration_since(Instant::now());
-    // To the system, less than a microsecond would mean no limit.
+    // A socket timeout that is rounded down to zero would mean no timeout.
     let left = left.map(|left| left.max(Duration::from_millis(1)));
     left.ok_or_else(|| ErrorKind::TimedOut.into())
 }
@@ -41,7 +41,8 @@ fn dial(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
 }
 
 impl Socket {
-    /// Connects to `HOST:PORT`. The addresses of a name share the time.
+    /// Connects to `HOST:PORT`. If the host has several addresses, the remaining time is divided
+    /// among them.
     pub(crate) fn connect(address: &str, deadline: Instant) -> io::Result<Self> {
         let mut found = resolve(address, deadline)?.into_iter();
         let mut failure = ErrorKind::AddrNotAvailable.into();

@@ -1,7 +1,7 @@
 //! The replicated key-value store.
 
 use crate::connection::Service;
-use crate::link::{Call, Link, Repeat};
+use crate::link::{Call, Link, Retry};
 use crate::words::{Words, command, frame};
 use crate::{Config, Error, ErrorCode, Txn, Watch};
 use std::time::Duration;
@@ -15,12 +15,12 @@ pub struct Lease(pub u64);
 
 /// A client of the replicated key-value store (`--protocol kv`).
 ///
-/// Keys and values are any bytes; a key has at least one. All calls are linearizable. A change is
-/// repeated in a session until it is answered, so it takes effect once.
+/// Keys and values are arbitrary bytes, and a key must not be empty. All calls are linearizable. A
+/// write is retried until it is answered, in a client session that makes it take effect once.
 ///
 /// # Errors
-/// After an error a call had no effect, unless the code is [`ErrorCode::Uncertain`]: then the time ran
-/// out, or the session was lost, while a change was unanswered.
+/// A call that fails had no effect, unless the code is [`ErrorCode::Uncertain`]. That code means
+/// that the call timed out, or the session expired, while a write was unanswered.
 #[derive(Debug)]
 pub struct Store {
     link: Link,
@@ -39,7 +39,7 @@ impl Store {
         }
     }
 
-    /// Sets the time limit of each further call.
+    /// Sets the timeout of each later call.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.link.set_timeout(timeout);
     }
@@ -59,13 +59,14 @@ impl Store {
         })
     }
 
-    /// Sets the value of a key, which then belongs to no lease.
+    /// Sets the value of a key, and detaches the key from any lease.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
         self.decide("put", &[key.as_ref(), value.as_ref()])
             .map(drop)
     }
 
-    /// Sets the value of a key if it is `old`. Returns whether it was.
+    /// Compare-and-swap: sets a key to `new` if its value is `old`. Returns whether the key was
+    /// set.
     pub fn cas(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -75,7 +76,7 @@ impl Store {
         self.decide("cas", &[key.as_ref(), old.as_ref(), new.as_ref()])
     }
 
-    /// Sets the value of a key if it has none. Returns whether it had none.
+    /// Sets a key only if it does not exist. Returns whether the key was created.
     pub fn create(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -93,7 +94,7 @@ impl Store {
         self.decide("delete", &[key.as_ref()])
     }
 
-    /// Deletes a key if its value is `old`. Returns whether it was.
+    /// Deletes a key if its value is `old`. Returns whether the key was deleted.
     pub fn delete_if(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -102,20 +103,23 @@ impl Store {
         self.decide("cad", &[key.as_ref(), old.as_ref()])
     }
 
-    /// Makes all writes of a transaction at once if all its conditions hold. Returns whether they did.
+    /// Applies a transaction's writes atomically if all its conditions hold. Returns whether they
+    /// held.
     pub fn txn(&mut self, txn: &Txn) -> Result<bool, Error> {
         is_done(&self.change(&txn.command())?)
     }
 
-    /// Begins a lease of 100 ms to a day. It ends no earlier than that after it was last renewed; from
-    /// then on, calls that use it fail with [`ErrorCode::Expired`].
+    /// Grants a lease whose time to live is `time`, from 100 ms to a day. The lease expires no
+    /// earlier than `time` after its last renewal. Calls that use it then fail with
+    /// [`ErrorCode::Expired`].
     pub fn lease(&mut self, time: Duration) -> Result<Lease, Error> {
         let command = format!("lease {}", time.as_nanos().div_ceil(1_000_000));
         let reply = self.change(command.as_bytes())?;
         Words::parse(&reply, |words| words.named("lease").map(Lease)).map_err(Error::in_doubt)
     }
 
-    /// Sets the value of a key, which is deleted when the lease ends.
+    /// Sets a key and attaches it to a lease. The key is deleted when the lease expires or is
+    /// revoked.
     pub fn hold(
         &mut self,
         lease: Lease,
@@ -127,25 +131,25 @@ impl Store {
             .map(drop)
     }
 
-    /// Lets the time of a lease begin again.
+    /// Restarts a lease's time to live.
     pub fn renew(&mut self, lease: Lease) -> Result<(), Error> {
         self.decide(&format!("renew {}", lease.0), &[]).map(drop)
     }
 
-    /// Ends a lease now, which deletes its keys.
+    /// Revokes a lease, which deletes the keys attached to it.
     pub fn revoke(&mut self, lease: Lease) -> Result<(), Error> {
         self.decide(&format!("revoke {}", lease.0), &[]).map(drop)
     }
 
-    /// Returns the number of the last change, after which one can [watch](Self::watch).
+    /// Returns the store's current revision, from which a [watch](Self::watch) can start.
     pub fn revision(&mut self) -> Result<u64, Error> {
         Words::parse(&self.read(b"revision")?, |words| words.named("revision"))
     }
 
     /// Returns the pairs whose keys begin with `prefix`, in the order of their keys.
     ///
-    /// They are read in pages of some 64 KiB, each a call of its own, so other clients may write in
-    /// between. To miss none of that, watch from a revision that was taken before the scan.
+    /// Each page of about 64 KiB is a separate read, so the scan is not a snapshot. To see all
+    /// concurrent writes, watch from a revision that you read before the scan.
     pub fn scan(&mut self, prefix: impl AsRef<[u8]>) -> Scan<'_> {
         let prefix = prefix.as_ref().to_vec();
         Scan {
@@ -156,27 +160,29 @@ impl Store {
         }
     }
 
-    /// Returns the changes after a [revision](Self::revision) to keys that begin with `prefix`. The watch
-    /// has a connection of its own.
+    /// Returns the changes after a [revision](Self::revision) to keys that begin with `prefix`. The
+    /// watch has a connection of its own.
     #[must_use]
     pub fn watch(&self, prefix: impl AsRef<[u8]>, after: u64) -> Watch {
         Watch::new(self.link.for_watcher(), prefix.as_ref(), after)
     }
 
-    /// Sends any command in the session, so that it takes effect once, and returns the reply. Its words
-    /// may have any bytes; keys and values in the reply are `LENGTH-BYTES`.
+    /// Sends a raw command in the client's session, so that it takes effect once, and returns the
+    /// reply. `words` may contain any bytes. Keys and values in the reply are length-prefixed, as
+    /// in `5-hello`.
     pub fn command(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Error> {
         self.change(&command("", words))
     }
 
-    /// Does the same without a session, for a command that may be executed many times.
+    /// Sends a raw command without a session, and returns the reply. Retries may execute it several
+    /// times.
     pub fn query(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Error> {
         self.read(&command("", words))
     }
 
     fn read(&mut self, query: &[u8]) -> Result<Vec<u8>, Error> {
         let mut call = self.link.call();
-        self.link.ask(&mut call, &frame(&[query]), Repeat::Freely)
+        self.link.ask(&mut call, &frame(&[query]), Retry::Freely)
     }
 
     fn decide(&mut self, head: &str, words: &[&[u8]]) -> Result<bool, Error> {
@@ -186,7 +192,7 @@ impl Store {
     fn change(&mut self, command: &[u8]) -> Result<Vec<u8>, Error> {
         let call = &mut self.link.call();
         let mut outcome = self.in_session(call, command);
-        // `expired` is said of the session, or of a lease in the command.
+        // `expired` can refer to the session, or to a lease in the command.
         let is_expired = |outcome: &Result<_, Error>| {
             (outcome.as_ref()).is_err_and(|error| error.code == ErrorCode::Expired)
         };
@@ -194,8 +200,8 @@ impl Store {
             self.session = None;
             outcome = self.in_session(call, command);
         }
-        // A session that is gone has forgotten whether an earlier attempt took effect. This
-        // transaction writes nothing, and only shows whether it is still there.
+        // If the session expired, it is unknown whether an earlier attempt took effect. This
+        // transaction writes nothing, and only tests whether the session still exists.
         if is_expired(&outcome)
             && call.is_in_doubt
             && self.in_session(call, b"txn absent x").is_err()
@@ -210,21 +216,22 @@ impl Store {
         let (id, last) = match self.session {
             Some(session) => session,
             None => {
-                let reply = self.link.ask(call, &frame(&[b"session"]), Repeat::Freely)?;
+                let reply = self.link.ask(call, &frame(&[b"session"]), Retry::Freely)?;
                 (Words::parse(&reply, |words| words.named("session"))?, 0)
             }
         };
         self.session = Some((id, last + 1));
         let request = frame(&[format!("@{id} {} ", last + 1).as_bytes(), command]);
-        let outcome = self.link.ask(call, &request, Repeat::InSession);
-        // A new group of an earlier release may have given the id to somebody else.
+        let outcome = self.link.ask(call, &request, Retry::InSession);
+        // A recreated cluster of an earlier release may have given this session id to another
+        // client.
         let is_rejected = matches!(&outcome, Err(error) if error.code == ErrorCode::Rejected);
         self.session.take_if(|_| is_rejected);
         outcome
     }
 }
 
-/// Parses the reply to a change.
+/// Parses the reply to a write. Returns whether the write was applied.
 fn is_done(reply: &[u8]) -> Result<bool, Error> {
     match reply {
         b"ok" => Ok(true),

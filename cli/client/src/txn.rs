@@ -3,8 +3,8 @@
 use crate::Lease;
 use crate::words::command;
 
-/// Conditions, and the writes that are made at once if all of them hold: 1 to 128 steps, which write each
-/// key at most once.
+/// A transaction: conditions, and writes that are applied atomically if all conditions hold. It has
+/// 1 to 128 conditions and writes in total, and may write each key at most once.
 ///
 /// ```no_run
 /// # use chatroom_client::{Config, Store, Txn};
@@ -41,7 +41,8 @@ impl Txn {
         self.write(" put", &[key.as_ref(), value.as_ref()])
     }
 
-    /// Sets the value of a key, which is deleted when the lease ends.
+    /// Sets a key and attaches it to a lease. The key is deleted when the lease expires or is
+    /// revoked.
     pub fn hold(self, lease: Lease, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         self.write(
             &format!(" hold {}", lease.0),

@@ -1,18 +1,19 @@
-//! The changes of the store.
+//! Watches the store for changes, by long polling.
 
 use crate::Error;
-use crate::link::{Link, Repeat};
+use crate::link::{Link, Retry};
 use crate::words::{Words, command, frame};
 use std::time::Duration;
 
 /// How long a server waits for a change before it answers that there is none.
-const HELD: Duration = Duration::from_secs(1);
+const LONG_POLL: Duration = Duration::from_secs(1);
 
 /// A key that was written or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {
-    /// The revision. All changes of a transaction, or of a lease's end, have the same one.
+    /// The revision of the change. All changes of one transaction, or of one lease's expiry, share
+    /// it.
     pub revision: u64,
     /// The key.
     pub key: Vec<u8>,
@@ -20,16 +21,18 @@ pub struct Change {
     pub value: Option<Vec<u8>>,
 }
 
-/// The changes to keys with a prefix: in order, each once and without a gap, whichever servers fail.
+/// The changes to keys with a prefix: in order, each once and without a gap, whichever servers
+/// fail.
 ///
-/// As an iterator it waits for the next change. It can be continued after
+/// The iterator blocks until the next change. It stays usable after
 /// [`Unavailable`](crate::ErrorCode::Unavailable), and ends after other errors.
-/// [`Expired`](crate::ErrorCode::Expired) means that the store no longer has the next change: scan again.
+/// [`Expired`](crate::ErrorCode::Expired) means that the next revision was compacted: scan again,
+/// and start a new watch.
 #[derive(Debug)]
 pub struct Watch {
     link: Link,
     prefix: Vec<u8>,
-    /// The revision up to which changes were received, and those that were not returned yet.
+    /// The revision up to which changes were received. `received` has those not yet returned.
     after: u64,
     received: std::vec::IntoIter<Change>,
     has_ended: bool,
@@ -46,17 +49,15 @@ impl Watch {
         }
     }
 
-    /// Returns the next changes, up to the end of a revision, or none after waiting for a second. That
-    /// second is added to the time limit.
+    /// Returns the next changes, up to the end of a revision, or none if nothing changes for a
+    /// second. That wait does not count towards the client's timeout.
     pub fn poll(&mut self) -> Result<Vec<Change>, Error> {
         if self.received.len() > 0 {
             return Ok(self.received.by_ref().collect());
         }
         let query = command(&format!("watch {}", self.after), &[&self.prefix]);
-        let mut call = self.link.long_call(HELD);
-        let reply = self
-            .link
-            .ask(&mut call, &frame(&[&query]), Repeat::Freely)?;
+        let mut call = self.link.long_call(LONG_POLL);
+        let reply = self.link.ask(&mut call, &frame(&[&query]), Retry::Freely)?;
         let changes;
         (self.after, changes) = Words::parse(&reply, |words| {
             let (next, count) = (words.named("changes")?, words.number::<u64>()?);
@@ -66,7 +67,8 @@ impl Watch {
         Ok(changes)
     }
 
-    /// Returns the revision up to which all changes were returned. Another watch can continue after it.
+    /// Returns the revision up to which all changes were returned. Another watch can continue after
+    /// it.
     #[must_use]
     pub fn revision(&self) -> u64 {
         let next = self.received.as_slice().first();

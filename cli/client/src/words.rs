@@ -1,4 +1,5 @@
-//! Frames, and the words in them: both are `LENGTH-BYTES`.
+//! The store's wire encoding. Frames, and the keys and values in them, are length-prefixed:
+//! `LENGTH-BYTES`, as in `5-hello`.
 
 use crate::Error;
 
@@ -15,7 +16,7 @@ pub(crate) fn frame(parts: &[&[u8]]) -> Vec<u8> {
     frame
 }
 
-/// Returns `head`, followed by words of any bytes.
+/// Encodes a command: `head`, followed by each word with its length prefix.
 pub(crate) fn command(head: &str, words: &[&[u8]]) -> Vec<u8> {
     let mut command = head.as_bytes().to_vec();
     for word in words {
@@ -31,7 +32,7 @@ pub(crate) fn number<T: std::str::FromStr>(digits: &[u8]) -> Option<T> {
     str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// What is left of a reply.
+/// A cursor over the unparsed rest of a reply.
 pub(crate) struct Words<'a>(&'a [u8]);
 
 impl<'a> Words<'a> {
@@ -86,8 +87,11 @@ mod tests {
     fn words_have_any_bytes() {
         let sent = command("pair", &[b"a 1-\n", b""]);
         assert_eq!(frame(&[b"@ ", &sent]), b"17-@ pair 5-a 1-\n 0-");
-        let pair =
-            |reply| Words::parse(reply, |it| Some((it.word(), it.counted()?, it.counted()?)));
+        let pair = |reply| {
+            Words::parse(reply, |words| {
+                Some((words.word(), words.counted()?, words.counted()?))
+            })
+        };
         assert_eq!(pair(&sent), Ok((&b"pair"[..], b"a 1-\n".to_vec(), vec![])));
         for wrong in ["pair 1-a", "pair 1-ab 0-", "pair 1-a 2-b", "pair 0- 0- 0-"] {
             assert!(pair(wrong.as_bytes()).is_err(), "{wrong}");

@@ -57,7 +57,7 @@ fn serve(socket: TcpStream, script: &Mutex<Script>) -> Option<()> {
             reply if is_framed => format!("{}-{reply}", reply.len()),
             reply => format!("{reply}\n"),
         };
-        // In two pieces, as a network may deliver it.
+        // In two chunks, as a network may deliver it.
         let (first, rest) = reply.as_bytes().split_at(1);
         (&socket).write_all(first).ok()?;
         (&socket).write_all(rest).ok()?;
@@ -92,13 +92,15 @@ fn play(dialogue: &'static str) {
         "put" => Store::new(config).put("k", "v"),
         "get" => Store::new(config)
             .get("k")
-            .map(|it| assert_eq!(it.unwrap(), b"v")),
+            .map(|value| assert_eq!(value.unwrap(), b"v")),
         "renew" => Store::new(config).renew(Lease(3)),
         "say" => Chat::new(config).say("hi"),
         _ => panic!("{call}"),
     };
     assert!(began.elapsed() < 2 * limit, "{title}");
-    let name = outcome.as_ref().map_or_else(|it| it.code.name(), |()| "ok");
+    let name = outcome
+        .as_ref()
+        .map_or_else(|error| error.code.name(), |()| "ok");
     assert!(
         title.starts_with(&format!("{name}: ")),
         "{title}: {outcome:?}"
@@ -122,8 +124,8 @@ fn client_plays_its_part() {
     });
 }
 
-/// Returns a client of a server that answers `@grid lines` with `confirmation`, and each message with itself,
-/// with a newline for each `|`.
+/// Returns a client of a server that answers `@grid lines` with `confirmation`, and each message
+/// with itself, with a newline for each `|`.
 fn echoing_agent(confirmation: &'static str) -> Agent {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let config = Config::new([listener.local_addr().unwrap()]).unwrap();

@@ -58,7 +58,7 @@ pub(crate) struct Client {
     pub(crate) skipping: bool,
     pub(crate) finished: bool,
     pub(crate) nick: Option<Name>,
-    /// What the client may do: everything, if nobody said.
+    /// The permissions in the client's certificate. `None`, as without TLS, allows everything.
     pub(crate) rights: Option<Rights>,
     /// The user name and the real name, as the client sent them.
     pub(crate) user: Option<(String, String)>,

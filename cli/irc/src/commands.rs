@@ -47,7 +47,7 @@ impl Gateway {
             return;
         };
         let signed_in = client.registered;
-        // Who enters a room broadcasts a message.
+        // Even joining a room broadcasts a message, so every command needs write permission.
         let command = line.command.as_bytes();
         let refusal = |rights: Rights| rights.refusal(Role::Speak, command);
         if let Some(reason) = client.rights.and_then(refusal) {

@@ -108,9 +108,10 @@ impl Conns {
             && slot.paused != paused
         {
             slot.paused = paused;
-            self.actions.push_back(match paused {
-                true => Action::Pause(conn),
-                false => Action::Resume(conn),
+            self.actions.push_back(if paused {
+                Action::Pause(conn)
+            } else {
+                Action::Resume(conn)
             });
         }
     }

@@ -1,4 +1,5 @@
-//! The gateway as a machine, with the connections of its clients and the one to the grid.
+//! The gateway's state machine, with the connections of its IRC clients and the one to a chat
+//! server.
 
 use crate::client::Client;
 use crate::conns::Conns;
@@ -24,14 +25,14 @@ const MAX_UNSENT: usize = 1 << 20;
 const MAX_SERVER_LINE: usize = 64 << 10;
 /// The time limit for signing in.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_millis(30_000);
-/// Silence after which a client is sent a `PING`, and after which it is disconnected.
+/// A client is sent a `PING` after this much silence, and is disconnected after `PING_TIMEOUT`.
 const PING_AFTER: Duration = Duration::from_millis(60_000);
 const PING_TIMEOUT: Duration = Duration::from_millis(120_000);
-/// How long the session may wait for its next timeout. It has an earlier one while it is connected,
-/// unless the time of day was set back.
+/// The maximum time until the session's timeouts are handled, in milliseconds. While connected, the
+/// session asks for an earlier call, unless the wall clock was set back.
 const SESSION_TIMEOUT: u64 = 2000;
-/// The timeout of a dial, at first and at most: it doubles while nobody answers, because all servers
-/// may be far away.
+/// The initial connect timeout. It doubles up to `MAX_DIAL` while no server answers, because all
+/// servers may be far away.
 const DIAL: Duration = Duration::from_millis(1000);
 const MAX_DIAL: Duration = Duration::from_millis(10_000);
 /// The pause after a failed dial.
@@ -44,7 +45,8 @@ const SHUTDOWN: Duration = Duration::from_millis(1000);
 /// The configuration of a gateway.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The number of servers to which it may connect. Their [`RemoteId`]s are below this number.
+    /// The number of chat servers that the gateway may connect to. Their [`RemoteId`]s are below
+    /// this number.
     pub servers: u32,
     /// Returns the time of day at an instant. It may jump, because a driver's clock can stand still
     /// while the machine is asleep, and because the time of day can be corrected.
@@ -107,7 +109,7 @@ pub struct Gateway {
     pub(crate) session: Session,
     pub(crate) conns: Conns,
     pub(crate) clients: BTreeMap<usize, Client>,
-    /// The people of other clients, as shown to IRC clients.
+    /// The users who are in the chat but not connected through this gateway.
     pub(crate) remote_users: BTreeMap<Person, RemoteUser>,
     /// The times of the lines in the session's history.
     pub(crate) times: Times,
@@ -201,14 +203,14 @@ impl Gateway {
     }
 
     fn handle_grid_bytes(&mut self, bytes: &[u8]) {
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
+        for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
             let Some(grid) = &mut self.grid else {
                 return;
             };
             let room = MAX_SERVER_LINE.saturating_sub(grid.input.len());
-            let (line, ends) = match piece.strip_suffix(b"\n") {
+            let (line, ends) = match chunk.strip_suffix(b"\n") {
                 Some(line) => (line, true),
-                None => (piece, false),
+                None => (chunk, false),
             };
             grid.input.extend_from_slice(&line[..line.len().min(room)]);
             if ends {
@@ -226,8 +228,8 @@ impl Gateway {
             let conn = client.conn;
             let next = client.next_line(self.now);
             if next.is_some() {
-                // It may have sent this long ago, and nothing is read from it until it has had its
-                // turn.
+                // Reading pauses while a client is rate-limited, so a buffered line counts as a
+                // sign of life.
                 (client.last_heard, client.pinged) = (self.now, false);
             }
             match next {
@@ -313,14 +315,14 @@ impl Gateway {
             client.resumes_at = None;
             return self.handle_input(slot);
         }
-        let why = match client.registered {
-            false if client.since + SIGN_IN_TIMEOUT <= self.now => "Registration timeout",
-            true if client.last_heard + PING_TIMEOUT <= self.now => "Ping timeout",
-            _ => {
-                client.pinged = true;
-                let conn = client.conn;
-                return self.conns.write_line(conn, "", "PING irc.chatroom");
-            }
+        let why = if !client.registered && client.since + SIGN_IN_TIMEOUT <= self.now {
+            "Registration timeout"
+        } else if client.registered && client.last_heard + PING_TIMEOUT <= self.now {
+            "Ping timeout"
+        } else {
+            client.pinged = true;
+            let conn = client.conn;
+            return self.conns.write_line(conn, "", "PING irc.chatroom");
         };
         self.quit(slot, why);
     }
@@ -500,9 +502,10 @@ impl Machine for Gateway {
         self.dial_at = None;
         self.finish_call();
         if let Some(grid) = self.grid.take() {
-            match grid.is_connected {
-                true => self.conns.finish(grid.conn),
-                false => self.conns.close(grid.conn),
+            if grid.is_connected {
+                self.conns.finish(grid.conn)
+            } else {
+                self.conns.close(grid.conn)
             }
         }
         self.finish_call();
@@ -513,9 +516,10 @@ impl Machine for Gateway {
     }
 
     fn pending(&self, conn: Conn, skip: usize) -> &[u8] {
-        match self.halted {
-            true => &[],
-            false => self.conns.pending(conn, skip),
+        if self.halted {
+            &[]
+        } else {
+            self.conns.pending(conn, skip)
         }
     }
 

@@ -20,7 +20,8 @@ const BEGIN: Time = Time::from_millis(0);
 const END: Time = Time::from_millis(u64::MAX);
 
 impl Gateway {
-    /// Handles `CHATHISTORY SUBCOMMAND ROOM PLACE [PLACE] LIMIT`.
+    /// Handles `CHATHISTORY SUBCOMMAND ROOM POSITION [POSITION] LIMIT`. A position is a timestamp
+    /// or a message id.
     pub(crate) fn chathistory(&mut self, slot: usize, parameters: &[&str]) {
         let Some((&what, rest)) = parameters.split_first() else {
             return self.fail(slot, "NEED_MORE_PARAMS", &[], "A subcommand is missing");
@@ -35,13 +36,13 @@ impl Gateway {
         };
         let limit = limit.min(MAX_MESSAGES);
         if what == "TARGETS" {
-            let time = |place: &&str| Time::parse(place.strip_prefix("timestamp=")?);
+            let time = |position: &&str| Time::parse(position.strip_prefix("timestamp=")?);
             return match rest.iter().map(time).collect::<Option<Vec<_>>>().as_deref() {
                 Some([from, to]) => self.targets(slot, *from, *to, limit),
                 _ => self.fail(slot, "INVALID_PARAMS", &[&what], "Expected two timestamps"),
             };
         }
-        let (target, places) = rest
+        let (target, positions) = rest
             .split_first()
             .map_or(("*", rest), |(room, rest)| (*room, rest));
         let rooms = self.clients.get(&slot).map(|client| &client.rooms);
@@ -51,27 +52,27 @@ impl Gateway {
             let why = "You are not in that room";
             return self.fail(slot, "INVALID_TARGET", &[&what, target], why);
         };
-        let place = |place: &&str| match *place {
+        let position = |position: &&str| match *position {
             "*" if what == "LATEST" => Some(BEGIN),
-            place => self.time_of(&room, place),
+            position => self.time_of(&room, position),
         };
-        let Some(places) = places.iter().map(place).collect::<Option<Vec<_>>>() else {
+        let Some(positions) = positions.iter().map(position).collect::<Option<Vec<_>>>() else {
             let why = "Expected timestamp=… or msgid=…";
             return self.fail(slot, "INVALID_PARAMS", &[&what], why);
         };
         let page = |after, before, side| self.messages_between(&room, after, before, side, limit);
-        let messages = match (what.as_str(), places[..].as_ref()) {
+        let messages = match (what.as_str(), positions[..].as_ref()) {
             ("LATEST", &[after]) => page(after, END, Side::Last),
             ("BEFORE", &[before]) => page(BEGIN, before, Side::Last),
             ("AFTER", &[after]) => page(after, END, Side::First),
             ("BETWEEN", &[from, to]) if from <= to => page(from, to, Side::First),
             ("BETWEEN", &[from, to]) => page(to, from, Side::Last),
-            ("AROUND", &[place]) => {
-                let earlier = self.messages_between(&room, BEGIN, place, Side::Last, limit / 2);
+            ("AROUND", &[position]) => {
+                let earlier = self.messages_between(&room, BEGIN, position, Side::Last, limit / 2);
                 // The message itself is among the later ones.
-                let place = Time::from_millis(place.millis().saturating_sub(1));
+                let position = Time::from_millis(position.millis().saturating_sub(1));
                 let left = limit - earlier.len();
-                let later = self.messages_between(&room, place, END, Side::First, left);
+                let later = self.messages_between(&room, position, END, Side::First, left);
                 earlier.into_iter().chain(later).collect()
             }
             _ => {
@@ -83,14 +84,14 @@ impl Gateway {
     }
 
     /// Parses `timestamp=…` or `msgid=…`. Returns the time of that message in a room.
-    fn time_of(&self, room: &Room, place: &str) -> Option<Time> {
-        let id = match place.split_once('=')? {
+    fn time_of(&self, room: &Room, position: &str) -> Option<Time> {
+        let id = match position.split_once('=')? {
             ("timestamp", time) => return Time::parse(time),
             ("msgid", id) => id,
             _ => return None,
         };
-        // An id begins with the time on the sender's clock. That has to do for a message that is no
-        // longer known.
+        // An id begins with the sender's timestamp, which is the fallback if the message has left
+        // the history.
         let said = Time::from_millis(id.split('-').next()?.parse().ok()?);
         let mut lines = self.lines_of(room).filter(|line| line.time == said);
         let found = lines.find_map(|line| {
@@ -136,7 +137,8 @@ impl Gateway {
         }
     }
 
-    /// Sends the latest messages to a client that supports `server-time` but cannot request history.
+    /// Sends the latest messages to a client that supports `server-time` but cannot request
+    /// history.
     pub(crate) fn send_latest(&mut self, slot: usize, room: &Room, limit: usize) {
         let messages = self.messages_between(room, BEGIN, END, Side::Last, limit);
         if !messages.is_empty() {
@@ -144,8 +146,8 @@ impl Gateway {
         }
     }
 
-    /// Lists the client's rooms by the time of their last messages, which are between two times. If
-    /// there are too many, those next to `from` are listed.
+    /// Lists the client's rooms whose last message is between `from` and `to`, ordered by its time.
+    /// If there are more than `limit`, the rooms closest to `from` are listed.
     fn targets(&mut self, slot: usize, from: Time, to: Time, limit: usize) {
         let rooms = self.clients.get(&slot).map(|client| client.rooms.clone());
         let last = |room: Room| {

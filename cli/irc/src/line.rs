@@ -19,7 +19,7 @@ pub(crate) fn is_too_long(line: &[u8]) -> bool {
 
 /// Truncates a line without its ending and tags to the maximum length.
 pub(crate) fn truncate(line: &str) -> &str {
-    pieces(line, MAX_LINE - 2).next().unwrap_or_default()
+    chunks(line, MAX_LINE - 2).next().unwrap_or_default()
 }
 
 /// Returns whether a text matches a mask, in which `*` stands for any text and `?` for a character.
@@ -114,21 +114,22 @@ impl Tags {
         if let Some(id) = self.id.as_ref().filter(|_| message_tags) {
             tags.push(format!("msgid={id}"));
         }
-        match tags.is_empty() {
-            true => String::new(),
-            false => format!("@{} ", tags.join(";")),
+        if tags.is_empty() {
+            String::new()
+        } else {
+            format!("@{} ", tags.join(";"))
         }
     }
 }
 
-/// Splits `text` into pieces of at most `most` bytes, at character boundaries.
-pub(crate) fn pieces(mut text: &str, most: usize) -> impl Iterator<Item = &str> {
+/// Splits `text` into chunks of at most `most` bytes, at character boundaries.
+pub(crate) fn chunks(mut text: &str, most: usize) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         let ends = (1..=text.len().min(most)).rev();
         let end = ends.into_iter().find(|&end| text.is_char_boundary(end))?;
-        let (piece, rest) = text.split_at(end);
+        let (chunk, rest) = text.split_at(end);
         text = rest;
-        Some(piece)
+        Some(chunk)
     })
 }
 
@@ -220,9 +221,9 @@ mod tests {
 
     #[test]
     fn texts_are_split_and_stripped_of_formatting() {
-        assert_eq!(pieces("añb", 2).collect::<Vec<_>>(), ["a", "ñ", "b"]);
-        assert_eq!(pieces("", 2).count(), 0);
-        assert_eq!(pieces("ñ", 1).count(), 0);
+        assert_eq!(chunks("añb", 2).collect::<Vec<_>>(), ["a", "ñ", "b"]);
+        assert_eq!(chunks("", 2).count(), 0);
+        assert_eq!(chunks("ñ", 1).count(), 0);
         assert_eq!(
             plain("\x02a\x0f \x0304,12b\x03c \x0399,x \x04ff0000d\x1f"),
             "a bc ,x d"

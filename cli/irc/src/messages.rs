@@ -1,11 +1,11 @@
 //! Handles `PRIVMSG` and `NOTICE`.
 
 use crate::gateway::Gateway;
-use crate::line::{Line, pieces, plain};
+use crate::line::{Line, chunks, plain};
 use chatroom_rooms::{MAX_TEXT_LEN, Manner, Room, Text, Verb};
 use std::collections::BTreeSet;
 
-/// The maximum number of rooms of a message.
+/// The maximum number of rooms that one `PRIVMSG` or `NOTICE` may address.
 pub(crate) const MAX_TARGETS: usize = 10;
 
 /// The number of an error reply, and its text.
@@ -38,7 +38,7 @@ impl Gateway {
         }
     }
 
-    /// Says a text in a room.
+    /// Sends a client's message to the room `target`.
     fn send_text(
         &mut self,
         slot: usize,
@@ -51,14 +51,15 @@ impl Gateway {
         };
         let Ok(room) = Room::new(&target.to_ascii_lowercase()) else {
             let target = word(target);
-            return Err(match self.has_user(target) {
-                true => (
+            return Err(if self.has_user(target) {
+                (
                     "531",
                     format!(
                         "{target} :There are no private messages, because everybody can read everything on a grid"
                     ),
-                ),
-                false => ("401", format!("{target} :No such nick")),
+                )
+            } else {
+                ("401", format!("{target} :No such nick"))
             });
         };
         if !client.rooms.contains(&room) {
@@ -76,8 +77,8 @@ impl Gateway {
             None => (Manner::Speech, plain(text)),
         };
         let text = text.replace(char::is_control, " ");
-        for piece in pieces(text.trim_end(), MAX_TEXT_LEN - manner.prefix().len()) {
-            for text in Text::typed(&format!("{}{piece}", manner.prefix())) {
+        for chunk in chunks(text.trim_end(), MAX_TEXT_LEN - manner.prefix().len()) {
+            for text in Text::typed(&format!("{}{chunk}", manner.prefix())) {
                 let tells = Verb::Tells(room.clone(), text);
                 let sent = self.session.perform(self.time(), &nick, tells);
                 sent.map_err(|full| ("404", format!("{room} :Not sent: {full}")))?;
@@ -87,7 +88,7 @@ impl Gateway {
     }
 }
 
-/// Returns the first word of a parameter, to quote it before others.
+/// Returns the first word of a parameter. In a reply, only the last parameter may contain spaces.
 fn word(parameter: &str) -> &str {
     parameter.split(' ').next().unwrap_or_default()
 }

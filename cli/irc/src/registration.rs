@@ -11,7 +11,7 @@ use chatroom_rooms::{MAX_NAME_LEN, MAX_ROOM_LEN, MAX_ROOMS, Name, Verb};
 /// The maximum length of a real name, in characters. The rest is dropped.
 const MAX_REAL_NAME_LEN: usize = 100;
 
-/// Returns the parameters of `RPL_ISUPPORT`, of which a line can have 13.
+/// Returns the parameters of `RPL_ISUPPORT`. IRC allows at most 13 in one line.
 pub(crate) fn features() -> String {
     format!(
         "CASEMAPPING=ascii CHANTYPES=# PREFIX= CHANMODES=b,,,n NICKLEN={MAX_NAME_LEN} \
@@ -112,9 +112,10 @@ impl Gateway {
             self.release_nick(&name);
         }
         // A client in no room has to be told directly.
-        match rooms.is_empty() {
-            true => self.conns.write_line(conn, "", &line),
-            false => self.send_to_rooms(rooms.iter(), &line),
+        if rooms.is_empty() {
+            self.conns.write_line(conn, "", &line)
+        } else {
+            self.send_to_rooms(rooms.iter(), &line)
         }
         self.update_nicks(&old);
         // The grid does not know people who are in no room.

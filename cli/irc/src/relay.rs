@@ -2,7 +2,7 @@
 
 use crate::Gateway;
 use crate::client::Client;
-use crate::line::{MAX_LINE, Tags, pieces};
+use crate::line::{MAX_LINE, Tags, chunks};
 use chatroom_rooms::{Event, LeaveReason, Line, Manner, Name, Person, Room, SessionEvent, Verb};
 use crc::{CRC_32_ISCSI, Crc, Table};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,15 +26,15 @@ pub(crate) struct Message {
     pub(crate) line: String,
 }
 
-/// Returns the source of a person's messages.
+/// Returns the IRC prefix (`nick!user@host`) for a remote user's messages.
 fn prefix(nick: &str, person: &Person) -> String {
     let Person { name, server } = person;
     format!("{nick}!{name}@server{server}.chatroom")
 }
 
-/// Returns the id of a line's message. It begins with the time on the sender's clock. That of a
-/// person's message is the same on every gateway. That of a program's text has to differ even if the
-/// program says the same again, so it depends on the line's number.
+/// Returns a line's IRC `msgid`: the sender's timestamp and a checksum. A person's message has the
+/// same id on every gateway. A program may send the same payload twice, so the id of its message
+/// also depends on the line's number.
 fn message_id(line: &Line) -> String {
     let Line { room, text, .. } = line;
     let whole = match &line.name {
@@ -46,7 +46,7 @@ fn message_id(line: &Line) -> String {
 }
 
 impl Gateway {
-    /// Returns the source of a client's messages.
+    /// Returns the IRC prefix (`nick!user@host`) for a local client's messages.
     pub(crate) fn prefix(&self, client: &Client) -> String {
         let nick = client.display_nick();
         let (user, _) = client.names();
@@ -58,18 +58,19 @@ impl Gateway {
         clients.find(|client| client.registered && client.display_nick().eq_ignore_ascii_case(nick))
     }
 
-    /// Returns the nick for a person on the grid: their name, with their server if somebody else here
-    /// has it too.
+    /// Returns the nick for a person on the grid: their name, with their server if somebody else
+    /// here has it too.
     fn nick_of(&self, person: &Person) -> String {
         let is_shared = self.client_by_nick(person.name.as_str()).is_some()
             || self.namesakes(&person.name).any(|other| other != person);
-        match is_shared {
-            true => person.full_name(),
-            false => person.name.to_string(),
+        if is_shared {
+            person.full_name()
+        } else {
+            person.name.to_string()
         }
     }
 
-    /// Returns the people on the grid who have a name.
+    /// Returns the remote users called `name`.
     fn namesakes<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Person> {
         let first = Person {
             name: name.clone(),
@@ -79,7 +80,8 @@ impl Gateway {
         from.take_while(move |person| person.name == *name)
     }
 
-    /// Changes the nicks of the people who have a name, after somebody took it or gave it up.
+    /// Adds or removes the server suffix in the nicks of the remote users called `name`, after
+    /// somebody took that name or gave it up.
     pub(crate) fn update_nicks(&mut self, name: &Name) {
         for person in self.namesakes(name).cloned().collect::<Vec<_>>() {
             let nick = self.nick_of(&person);
@@ -258,8 +260,8 @@ impl Gateway {
         names.iter().for_each(|name| self.update_nicks(name));
     }
 
-    /// Frees a nick for a client. A person on the grid who is shown with it gets another one, or is
-    /// this client, if they use the gateway's server.
+    /// Frees a nick for a local client. A remote user of that name on the gateway's own server is
+    /// taken to be the same person, and is removed. Those on other servers get a server suffix.
     pub(crate) fn release_nick(&mut self, name: &Name) {
         let server = self.session.server();
         let same = self
@@ -307,7 +309,7 @@ impl Gateway {
         // Only texts of programs contain control characters.
         let text = text.replace(char::is_control, "\u{fffd}");
         let (first, id) = (self.times.of(line), message_id(line));
-        let texts = pieces(&text, MAX_LINE - 2 - head.len() - end.len());
+        let texts = chunks(&text, MAX_LINE - 2 - head.len() - end.len());
         let messages = (0..).zip(texts).map(|(index, text)| Message {
             tags: Tags {
                 time: Some(first.after(index)),

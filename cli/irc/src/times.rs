@@ -1,4 +1,4 @@
-//! When messages were received, as IRC clients are told.
+//! Assigns the `server-time` timestamps that IRC clients see on messages.
 
 use chatroom_rooms::{Line, MAX_LINES, Time};
 use std::collections::VecDeque;
@@ -6,13 +6,13 @@ use std::collections::VecDeque;
 /// How long a message may take from its sender, in milliseconds. If it seems to take longer, or
 /// arrives before it was sent, the sender's clock is wrong.
 const MAX_DELAY: u64 = 60_000;
-/// The least number of bytes of a text that fit into an IRC line.
-const MIN_PIECE: u64 = 256;
+/// A lower bound on the payload that fits into one IRC line, in bytes.
+const MIN_CHUNK: u64 = 256;
 
 /// The times of all lines of a history.
 ///
-/// Each is later than the one before, with a millisecond for each IRC line that a long text needs.
-/// So each message can be requested by its time, and a wrong clock hides nobody's messages.
+/// Timestamps increase strictly, with one millisecond for each IRC line of a long message. So a
+/// client can request any message by its timestamp, and a sender's wrong clock hides no messages.
 #[derive(Debug, Default)]
 pub(crate) struct Times {
     /// The number of the first line.
@@ -36,7 +36,7 @@ impl Times {
             self.first = line.number;
         }
         let time = Time::from_millis(time.millis().max(self.next));
-        self.next = time.millis() + 1 + line.text.len() as u64 / MIN_PIECE;
+        self.next = time.millis() + 1 + line.text.len() as u64 / MIN_CHUNK;
         self.times.push_back(time);
         if self.times.len() > MAX_LINES {
             self.times.pop_front();
@@ -44,12 +44,12 @@ impl Times {
         }
     }
 
-    /// Estimates the times again after the first replay of a history, whose lines were received
-    /// earlier by others.
+    /// Recomputes the timestamps after the first replay of a server's history, because replayed
+    /// lines do not say when they were delivered.
     ///
-    /// A program's text gets the latest time that it can have, that of the next person's message. So
-    /// does a message whose sender's clock is wrong. Then no message is earlier than it was for a client that saw
-    /// it before, and that asks for later ones.
+    /// A line without a plausible timestamp (from a program, or from a sender with a wrong clock)
+    /// gets the latest possible one: that of the next message from a person. So a client that asks
+    /// for everything after a timestamp that it saw earlier misses nothing.
     pub(crate) fn handle_replayed<'a>(&mut self, now: Time, lines: impl Iterator<Item = &'a Line>) {
         if std::mem::replace(&mut self.has_replayed, true) {
             return;
@@ -81,6 +81,6 @@ impl Times {
 
     /// Returns the time after the last IRC line of a line's text.
     pub(crate) fn end_of(&self, line: &Line) -> Time {
-        self.of(line).after(1 + line.text.len() as u64 / MIN_PIECE)
+        self.of(line).after(1 + line.text.len() as u64 / MIN_CHUNK)
     }
 }

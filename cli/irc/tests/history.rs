@@ -1,5 +1,5 @@
-//! Tests that IRC clients can reach every message, each with an id of its own, whatever the clocks of
-//! its senders say.
+//! Tests that IRC clients can reach every message, each with an id of its own, whatever the clocks
+//! of its senders say.
 
 mod world;
 
@@ -119,9 +119,10 @@ fn every_message_can_be_reached() {
     ));
     history.push("delivered 1 2026-12-18T15:32:29.000Z dee tells #lobby the same time".to_owned());
     for is_old in [true, false] {
-        let mut world = match is_old {
-            true => World::with_history(1, &history),
-            false => World::new(),
+        let mut world = if is_old {
+            World::with_history(1, &history)
+        } else {
+            World::new()
         };
         let ann = world.enter("ann", ALL);
         if !is_old {

@@ -1,7 +1,7 @@
-//! People, rooms and messages, as a convention for the texts that a chat grid broadcasts.
+//! Users and chat rooms, as a client-side convention on top of a grid (a cluster) of chat servers.
 //!
-//! Servers broadcast texts and have no notion of people. Clients encode each action of a person as
-//! one [`Message`], which is readable text:
+//! Servers broadcast opaque lines of text and have no notion of people. Clients encode each action
+//! of a person as one human-readable [`Message`]:
 //!
 //! ```
 //! use chatroom_rooms::{Message, Verb};
@@ -17,13 +17,13 @@
 //! assert_eq!(Message::parse("hello"), None);
 //! ```
 //!
-//! A [`Session`] is a client without its connection. It tracks who is present and what was said,
-//! and makes sure that each text of its people is delivered once.
+//! A [`Session`] is a sans-I/O client. It tracks who is present and what was said, and resends and
+//! deduplicates so that each message of its local users is shown once.
 #![no_std]
 
 extern crate alloc;
 
-mod answers;
+mod failure_detector;
 mod line;
 mod message;
 mod session;

@@ -27,7 +27,7 @@ impl Person {
 pub struct Line {
     /// The line's number among all lines of the view, starting at 1.
     pub number: u64,
-    /// When it was said. Approximate for texts of programs.
+    /// When the line was sent. Approximate if a program sent it, since that carries no timestamp.
     pub time: Time,
     /// The server that broadcast it.
     pub server: u32,
@@ -35,19 +35,19 @@ pub struct Line {
     pub name: Option<Name>,
     /// The room.
     pub room: Room,
-    /// The text, cut at [`MAX_TEXT_LEN`](crate::MAX_TEXT_LEN) bytes. It is untrusted input, and that
-    /// of a program may contain control characters.
+    /// The message's text, truncated to [`MAX_TEXT_LEN`](crate::MAX_TEXT_LEN) bytes. It is
+    /// untrusted input, and may contain control characters if a program sent it.
     pub text: Box<str>,
 }
 
-/// How a text is meant.
+/// The kind of a chat message, as in IRC: ordinary, action or notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
-    /// It is said.
+    /// An ordinary message.
     Speech,
-    /// It says what the speaker does: `/me waves`.
+    /// A description of what the speaker does: `/me waves`.
     Action,
-    /// It comes from a program in the speaker's name, and no program may answer it: `/notice hello`.
+    /// An automated message in the speaker's name, which bots must not answer: `/notice hello`.
     Notice,
 }
 
@@ -73,8 +73,8 @@ impl Line {
         }
     }
 
-    /// Returns how the text is meant, and the text without the prefix that says so. Texts of programs
-    /// have no such prefix.
+    /// Returns the kind of the message, and its text without the prefix `/me` or `/notice`. A
+    /// program's message is always [`Manner::Speech`].
     #[must_use]
     pub fn manner(&self) -> (Manner, &str) {
         let manners = [Manner::Action, Manner::Notice].into_iter();

@@ -1,13 +1,13 @@
-//! Messages of people, encoded as texts and parsed from them.
+//! The encoding of people's actions as broadcast payloads.
 
 use crate::{Name, Room, Text, Time};
 use core::fmt;
 
 /// An action of a person, with the time on their client's clock.
 ///
-/// [`Display`](fmt::Display) writes the text to broadcast, and [`parse`](Self::parse) reads it. A
-/// client gives each message a later time than the one before, so that no two of its texts are
-/// equal: equal texts are one message that was sent twice.
+/// [`Display`](fmt::Display) writes the payload to broadcast, and [`parse`](Self::parse) reads it.
+/// A client gives its messages strictly increasing timestamps, so receivers can treat equal
+/// payloads as duplicates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The time of sending.

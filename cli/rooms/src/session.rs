@@ -1,7 +1,7 @@
 //! A client of a grid for one or more people. It delivers each of their messages once, even if
 //! connections fail, and receives what others do.
 
-use crate::answers::Answers;
+use crate::failure_detector::FailureDetector;
 use crate::{Event, Message, Name, Person, Room, Time, Verb, View};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -19,7 +19,7 @@ const ANNOUNCE_INTERVAL: u64 = 10 * 60 * 1000;
 /// servers often start together.
 const ANNOUNCE_DELAY: u64 = 500;
 
-/// Milliseconds for which a delivered text is kept, in case its server dies.
+/// How long a delivered message is kept for resending in case its server dies, in milliseconds.
 const KEEP_DELIVERED: u64 = 1000;
 
 /// Too many messages wait for delivery.
@@ -34,12 +34,13 @@ impl fmt::Display for Full {
 
 impl core::error::Error for Full {}
 
-/// Returns whether an error of a server of release 0.1.0, which sends no codes, says that a text was too
-/// long. `error` does not include that word. The server then handles the next command.
+/// Returns whether an error reply says that a message was too long. This is for servers of release
+/// 0.1.0, which send no error codes. Pass the reply without its leading word `error`. The
+/// connection stays usable after such an error.
 #[must_use]
 pub fn is_too_long(error: &str) -> bool {
     let begins = ["a text of ", "a line longer than "];
-    // Another server takes only shorter texts than this one.
+    // The last form means that a peer has a lower maximum message size than this server.
     begins.iter().any(|begin| error.starts_with(begin))
         || error.contains(" takes texts of at most ")
 }
@@ -65,14 +66,14 @@ enum State {
     Live,
 }
 
-/// One of the session's own people.
+/// A local user: a person on whose behalf this session sends messages.
 #[derive(Debug)]
 struct OwnPerson {
     rooms: BTreeSet<Room>,
     sent: Time,
 }
 
-/// A client of a grid, without its connection.
+/// A sans-I/O chat client for one or more local users, called the session's own people.
 ///
 /// The caller reports when a connection opens and ends, passes each line from the server, sends the
 /// bytes in [`output`](Self::output), and polls for events.
@@ -82,17 +83,17 @@ pub struct Session {
     own: BTreeMap<Name, OwnPerson>,
     /// Messages that were sent or will be sent, but have not been delivered.
     undelivered: VecDeque<Message>,
-    /// Texts that were delivered recently, and when. If their server dies, others may lack them, so
-    /// they are sent again over the next connection. At most [`MAX_UNDELIVERED`].
+    /// Recently delivered messages, with their times. If the server dies, its peers may not have
+    /// received them, so they are resent over the next connection. At most [`MAX_UNDELIVERED`].
     delivered: VecDeque<(Time, Message)>,
     state: State,
     output: Vec<u8>,
     /// The time of the last message.
     last: Time,
     announce_at: Option<Time>,
-    answers: Answers,
+    failure_detector: FailureDetector,
     /// Whether the server's errors have codes.
-    is_coded: bool,
+    has_error_codes: bool,
     /// The server of the connection, once it is known.
     server: Option<u32>,
     /// The previous server, until it is known to be down. Its people may still be listed.
@@ -111,8 +112,8 @@ impl Default for Session {
             output: Vec::new(),
             last: Time::from_millis(0),
             announce_at: None,
-            answers: Answers::default(),
-            is_coded: false,
+            failure_detector: FailureDetector::default(),
+            has_error_codes: false,
             server: None,
             previous_server: None,
             events: VecDeque::new(),
@@ -170,10 +171,10 @@ impl Session {
     /// Handles a new connection to a server.
     pub fn handle_connected(&mut self, now: Time) {
         self.state = State::Replaying;
-        self.answers.handle_connected(now);
+        self.failure_detector.handle_connected(now);
         self.previous_server = self.server.take().or(self.previous_server);
-        self.is_coded = false;
-        // A server with one total order keeps no lines to replay. It rejects the first command.
+        self.has_error_codes = false;
+        // A server with `--order total` may reject `watch COUNT`, so a plain `watch` follows.
         self.output = format!("watch {REPLAYED_LINES}\nwatch\nalive\ncodes\n").into_bytes();
         self.view.begin_replay();
     }
@@ -181,7 +182,7 @@ impl Session {
     /// Handles the end of the connection.
     pub fn handle_disconnected(&mut self) {
         if self.state == State::Live {
-            self.forget_delivered(self.answers.last);
+            self.forget_delivered(self.failure_detector.last);
         }
         self.state = State::Disconnected;
         self.output.clear();
@@ -258,7 +259,7 @@ impl Session {
         if self.state == State::Disconnected {
             return;
         }
-        self.answers
+        self.failure_detector
             .handle_line(now, self.state == State::Replaying);
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         let (first, text) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -274,8 +275,8 @@ impl Session {
             ("down", Ok(server)) => {
                 self.view.handle_down(server);
                 self.forward_events(false);
-                // After the replay, the view may still list people of a server that went down in
-                // it.
+                // During a replay, this is a past failure, and the view may still list that
+                // server's people.
                 if self.state == State::Live {
                     self.previous_server = self
                         .previous_server
@@ -296,7 +297,7 @@ impl Session {
                 self.forward_events(false);
                 self.go_live(now);
             }
-            ("codes", _) => self.is_coded = true,
+            ("codes", _) => self.has_error_codes = true,
             // The server keeps no lines to replay, or closes the connection.
             ("error", _) if self.state == State::Replaying => self.view.keep_people(),
             ("error", _) => self.handle_error(rest),
@@ -305,7 +306,7 @@ impl Session {
         self.forward_events(false);
     }
 
-    /// Removes a delivered text from the waiting messages. Returns whether it was one of them.
+    /// Removes a delivered message from the waiting messages. Returns whether it was one of them.
     fn confirm_delivery(&mut self, now: Time, text: &str) -> bool {
         if self.undelivered.is_empty() {
             return false;
@@ -335,8 +336,8 @@ impl Session {
         true
     }
 
-    /// Forgets the texts that were delivered so long before `now` that all servers have them, and
-    /// those from before the clock was set back.
+    /// Forgets the messages that were delivered so long before `now` that all servers have them,
+    /// and those from before the clock was set back.
     fn forget_delivered(&mut self, now: Time) {
         while let Some((at, _)) = self.delivered.front()
             && (at.after(KEEP_DELIVERED) <= now || *at > now)
@@ -345,9 +346,9 @@ impl Session {
         }
     }
 
-    /// Makes the session's own people unconfirmed where they were before, so that they move to the
-    /// new server. It may not have noticed yet that the previous one is down, and its history then
-    /// confirms them there.
+    /// Marks the local users' presence on their former server as unconfirmed, so that their next
+    /// join moves them to the new server. The new server may not have noticed the failure yet, in
+    /// which case its history still shows them on the former one.
     fn unconfirm_own(&mut self) {
         for server in [self.server, self.previous_server].into_iter().flatten() {
             for name in self.own.keys().cloned() {
@@ -366,7 +367,7 @@ impl Session {
             .filter(|message| !matches!(message.verb, Verb::Joins(_)))
             .partition(|message| match message.verb {
                 Verb::Tells(..) => true,
-                // Their last texts come first, unless somebody has the name again.
+                // A quit follows the user's last messages, unless the name is in use again.
                 Verb::Quits(_) => !self.own.contains_key(&message.name),
                 Verb::Joins(_) | Verb::Leaves(..) | Verb::Becomes(_) => false,
             });
@@ -379,8 +380,9 @@ impl Session {
         self.events.push_back(SessionEvent::Ready);
     }
 
-    /// Returns a message for each room of the people that `who` selects, with times before `first`,
-    /// the time of the first text that waits: they were there when they said it.
+    /// Returns a join message for each room of the local users that `who` selects. The joins are
+    /// dated before `first`, the time of the oldest undelivered message, so that nobody speaks
+    /// before joining.
     fn joins(
         &mut self,
         now: Time,
@@ -411,8 +413,8 @@ impl Session {
     /// closes.
     fn handle_error(&mut self, error: &str) {
         let (of_text, reason) = match error.split_once(' ') {
-            // The text may still be delivered, or is sent again over the next connection.
-            Some((code, reason)) if self.is_coded => {
+            // The message may still be delivered, or is sent again over the next connection.
+            Some((code, reason)) if self.has_error_codes => {
                 (!matches!(code, "unavailable" | "uncertain"), reason)
             }
             _ => (
@@ -420,7 +422,7 @@ impl Session {
                 error,
             ),
         };
-        // Texts are delivered or refused in the order in which they were sent.
+        // Messages are delivered or refused in the order in which they were sent.
         if of_text && let Some(message) = self.undelivered.pop_front() {
             self.events
                 .push_back(SessionEvent::Refused(message, reason.to_string()));
@@ -439,7 +441,7 @@ impl Session {
                 Event::Missed(..) => false,
             };
             if self.removes_own(&event) {
-                let at = self.answers.last.after(ANNOUNCE_DELAY);
+                let at = self.failure_detector.last.after(ANNOUNCE_DELAY);
                 self.announce_at.get_or_insert(at);
             }
             self.events.push_back(SessionEvent::Rooms(event, own));
@@ -469,7 +471,7 @@ impl Session {
     pub fn next_timeout(&self) -> Option<Time> {
         let sent = self.own.values().filter(|own| !own.rooms.is_empty());
         let reminder = sent.map(|own| own.sent.after(ANNOUNCE_INTERVAL)).min();
-        let answer = self.answers.next_timeout();
+        let answer = self.failure_detector.next_timeout();
         let due = match self.state {
             State::Disconnected => [None; 3],
             State::Replaying => [Some(answer), None, None],
@@ -480,10 +482,10 @@ impl Session {
         due.into_iter().flatten().chain(view).min()
     }
 
-    /// Moves times in the future to `now`, as the clock was set back. Otherwise nothing would be due
-    /// until it is as late again.
+    /// Clamps stored times to `now` in case the clock was set back. Otherwise no timeout would fire
+    /// until the clock had caught up.
     fn limit_times(&mut self, now: Time) {
-        self.answers.limit_times(now);
+        self.failure_detector.limit_times(now);
         let announce_by = now.after(ANNOUNCE_DELAY);
         self.announce_at = self.announce_at.map(|at| at.min(announce_by));
         for own in self.own.values_mut() {
@@ -496,17 +498,17 @@ impl Session {
     /// connection, because the clock may be set back.
     pub fn handle_timeout(&mut self, now: Time) {
         self.limit_times(now);
-        if self.state != State::Disconnected && self.answers.has_died(now) {
+        if self.state != State::Disconnected && self.failure_detector.has_died(now) {
             self.handle_disconnected();
             self.events.push_back(SessionEvent::Unresponsive);
         }
-        // Without a connection, as when this machine has slept, silence says nothing of people.
+        // While disconnected, as after a suspend, the client can't tell whether others are silent.
         if self.state != State::Live {
             return;
         }
         self.view.handle_timeout(now);
         self.forward_events(false);
-        if self.answers.asks(now) {
+        if self.failure_detector.should_probe(now) {
             self.output.extend_from_slice(b"alive\n");
         }
         let all = self.announce_at.is_some_and(|at| at <= now);
@@ -517,7 +519,7 @@ impl Session {
             all || own.sent.after(ANNOUNCE_INTERVAL) <= now
         });
         self.announce(joins);
-        // From now on, somebody with such a name on that server is somebody else.
+        // From now on, a user of the same name on the previous server is a different person.
         if self.server.is_some() && !self.view.awaits_confirmation() {
             self.previous_server = None;
         }

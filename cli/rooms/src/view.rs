@@ -17,8 +17,8 @@ pub const MAX_PEOPLE: usize = 10_000;
 pub const MAX_ROOMS: usize = 100;
 /// Milliseconds without a message after which a person counts as gone.
 pub const PRESENCE_TIMEOUT: u64 = 30 * 60 * 1000;
-/// How long after a change of servers people can confirm their presence if the new server does not
-/// know them yet, in milliseconds.
+/// After the client fails over, people whom the new server's history does not show have this many
+/// milliseconds to announce themselves. Then they are removed from their rooms.
 pub const CONFIRM_TIMEOUT: u64 = 3000;
 
 /// Milliseconds between checks for silent people.
@@ -49,7 +49,7 @@ pub enum Event {
     Left(Person, Vec<Room>, LeaveReason),
     /// A person changed their name or their server.
     Became(Person, Person),
-    /// The number of texts that are missing from a server.
+    /// Messages were lost: the id of the server that broadcast them, and their number.
     Missed(u32, u64),
 }
 
@@ -71,7 +71,8 @@ impl Presence {
 struct Replay {
     /// The people known before.
     previous_people: BTreeMap<Person, Presence>,
-    /// The texts of programs known before, by server, each with how often it was received.
+    /// How often each program message, keyed by server and payload, is in the history already. The
+    /// replay skips that many copies.
     known_texts: BTreeMap<(u32, Box<str>), usize>,
 }
 
@@ -82,7 +83,7 @@ pub struct View {
     lines: VecDeque<Line>,
     bytes: usize,
     line_count: u64,
-    /// The texts of all lines of people.
+    /// The payloads of all people's lines in the history, for deduplication.
     texts: BTreeSet<Box<str>>,
     /// The time of the last message.
     latest: Option<Time>,
@@ -158,7 +159,7 @@ impl View {
         rooms
     }
 
-    /// Returns the people with a name.
+    /// Returns the people called `name`, on any server.
     fn namesakes<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Person> {
         let first = Person {
             name: name.clone(),
@@ -177,13 +178,14 @@ impl View {
     /// Returns the name to show for a person: with their server if somebody else has the same name.
     #[must_use]
     pub fn display_name(&self, person: &Person) -> String {
-        match self.namesakes(&person.name).any(|other| other != person) {
-            true => person.full_name(),
-            false => person.name.to_string(),
+        if self.namesakes(&person.name).any(|other| other != person) {
+            person.full_name()
+        } else {
+            person.name.to_string()
         }
     }
 
-    /// Returns the name to show for whoever said a line. That of a program always has its server.
+    /// Returns the name to show for a line's sender. A program's name always includes its server.
     #[must_use]
     pub fn speaker_name(&self, line: &Line) -> String {
         let speaker = line.speaker();

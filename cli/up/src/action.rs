@@ -1,9 +1,9 @@
-//! The actions of a person on the grid, each written as one line.
+//! The actions that the user can request on the page, each encoded as one line.
 
-use crate::agents::proposal::Wish;
+use crate::agents::proposal::Reconfiguration;
 use std::time::Duration;
 
-/// The longest delay of a link, in milliseconds. Servers suspect each other long before.
+/// The maximum delay of a link, in milliseconds. This is far above the servers' failure timeout.
 const MAX_LAG: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,34 +18,42 @@ pub(crate) enum Action {
     Restart(usize),
     /// Blocks everything from one server to another.
     Cut(usize, usize),
-    /// Ends that block.
-    Mend(usize, usize),
+    /// Unblocks the traffic from one server to another.
+    Repair(usize, usize),
     /// Delays everything from one server to another; zero ends the delay.
-    Lag(usize, usize, Duration),
-    /// Sends a text to a server, as its master would.
+    Lag {
+        from: usize,
+        to: usize,
+        delay: Duration,
+    },
+    /// Sends a message to a server, as its client.
     Say(usize, String),
     /// Unblocks all links and ends their delays, continues stopped servers, and starts dead ones.
     Heal,
     /// Sends a message to an agent, through a server.
-    Ask(usize, String, String),
-    /// Asks for the steps of a change of an agent.
-    Propose(Wish),
-    /// Carries out the change with a number, or does without it.
+    Ask {
+        server: usize,
+        agent: String,
+        message: String,
+    },
+    /// Previews the steps that reconfiguring an agent would take.
+    Propose(Reconfiguration),
+    /// Applies (`true`) or cancels (`false`) the proposed reconfiguration with this number.
     Decide(u64, bool),
-    /// Switches the requests on or off that the page sends by itself.
+    /// Turns the generated background requests on or off.
     Traffic(bool),
 }
 
 impl Action {
-    /// Returns the name of the permission that it requires.
+    /// Returns the name of the permission that this action requires.
     pub(crate) const fn what(&self) -> &'static str {
         match self {
             Self::Kill(_) => "kill",
             Self::Stop(_) => "stop",
             Self::Continue(_) => "continue",
             Self::Restart(_) => "restart",
-            Self::Cut(..) | Self::Mend(..) | Self::Lag(..) => "cut",
-            Self::Say(..) | Self::Ask(..) => "say",
+            Self::Cut(..) | Self::Repair(..) | Self::Lag { .. } => "cut",
+            Self::Say(..) | Self::Ask { .. } => "say",
             Self::Propose(_) | Self::Decide(..) => "change",
             Self::Traffic(_) => "traffic",
             Self::Heal => "heal",
@@ -62,11 +70,17 @@ impl Action {
             let (id, text) = rest.split_once(' ').unwrap_or((rest, ""));
             let id = server(Some(id), servers)?;
             return match text.trim() {
-                "" => Err("the text is empty".into()),
-                _ if text.contains(['\n', '\r']) => Err("the text has more than one line".into()),
+                "" => Err("the message is empty".into()),
+                _ if text.contains(['\n', '\r']) => {
+                    Err("the message has more than one line".into())
+                }
                 _ if word == "say" => Ok(Self::Say(id, text.into())),
                 text => match text.split_once(' ') {
-                    Some((agent, message)) => Ok(Self::Ask(id, agent.into(), message.into())),
+                    Some((agent, message)) => Ok(Self::Ask {
+                        server: id,
+                        agent: agent.into(),
+                        message: message.into(),
+                    }),
                     None => Err(format!("{text:?}: expected an agent and a message")),
                 },
             };
@@ -76,9 +90,13 @@ impl Action {
         let name = has_name.then(|| words.next()).flatten().unwrap_or_default();
         let mut id = || server(words.next(), servers);
         let action = match word {
-            "move" => Self::Propose(Wish::Move(name.into(), id()? as u32, id()? as u32)),
-            "replicate" => Self::Propose(Wish::Replicate(name.into())),
-            "split" => Self::Propose(Wish::Split(name.into())),
+            "move" => Self::Propose(Reconfiguration::Move {
+                group: name.into(),
+                from: id()? as u32,
+                to: id()? as u32,
+            }),
+            "replicate" => Self::Propose(Reconfiguration::Replicate(name.into())),
+            "split" => Self::Propose(Reconfiguration::Split(name.into())),
             "apply" | "cancel" => match name.parse() {
                 Ok(number) => Self::Decide(number, word == "apply"),
                 Err(_) => return Err(format!("{word} {name:?}: expected the number of a change")),
@@ -97,8 +115,12 @@ impl Action {
                 }
                 match word {
                     "cut" => Self::Cut(from, to),
-                    "mend" => Self::Mend(from, to),
-                    _ => Self::Lag(from, to, lag(words.next())?),
+                    "mend" => Self::Repair(from, to),
+                    _ => Self::Lag {
+                        from,
+                        to,
+                        delay: lag(words.next())?,
+                    },
                 }
             }
             _ => {
@@ -141,10 +163,14 @@ mod tests {
             ("continue 0", Ok(Action::Continue(0))),
             ("restart 1", Ok(Action::Restart(1))),
             ("cut 0 1", Ok(Action::Cut(0, 1))),
-            ("mend 1 0", Ok(Action::Mend(1, 0))),
+            ("mend 1 0", Ok(Action::Repair(1, 0))),
             (
                 "lag 0 1 250",
-                Ok(Action::Lag(0, 1, Duration::from_millis(250))),
+                Ok(Action::Lag {
+                    from: 0,
+                    to: 1,
+                    delay: Duration::from_millis(250),
+                }),
             ),
             ("heal", Ok(Action::Heal)),
             ("say 0  two  words ", say(" two  words ")),
@@ -167,8 +193,8 @@ mod tests {
             ("move stock/1 0", "server \"\": expected 0 to 4"),
             ("ask 0 till", "\"till\": expected an agent and a message"),
             ("apply", "apply \"\": expected the number of a change"),
-            ("say 0  ", "the text is empty"),
-            ("say 0 a\nkill 1", "the text has more than one line"),
+            ("say 0  ", "the message is empty"),
+            ("say 0 a\nkill 1", "the message has more than one line"),
         ] {
             assert_eq!(Action::parse(line, 5), Err(error.to_owned()), "{line}");
         }

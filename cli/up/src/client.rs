@@ -16,19 +16,19 @@ use std::time::Duration;
 /// The interval between dials to a server that has just been started.
 const DIAL: Duration = Duration::from_millis(10);
 /// The interval between requests for the log, for protocols that do not send it by themselves.
-const ASK: Duration = Duration::from_millis(200);
-/// The interval between the questions to a server that others wrote, and the pause after each line to
-/// it: many take what they read at once for one command.
-const ASK_FOREIGN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval between polls of a third-party server. Each line to it is followed by `PAUSE`,
+/// because many such servers treat one read as one command.
+const FOREIGN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_millis(20);
 /// The interval between status requests to a server.
 const WATCHED_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before a server is dialled again.
 const WATCHED_REDIAL_PAUSE: Duration = Duration::from_millis(500);
 
-/// Acts as a server's master. Connects again if the server closes the connection, as it does if
-/// this program falls too far behind.
-pub(crate) async fn run_master(
+/// Runs the page's client for a server that was started here. Reconnects if the server closes the
+/// connection, as it does if this program falls too far behind.
+pub(crate) async fn run_client(
     grid: Rc<Grid>,
     id: usize,
     incarnation: u32,
@@ -36,9 +36,10 @@ pub(crate) async fn run_master(
 ) {
     let protocol = grid.settings.protocol;
     let is_foreign = grid.foreign().is_some();
-    let begin = match protocol.is_chat() && !is_foreign {
-        true => "watch\n",
-        false => "",
+    let begin = if protocol.is_chat() && !is_foreign {
+        "watch\n"
+    } else {
+        ""
     };
     loop {
         let connected = grid.connect(id).await;
@@ -49,15 +50,15 @@ pub(crate) async fn run_master(
             Timer::after(DIAL).await;
             continue;
         };
-        grid.handle_master_connected(id, incarnation);
+        grid.handle_client_connected(id, incarnation);
         let asking = async {
             loop {
                 if is_foreign {
-                    Timer::after(ASK_FOREIGN).await;
+                    Timer::after(FOREIGN_POLL_INTERVAL).await;
                     grid.ask_foreign(id);
                     continue;
                 }
-                Timer::after(ASK).await;
+                Timer::after(POLL_INTERVAL).await;
                 if grid.should_request_status(id) {
                     let _ = grid.send_command(id, "status\n".into());
                 }
@@ -73,11 +74,13 @@ pub(crate) async fn run_master(
 /// Watches one server for as long as the program runs.
 pub(crate) async fn watch(grid: Rc<Grid>, id: usize) {
     let protocol = grid.settings.protocol;
-    let begin = match protocol.is_chat() {
+    let begin = if protocol == Protocol::Chat {
         // The reply to `alive` separates replayed events from new ones.
-        true if protocol == Protocol::Chat => format!("watch {TAIL}\nalive\n"),
-        true => "watch\nalive\n".to_owned(),
-        false => String::new(),
+        format!("watch {TAIL}\nalive\n")
+    } else if protocol.is_chat() {
+        "watch\nalive\n".to_owned()
+    } else {
+        String::new()
     };
     loop {
         let reason = match grid.connect(id).await {
@@ -107,7 +110,7 @@ pub(crate) async fn exchange(
     commands: &Receiver<String>,
 ) -> String {
     let mut replies = BufReader::with_capacity(64 << 10, reads);
-    let hearing = async {
+    let reading = async {
         let mut line = Vec::new();
         while next_line(&mut replies, &mut line).await? {
             match std::str::from_utf8(&line) {
@@ -117,7 +120,7 @@ pub(crate) async fn exchange(
         }
         Ok("the server closed the connection")
     };
-    let speaking = async {
+    let writing = async {
         writes.write_all(begin.as_bytes()).await?;
         writes.flush().await?;
         while let Ok(line) = commands.recv().await {
@@ -129,13 +132,13 @@ pub(crate) async fn exchange(
         }
         Ok("the command queue was closed")
     };
-    let ended: io::Result<&str> = or(hearing, speaking).await;
+    let ended: io::Result<&str> = or(reading, writing).await;
     ended.map_or_else(|error| error.to_string(), str::to_owned)
 }
 
 impl Grid {
-    /// Handles the connection of a server's master.
-    pub(crate) fn handle_master_connected(&self, id: usize, incarnation: u32) {
+    /// Records that the page's client has connected to a server.
+    pub(crate) fn handle_client_connected(&self, id: usize, incarnation: u32) {
         let server = &mut self.servers.borrow_mut()[id];
         // A request over an earlier connection gets no reply.
         (server.log_requested, server.status_requested) = (false, false);
@@ -144,7 +147,7 @@ impl Grid {
         }
     }
 
-    /// Handles a line from a server to its master.
+    /// Handles a line that a server sent to the page's client.
     pub(crate) fn handle_line(&self, id: usize, line: &str) {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         if self.is_watched() && self.handle_status_reply(id, word, rest) {

@@ -36,17 +36,21 @@ impl Grid {
                 self.cut(from, to, true);
                 Ok(())
             }
-            Action::Mend(from, to) => {
+            Action::Repair(from, to) => {
                 self.cut(from, to, false);
                 Ok(())
             }
-            Action::Lag(from, to, lag) => {
-                self.lag(from, to, lag);
+            Action::Lag { from, to, delay } => {
+                self.lag(from, to, delay);
                 Ok(())
             }
             Action::Say(id, ref text) => self.say(id, text),
-            Action::Ask(id, ref agent, ref message) => self.ask_agent(id, agent, message),
-            Action::Propose(ref wish) => self.propose(wish),
+            Action::Ask {
+                server,
+                ref agent,
+                ref message,
+            } => self.ask_agent(server, agent, message),
+            Action::Propose(ref reconfiguration) => self.propose(reconfiguration),
             Action::Decide(number, applies) => self.decide(number, applies),
             Action::Traffic(is_on) => {
                 self.set_traffic(is_on);
@@ -63,9 +67,10 @@ impl Grid {
         if self.direction(from, to).cut.replace(cuts) == cuts {
             return;
         }
-        let (change, word) = match cuts {
-            true => (Change::Cut(plan_direction(from, to)), "cut"),
-            false => (Change::Mend(plan_direction(from, to)), "restored"),
+        let (change, word) = if cuts {
+            (Change::Cut(plan_direction(from, to)), "cut")
+        } else {
+            (Change::Mend(plan_direction(from, to)), "restored")
         };
         self.record_action(change);
         self.report(None, "done", &format!("{from} → {to} {word}"));
@@ -117,11 +122,11 @@ impl Grid {
         Ok(())
     }
 
-    /// Sends a message to an agent, as a server's master.
+    /// Sends a message to an agent through server `id`.
     pub(crate) fn ask_agent(&self, id: usize, agent: &str, message: &str) -> Result<(), String> {
         self.say(id, &format!("agent {agent}"))?;
         self.say(id, message)?;
-        self.composed.borrow_mut().expect_request(id, message);
+        self.agents.borrow_mut().expect_request(id, message);
         Ok(())
     }
 
@@ -133,7 +138,7 @@ impl Grid {
             }
             match self.status(from) {
                 Status::Stopped => drop(self.pause(from, false)),
-                Status::Down => self.start_or_tell(from),
+                Status::Down => self.start_or_report(from),
                 Status::Starting | Status::Up => {}
             }
             // A server that was killed a moment ago may not have ended yet.

@@ -1,16 +1,16 @@
-//! The logs of servers that replicate one log, from what a recorded run decided.
+//! Reconstructs each server's replicated log from the decisions in a recorded run.
 
 use crate::settings::Protocol;
 use chatroom_paxos::{Streams, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An entry of a log: the server whose client sent it, and its text.
+/// An entry of a log: the server whose client sent it, and its message.
 pub(crate) type LogEntry = (usize, String);
 
 /// What a run decided so far.
 pub(crate) struct Decisions {
-    /// The first value that was reported for each slot. A server that installs a snapshot reports none
-    /// of the slots in it.
+    /// The first value that was reported for each slot. A server that installs a snapshot reports
+    /// none of the slots in it.
     slots: BTreeMap<u64, Value>,
     /// The log of each server.
     logs: Vec<Log>,
@@ -18,7 +18,7 @@ pub(crate) struct Decisions {
 
 #[derive(Clone)]
 struct Log {
-    /// The slot after the last one.
+    /// The next slot to apply.
     next: u64,
     streams: Streams,
     /// The ids of the lab's messages. A second message with the same id has no effect.
@@ -84,8 +84,8 @@ fn parse(event: &str) -> (Option<u64>, Option<Value>) {
     decided.map_or((None, None), |(slot, value)| (Some(slot), Some(value)))
 }
 
-/// Returns a command of the key-value store as its client sent it: without `=`, or `@` and two numbers,
-/// which say whether it belongs to a session.
+/// Returns a command of the key-value store as its client sent it: without `=`, or `@` and two
+/// numbers, which say whether it belongs to a session.
 fn without_session(command: &str) -> &str {
     let in_session = || command.strip_prefix('@')?.splitn(3, ' ').nth(2);
     let alone = command.strip_prefix('=');

@@ -1,7 +1,7 @@
-//! Servers that others wrote, in any language.
+//! Third-party servers, such as students' solutions of a lab, in any language.
 //!
-//! They know the commands of their lab only, and their links carry any format. So what the page shows
-//! is what they answer to its questions, and the texts that are recognised on their links.
+//! They support only their lab's client commands, and use any format between peers. So the page
+//! polls them for their state, and searches their peer traffic for the messages that the user sent.
 
 use crate::grid::Grid;
 use crate::link_direction::LinkDirection;
@@ -16,10 +16,11 @@ use std::rc::Rc;
 
 /// The number of unanswered checks after which a server counts as silent: two seconds.
 const SILENT: u32 = 20;
-/// The number of remembered texts, by which messages are recognised.
-const SAID: usize = 1000;
+/// How many of the user's recent messages are kept, to recognise them in peer traffic and logs.
+const MAX_REMEMBERED: usize = 1000;
 
-/// Returns the questions to the servers of a lab. In the lab of the playlist there is none for all songs.
+/// Returns the commands with which a lab's servers are polled. The commit lab has no command that
+/// returns the whole state.
 const fn questions(protocol: Protocol) -> &'static [&'static str] {
     if protocol.is_chat() {
         &["get", "alive"]
@@ -33,35 +34,35 @@ const fn questions(protocol: Protocol) -> &'static [&'static str] {
 /// Lets clients on this machine connect to a server in its own network.
 pub(crate) async fn accept_clients(grid: Rc<Grid>, id: usize, listener: Async<TcpListener>) {
     while let Ok((near, _)) = listener.accept().await {
-        let grid_of_it = Rc::clone(&grid);
+        let task_grid = Rc::clone(&grid);
         grid.spawn(async move {
-            let port = grid_of_it.ports[id].0;
-            if let Ok(far) = grid_of_it.dial_server(id, port).await {
+            let port = task_grid.ports[id].0;
+            if let Ok(far) = task_grid.dial_server(id, port).await {
                 zip(pass(&near, &far), pass(&far, &near)).await;
             }
         });
     }
 }
 
-/// Passes on everything from one end, and then its end.
+/// Copies all data from one socket to the other, and then forwards the end of the stream.
 async fn pass(from: &Async<TcpStream>, to: &Async<TcpStream>) {
     let _ = copy(from, to).await;
     let _ = to.get_ref().shutdown(Shutdown::Write);
 }
 
 impl Grid {
-    /// Remembers a text that a server is about to broadcast.
+    /// Remembers a message that a server is about to broadcast.
     pub(crate) fn remember_said(&self, id: usize, text: &str) {
         let mut said = self.links.said.borrow_mut();
         said.push_back((id, text.trim_end().to_owned()));
-        if said.len() > SAID {
+        if said.len() > MAX_REMEMBERED {
             said.pop_front();
         }
     }
 
-    /// Finds the texts that were said here in bytes that pass a relay. Everything else counts as
-    /// heartbeats. Returns the number of texts.
-    pub(crate) fn find_texts(&self, direction: &LinkDirection, bytes: &[u8]) -> u64 {
+    /// Records the user's messages that occur in relayed bytes, and returns their number. Any other
+    /// line counts as a heartbeat.
+    pub(crate) fn find_messages(&self, direction: &LinkDirection, bytes: &[u8]) -> u64 {
         let said = self.links.said.borrow();
         let mut count = 0;
         for line in bytes.split(|byte| *byte == b'\n') {
@@ -81,7 +82,8 @@ impl Grid {
         count
     }
 
-    /// Asks a server for its log, or for its peers, unless an answer is missing.
+    /// Polls a third-party server for its log or its live peers in turn, unless a recent poll is
+    /// unanswered.
     pub(crate) fn ask_foreign(&self, id: usize) {
         let questions = questions(self.settings.protocol);
         if !questions.contains(&"alive") {
@@ -112,7 +114,7 @@ impl Grid {
         }
     }
 
-    /// Handles an answer to [`ask_foreign`](Self::ask_foreign). Returns whether it was one.
+    /// Handles a line from a third-party server. Returns whether it was a reply to a poll.
     pub(crate) fn handle_foreign_answer(&self, id: usize, word: &str, rest: &str) -> bool {
         if word == "coordinator" {
             for (other, server) in self.servers.borrow_mut().iter_mut().enumerate() {
@@ -169,8 +171,8 @@ impl Grid {
     }
 }
 
-/// Splits a part of a log, in which commas separate the texts. A text may contain commas itself:
-/// those that were said here are recognised, with their senders.
+/// Splits a comma-separated log into messages. Those in `said`, which the user sent, are returned
+/// with their senders, and are kept whole even if they contain commas.
 fn split<'a>(mut rest: &'a str, said: &VecDeque<(usize, String)>) -> Vec<(Option<usize>, &'a str)> {
     let mut entries = Vec::new();
     loop {

@@ -1,15 +1,15 @@
-//! The grid: its servers and links, the actions on them, and their events.
+//! The state that all of the page's tasks share: servers, links and recent events.
 
-use crate::agents::shop_server::Workshop;
-use crate::agents::state::Composed;
+use crate::agents::shop_server::ShopServers;
+use crate::agents::state::AgentsState;
 use crate::history::{History, LastFrame};
 use crate::lines::excerpt;
 use crate::link_direction::LinkDirection;
+use crate::message_index::MessageIndex;
 use crate::networks::Networks;
 use crate::plan::ActionLog;
 use crate::server::{Server, Status};
 use crate::settings::{Foreign, Settings, Source};
-use crate::texts::Texts;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Change;
 use chatroom_tls::Role;
@@ -25,7 +25,8 @@ pub(crate) const MAX_COMMANDS: usize = 10_000;
 const MAX_EVENTS: usize = 40;
 /// The maximum length of an event's text, in bytes.
 const MAX_TEXT: usize = 400;
-/// Parts of log lines about a server's start and its connections, and that it has no certificate.
+/// Server log lines that contain one of these are left out of the event list. They are about
+/// startup and connections, which the diagram shows, or warn that TLS is off.
 const DRAWN_EVENTS: [&str; 7] = [
     "listening",
     "peers expected",
@@ -40,12 +41,12 @@ const ALL: &[&str] = &[
     "say", "kill", "stop", "continue", "restart", "cut", "heal", "plan",
 ];
 
-/// What it may do to those with agents.
+/// The permitted actions for the demo shop of agents.
 const SHOP: &[&str] = &[
     "say", "kill", "stop", "continue", "restart", "cut", "heal", "plan", "change", "traffic",
 ];
 
-/// What it may do to servers whose links it does not relay.
+/// The permitted actions for servers whose links do not pass through relays.
 const WITHOUT_LINKS: &[&str] = &["say", "kill", "stop", "continue", "restart", "heal", "plan"];
 
 /// Events since the last frame, except those that servers and links record themselves.
@@ -54,12 +55,12 @@ pub(crate) struct Recent {
     /// `[MILLISECONDS, SERVER, LEVEL, TEXT]`, with -1 for no server.
     pub(crate) events: Vec<serde_json::Value>,
     pub(crate) suppressed: usize,
-    /// Texts that no log had before.
+    /// The number of messages that appeared in a log for the first time.
     pub(crate) texts: u64,
     pub(crate) deliveries: u64,
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
-    /// Microseconds from the first log with a text to each other one.
+    /// For each delivery, the microseconds since the message first appeared in any server's log.
     pub(crate) delays: Vec<u32>,
 }
 
@@ -72,13 +73,13 @@ pub(crate) struct Grid {
     pub(crate) replayed_at: Cell<Option<Duration>>,
     /// The duration of a frame.
     pub(crate) step: Cell<Duration>,
-    /// The master port and the base port of each server that is started here.
+    /// The client port and the base port of each server that is started here.
     pub(crate) ports: Vec<(u16, u16)>,
     /// The address on which each server accepts clients, as `HOST:PORT`.
     pub(crate) addresses: Vec<String>,
     pub(crate) servers: RefCell<Vec<Server>>,
     pub(crate) directions: Vec<LinkDirection>,
-    pub(crate) texts: RefCell<Texts>,
+    pub(crate) texts: RefCell<MessageIndex>,
     pub(crate) recent: RefCell<Recent>,
     pub(crate) history: RefCell<History>,
     pub(crate) last_frame: RefCell<LastFrame>,
@@ -87,9 +88,9 @@ pub(crate) struct Grid {
     pub(crate) next_message: Cell<u64>,
     pub(crate) is_ending: Cell<bool>,
     pub(crate) links: ForeignLinks,
-    pub(crate) composed: RefCell<Composed>,
-    /// What servers with agents share, if they are started here.
-    pub(crate) workshop: Option<Workshop>,
+    pub(crate) agents: RefCell<AgentsState>,
+    /// Set if the grid runs the demo shop of agents.
+    pub(crate) shop_servers: Option<ShopServers>,
 }
 
 impl Grid {
@@ -125,7 +126,7 @@ impl Grid {
     /// plan.
     pub(crate) fn may(&self) -> &'static [&'static str] {
         match &self.settings.source {
-            Source::Started(_) if self.workshop.is_some() => SHOP,
+            Source::Started(_) if self.shop_servers.is_some() => SHOP,
             Source::Started(_) => ALL,
             Source::Foreign(foreign) if foreign.networks.is_none() => WITHOUT_LINKS,
             Source::Foreign(_) => ALL,
@@ -180,10 +181,10 @@ impl Grid {
         }
     }
 
-    /// Adds a text to a server's log.
+    /// Adds a message to a server's log.
     pub(crate) fn deliver(&self, id: usize, sender: Option<usize>, text: &str) {
         let mut texts = self.texts.borrow_mut();
-        let (text, took) = texts.log(id, sender, text, self.now());
+        let (text, latency) = texts.log(id, sender, text, self.now());
         let server = &mut self.servers.borrow_mut()[id];
         server.log(text.clone());
         if server.is_replaying {
@@ -191,10 +192,10 @@ impl Grid {
         }
         let mut recent = self.recent.borrow_mut();
         recent.deliveries += 1;
-        match took {
-            Some(took) => recent
+        match latency {
+            Some(latency) => recent
                 .delays
-                .push(took.as_micros().min(u32::MAX.into()) as u32),
+                .push(latency.as_micros().min(u32::MAX.into()) as u32),
             None => recent.texts += 1,
         }
     }
@@ -211,7 +212,7 @@ impl Grid {
         self.servers.borrow()[id].status
     }
 
-    /// Queues a line that a server's master will send.
+    /// Queues a line for the page's client to send to a server.
     pub(crate) fn send_command(&self, id: usize, line: String) -> Result<(), String> {
         let servers = self.servers.borrow();
         let commands = servers[id].commands.as_ref();
@@ -236,7 +237,7 @@ impl Grid {
         matches!(self.settings.source, Source::Watched(_))
     }
 
-    /// Returns the time of the page in microseconds.
+    /// Returns the microseconds since the page's start.
     pub(crate) fn micros(&self) -> i64 {
         self.elapsed().as_micros() as i64
     }
@@ -246,12 +247,13 @@ pub(crate) fn host(id: usize) -> Host {
     Host(id as u16)
 }
 
-/// A relay by the server that dials, the one that listens, and the port.
+/// Identifies a relay: the dialling server, the listening server, and the port.
 pub(crate) type Link = (usize, usize, u16);
 
 #[derive(Debug, Default)]
 pub(crate) struct ForeignLinks {
     pub(crate) relays: RefCell<BTreeMap<Link, Task<()>>>,
-    /// The last texts that were said on the page, each with its server.
+    /// The last messages that the user sent from the page, each with the server that it was sent
+    /// to.
     pub(crate) said: RefCell<VecDeque<(usize, String)>>,
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// The maximum number of open connections. Further ones are closed.
 const MAX_CONNECTIONS: usize = 64;
-/// The maximum size of a request's head, and of its body, in bytes. The longest text of the chat
+/// The maximum size of a request's head, and of its body, in bytes. The longest message of the chat
 /// fits in the body.
 const HEAD: usize = 16 << 10;
 const BODY: usize = 80 << 10;
@@ -27,14 +27,14 @@ const BODY: usize = 80 << 10;
 const HEADERS: usize = 64;
 /// The timeout for each read of a request, and for sending a response.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The first commands of a client. The reply to `alive` separates replayed events from new ones.
-/// The chat with total order rejects the first line, and the page ignores that error.
+/// The commands with which the page's chat subscribes. The reply to `alive` separates replayed
+/// events from new ones. If a server rejects the first line, the page ignores that error.
 const CLIENT: &[u8] = b"watch 10000\nwatch\nalive\n";
 const PAUSE: Duration = Duration::from_millis(20);
-/// How often a client's server is sent a request, and how long it may be silent until the page
-/// connects to another one.
-const ASK: Duration = Duration::from_millis(700);
-const DEAD: Duration = Duration::from_millis(1600);
+/// How often the chat's server is probed. After `SILENCE_TIMEOUT` without a line, the page connects
+/// to another server.
+const POLL_INTERVAL: Duration = Duration::from_millis(700);
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(1600);
 
 /// The address of the page.
 #[derive(Debug)]
@@ -150,11 +150,11 @@ pub(crate) async fn serve(grid: Rc<Grid>, site: Site, listener: Async<TcpListene
                 continue;
             }
         };
-        let (grid_of_it, site, open) = (Rc::clone(&grid), Rc::clone(&site), Rc::clone(&open));
+        let (task_grid, site, open) = (Rc::clone(&grid), Rc::clone(&site), Rc::clone(&open));
         grid.spawn(async move {
             open.set(open.get() + 1);
             // An error affects only this page.
-            let _ = handle_request(&grid_of_it, &site, &socket).await;
+            let _ = handle_request(&task_grid, &site, &socket).await;
             open.set(open.get() - 1);
         });
     }
@@ -177,7 +177,7 @@ async fn receive(
     mut socket: &Async<TcpStream>,
     site: &Site,
 ) -> io::Result<Result<Request, Refusal>> {
-    let (mut got, mut piece) = (Vec::new(), [0; 4096]);
+    let (mut got, mut chunk) = (Vec::new(), [0; 4096]);
     loop {
         match site.read(&got) {
             Err(refusal) => return Ok(Err(refusal)),
@@ -188,9 +188,9 @@ async fn receive(
             Ok(None) if got.len() >= HEAD => return Ok(Err("431 Request Header Fields Too Large")),
             Ok(_) => {}
         }
-        match or(socket.read(&mut piece), late()).await? {
+        match or(socket.read(&mut chunk), late()).await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            count => got.extend_from_slice(&piece[..count]),
+            count => got.extend_from_slice(&chunk[..count]),
         }
     }
 }
@@ -247,7 +247,7 @@ async fn handle_request(grid: &Rc<Grid>, site: &Site, socket: &Async<TcpStream>)
             );
             text(socket, "200 OK", &policy, &page::html(&nonce)).await
         }
-        // A recording has no new frames, so that sending them never shows that the page is closed.
+        // A recording has no new frames, so no failed write would reveal that the page was closed.
         ("GET", "frames") => or(frames(grid, &request.stream, socket), page_closed(socket)).await,
         ("GET", "plan") => {
             let more = format!("{PLAIN}Content-Disposition: attachment; filename=\"up.plan\"\r\n");
@@ -306,7 +306,8 @@ async fn frames(grid: &Rc<Grid>, stream: &Stream, socket: &Async<TcpStream>) -> 
     }
 }
 
-/// Returns when the page closes its connection, or says that it will: it says nothing else.
+/// Returns when the browser closes the connection or sends anything, which can only be a close
+/// frame.
 async fn page_closed(mut socket: &Async<TcpStream>) -> io::Result<()> {
     socket.read(&mut [0; 64]).await.map(drop)
 }
@@ -326,17 +327,17 @@ async fn relay_client(
     let mut lines = BufReader::with_capacity(HEAD, reads);
     let asking = async {
         loop {
-            Timer::after(ASK).await;
+            Timer::after(POLL_INTERVAL).await;
             writes.write_all(b"alive\n").await?;
             writes.flush().await?;
         }
     };
-    let hearing = async {
+    let reading = async {
         let (mut events, mut line) = (Vec::new(), Vec::new());
         loop {
             line.clear();
             let silent = async {
-                Timer::after(DEAD).await;
+                Timer::after(SILENCE_TIMEOUT).await;
                 Ok(0)
             };
             if or(lines.read_until(b'\n', &mut line), silent).await? == 0 {
@@ -351,7 +352,7 @@ async fn relay_client(
             }
         }
     };
-    or(hearing, asking).await
+    or(reading, asking).await
 }
 
 /// Generates a secret of 128 bits for the page's address.

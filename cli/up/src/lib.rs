@@ -1,6 +1,6 @@
-//! A web page that shows a grid: one that is started on this machine, of our servers or of somebody
-//! else's, whose servers and links the page can break; one that runs elsewhere; or a past run, from recordings or the trace of a
-//! simulation.
+//! The web page of `chatroom up`, which shows a grid (a cluster of servers). The grid can be
+//! started on this machine, where the user can inject faults into servers and links; it can run
+//! elsewhere; or it can be a past run, from recordings or the trace of a simulation.
 //!
 //! Everything runs on one thread: the relays between the servers, the connections to the servers,
 //! and the web server. The page gets a frame with all changes (`history`) ten times a second, so
@@ -21,6 +21,7 @@ mod history;
 mod http;
 mod lines;
 mod link_direction;
+mod message_index;
 mod networks;
 mod page;
 mod plan;
@@ -33,7 +34,6 @@ mod server;
 mod settings;
 mod startup;
 mod stream;
-mod texts;
 mod watched;
 
 pub use agents::shop_server::{SERVE_SHOP, serve_shop};
@@ -41,7 +41,7 @@ pub use networks::Networks;
 pub use recorded_event::RecordedEvent;
 pub use settings::{Foreign, Protocol, Settings, Source, Started, Watched};
 
-use crate::agents::shop_server::Workshop;
+use crate::agents::shop_server::ShopServers;
 use crate::grid::Grid;
 use chatroom_agents::flaws::Flaw;
 use smol::{Async, LocalExecutor};
@@ -50,14 +50,13 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 
-/// The largest grid, as in a plan of the simulator.
+/// The maximum number of servers that the page shows, which is also the simulator's limit.
 pub const MAX_SERVERS: u16 = 64;
 
-/// Shows the grid on a page until `stop` becomes readable, then ends the servers that were started
-/// for it.
+/// Serves the page until `stop` becomes readable, then stops the servers that were started for it.
 ///
-/// Calls `ready` with the page's address and the ports at which the servers that were started accept
-/// clients.
+/// Calls `ready` with the page's address and the ports at which the servers that were started
+/// accept clients.
 ///
 /// # Errors
 /// There are too few free ports, or the system denies a socket, a process or a descriptor.
@@ -69,7 +68,8 @@ pub fn run(
     run_with_flaw(settings, None, stop, ready)
 }
 
-/// Does the same as [`run`], and plants a bug in the servers if it starts some with agents.
+/// Like [`run`], but injects the bug `flaw` into the servers. The bug applies only to
+/// [`Source::Started`] servers that run agents.
 ///
 /// # Errors
 /// As `run`.
@@ -82,21 +82,21 @@ pub fn run_with_flaw(
     raise_descriptors();
     let is_started = matches!(settings.source, Source::Started(_));
     let is_shop = is_started && settings.protocol == Protocol::Agents;
-    let workshop = is_shop.then(|| Workshop::new(flaw)).transpose()?;
+    let shop_servers = is_shop.then(|| ShopServers::new(flaw)).transpose()?;
     let page = TcpListener::bind((Ipv4Addr::LOCALHOST, settings.port))?;
     let port = page.local_addr()?.port();
     let token = http::token()?;
     let stop = Async::new(stop.try_clone()?)?;
     let executor = Rc::new(LocalExecutor::new());
-    let grid = Grid::new(settings, workshop, Rc::clone(&executor))?;
+    let grid = Grid::new(settings, shop_servers, Rc::clone(&executor))?;
     smol::block_on(executor.run(async {
         let begun = grid.begin();
         if begun.is_ok() {
             let site = http::Site::new(port, token.clone());
             let serving = http::serve(Rc::clone(&grid), site, Async::new(page)?);
             executor.spawn(serving).detach();
-            let masters: Vec<u16> = grid.ports.iter().map(|(master, _)| *master).collect();
-            ready(&format!("http://127.0.0.1:{port}/{token}/"), &masters);
+            let client_ports: Vec<u16> = grid.ports.iter().map(|(client, _)| *client).collect();
+            ready(&format!("http://127.0.0.1:{port}/{token}/"), &client_ports);
             stop.readable().await?;
         }
         grid.end().await;

@@ -6,8 +6,8 @@ use std::io;
 /// The maximum length of a line, in bytes. The rest is dropped.
 pub(crate) const KEPT: usize = 240;
 /// The maximum length of a line, in bytes. Only the complete log of a replicated chat room is
-/// longer than a few texts.
-const LINE: u64 = 16 << 20;
+/// longer than a few messages.
+const MAX_LINE: u64 = 16 << 20;
 
 /// The incomplete line at the end of a stream.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ pub(crate) async fn next_line(
     line: &mut Vec<u8>,
 ) -> io::Result<bool> {
     line.clear();
-    let count = (&mut *from).take(LINE).read_until(b'\n', line).await?;
+    let count = (&mut *from).take(MAX_LINE).read_until(b'\n', line).await?;
     line.pop_if(|last| *last == b'\n');
     Ok(count > 0)
 }
@@ -72,8 +72,8 @@ mod tests {
         let whole = vec!["one".to_owned(), String::new(), "x".repeat(KEPT)];
         for size in [1, 2, 3, 7, 1000] {
             let (mut lines, mut found) = (Lines::default(), Vec::new());
-            for piece in text.as_bytes().chunks(size) {
-                lines.read(piece, |line| {
+            for chunk in text.as_bytes().chunks(size) {
+                lines.read(chunk, |line| {
                     found.push(String::from_utf8_lossy(line).into_owned())
                 });
             }

@@ -68,7 +68,7 @@ impl LinkDirection {
         };
         let (kind, text) = match word {
             "msg" => (&b"msg"[..], body),
-            // These are not text.
+            // Agents exchange binary messages, which are not shown.
             "agents" => (&b"batch"[..], &b""[..]),
             _ => match body.iter().position(|byte| *byte == b' ') {
                 Some(blank) => (&body[..blank], &body[blank + 1..]),
@@ -142,7 +142,8 @@ impl<'a> Reception<'a> {
         }
     }
 
-    /// Returns one that never counts, for servers that say themselves whom they hear.
+    /// Returns a tracker that has no effect, for third-party servers, which are polled for their
+    /// live peers.
     pub(crate) fn unused(direction: &'a LinkDirection) -> Self {
         Self {
             direction,

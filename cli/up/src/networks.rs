@@ -1,7 +1,8 @@
-//! A network of its own for each server that others wrote.
+//! A Linux network namespace for each third-party server.
 //!
 //! Such a server chooses its link ports itself, and finds its peers on 127.0.0.1. If every server
-//! has a separate network, this program can listen there in place of the others, and relay all links.
+//! has a separate network, this program can listen there in place of the others, and relay all
+//! links.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
@@ -13,19 +14,19 @@ use std::{io, thread};
 /// How long a dial may take. It only takes long if the server accepts no connections.
 const DIAL: Duration = Duration::from_secs(1);
 
-/// A separate network for each server. Only Linux has such networks.
+/// A network namespace for each server. Available only on Linux.
 #[derive(Clone, Debug)]
 pub struct Networks(Arc<[Network]>);
 
 impl Networks {
-    /// Creates the networks of a grid. Unless it runs as root, the program must not have started any
-    /// thread yet.
+    /// Creates a namespace for each server. Unless the process runs as root, it must still be
+    /// single-threaded.
     ///
     /// # Errors
-    /// The system denies networks to this user, or has none.
+    /// The system has no network namespaces, or does not let this user create them.
     pub fn new(servers: u16) -> io::Result<Self> {
         if !rustix::process::geteuid().is_root() {
-            system::become_root_of_networks()?;
+            system::enter_user_namespace()?;
         }
         let networks = (0..servers).map(|_| Network::new());
         Ok(Self(networks.collect::<io::Result<_>>()?))
@@ -39,9 +40,9 @@ impl Networks {
 
 #[derive(Debug)]
 pub(crate) struct Network {
-    /// The file that stands for the network.
+    /// The handle of the network namespace.
     namespace: File,
-    /// Answers questions about the network's sockets.
+    /// A netlink socket for listing the namespace's listening ports.
     sockets: OwnedFd,
 }
 
@@ -83,18 +84,19 @@ impl Network {
     }
 }
 
-/// Makes this program the parent of processes whose own parent has ended, so that their end is
-/// noticed. Elsewhere than on Linux, the first process of the system takes care of that.
+/// Makes this process a subreaper, so that it notices when orphaned descendants exit. On systems
+/// other than Linux, init reaps them.
 pub(crate) fn adopt_orphans() {
     system::adopt_orphans();
 }
 
-/// Ends the adopted processes. Some servers leave their process group, and would run forever.
-pub(crate) fn end_orphans() {
-    system::end_orphans();
+/// Kills the adopted processes. Some servers leave their process group, and would run forever.
+pub(crate) fn kill_orphans() {
+    system::kill_orphans();
 }
 
-/// A thread can enter another network without affecting the rest of the program.
+/// Runs `work` on a new thread, which can enter a namespace without affecting the rest of the
+/// process.
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
         let thread = thread::Builder::new().spawn_scoped(scope, work)?;
@@ -134,7 +136,7 @@ mod system {
     const INET6: u8 = 10;
     /// The first interface of a network is its loopback interface.
     const LOOPBACK: u32 = 1;
-    /// The size of a message's header, and of a socket's address and state.
+    /// The size of a netlink message's header, in bytes.
     const HEADER: usize = 16;
 
     #[expect(
@@ -145,8 +147,9 @@ mod system {
         Ok(rustix::thread::unshare(spaces)?)
     }
 
-    /// Gives this program the right to create networks, but keeps its user.
-    pub(super) fn become_root_of_networks() -> io::Result<()> {
+    /// Enters a user namespace in which this process may create network namespaces. The user id
+    /// stays the same.
+    pub(super) fn enter_user_namespace() -> io::Result<()> {
         let (user, group) = (geteuid().as_raw(), getegid().as_raw());
         unshare(UnshareFlags::NEWUSER)?;
         fs::write("/proc/self/setgroups", "deny")?;
@@ -154,7 +157,7 @@ mod system {
         fs::write("/proc/self/gid_map", format!("{group} {group} 1"))
     }
 
-    /// Moves this thread into a new network. Returns the file that stands for it, and a socket for
+    /// Moves this thread into a new network namespace. Returns its handle, and a socket for
     /// [`listening_ports`].
     pub(super) fn create_network() -> io::Result<(File, OwnedFd)> {
         unshare(UnshareFlags::NEWNET)?;
@@ -175,7 +178,7 @@ mod system {
         let _ = set_child_subreaper(Some(getpid()));
     }
 
-    pub(super) fn end_orphans() {
+    pub(super) fn kill_orphans() {
         let list = format!("/proc/self/task/{}/children", getpid());
         // Each may leave children of its own.
         while let Ok(children) = fs::read_to_string(&list)
@@ -264,10 +267,13 @@ mod system {
     use std::os::fd::OwnedFd;
 
     fn missing<T>() -> Result<T> {
-        Err(Error::new(ErrorKind::Unsupported, "only Linux has them"))
+        Err(Error::new(
+            ErrorKind::Unsupported,
+            "only Linux has network namespaces",
+        ))
     }
 
-    pub(super) fn become_root_of_networks() -> Result<()> {
+    pub(super) fn enter_user_namespace() -> Result<()> {
         missing()
     }
 
@@ -277,7 +283,7 @@ mod system {
 
     pub(super) fn adopt_orphans() {}
 
-    pub(super) fn end_orphans() {}
+    pub(super) fn kill_orphans() {}
 
     pub(super) fn enter(_: &File) -> Result<()> {
         missing()

@@ -32,7 +32,7 @@ const MAX_MESSAGES: usize = 80;
 /// each server.
 const ENTRIES: usize = 400;
 const ENTRIES_EACH: usize = 8;
-/// The interval between two measurements of how long texts take.
+/// The interval at which the percentiles of the delivery latency are computed.
 const MEASURE: Duration = Duration::from_secs(1);
 
 /// Returns the last part of a path.
@@ -70,7 +70,7 @@ impl Grid {
 
     /// Returns the information that a page needs before the first frame.
     pub(crate) fn about(&self) -> String {
-        // The page draws only the frames that follow the past ones, of which this is the last.
+        // The time of the newest frame so far. The page animates only later frames.
         let past = self.last_frame.borrow().at;
         let protocol = self.settings.protocol;
         let (kind, origin) = match &self.settings.source {
@@ -90,9 +90,9 @@ impl Grid {
         let unrecorded: Vec<usize> = unrecorded.map(|(id, _)| id).collect();
         json!({
             "unrecorded": unrecorded, "agents": self.has_agents(),
-            "planted": self.workshop.as_ref().and_then(|it| it.flaw).map(|it| [it.name(), it.about()]),
+            "planted": self.shop_servers.as_ref().and_then(|shop| shop.injected_bug).map(|bug| [bug.name(), bug.about()]),
             "servers": self.n(), "protocol": protocol.name(), "kind": kind, "origin": origin,
-            // Only our servers tell clients about each text as it arrives.
+            // Only our servers tell clients about each message as it arrives.
             "rooms": protocol.is_chat() && self.foreign().is_none(),
             "may": self.may(), "addresses": self.addresses, "logs": has_logs, "step": self.step.get().as_millis() as u64, "past": past,
         })
@@ -101,14 +101,21 @@ impl Grid {
 
     /// Adds a frame to the history.
     ///
-    /// Its members are `t`, the milliseconds since the start; `k`, only in a key frame; `s`,
-    /// `[STATUS, INCARNATION, LEADS]` for each server, with a fourth member if it is not ready, which
-    /// says why; `w`, a digit for each direction between two servers, the sum of 1 if the receiver
-    /// hears the sender, 2 if it is blocked and 4 if it is delayed; `g`, the delays; `m`, the
-    /// messages as `LinkDirection::take_traffic` returns them; `x`, texts as `[ID, SENDER, TEXT]`;
-    /// `l`, the ends of logs as `[SERVER, LENGTH, IDS]`; `e`, the events; `r`, the numbers of texts,
-    /// deliveries, messages and bytes; `q`, the median, the 99th percentile and the maximum of the
-    /// microseconds that texts took from log to log. [`put_agents`](Self::put_agents) adds more.
+    /// A frame is a JSON object with these fields, to which `put_agents` adds more:
+    ///
+    /// - `t`: the milliseconds since the start
+    /// - `k`: present only in a key frame, which has the complete state
+    /// - `s`: `[STATUS, INCARNATION, LEADS]` for each server; if it is not ready, also the reason
+    ///   and whether it lacks a quorum
+    /// - `w`: a digit for each link direction: the sum of 1 if the receiver hears the sender, 2 if
+    ///   the direction is blocked, and 4 if it is delayed
+    /// - `g`: the link delays
+    /// - `m`: the peer messages, as `LinkDirection::take_traffic` returns them
+    /// - `x`: log entries, as `[ID, SENDER, TEXT]`
+    /// - `l`: the tails of the logs, as `[SERVER, LENGTH, IDS]`
+    /// - `e`: the events
+    /// - `r`: the numbers of new log entries, deliveries, peer messages and bytes
+    /// - `q`: the median, 99th percentile and maximum delivery latency, in microseconds
     pub(crate) fn frame(&self) {
         let now = self.now();
         let mut last = self.last_frame.borrow_mut();

@@ -1,18 +1,18 @@
-//! Records the actions on the grid as a plan for the simulator.
+//! Records the user's actions as a plan: a timed script of faults and requests for the simulator.
 
 use chatroom_machine::{Duration, Instant, ListenerId};
 use chatroom_sim::names::Client;
 use chatroom_sim::plan::{Change, Phases, Plan};
 
-/// The listener for masters.
+/// The listener for clients.
 const MASTERS: ListenerId = ListenerId(1);
-/// The time that a master needs to connect after its server has started.
+/// The time that a client needs to connect after its server has started.
 const CONNECT: Duration = Duration::from_millis(10);
 /// The time after the last fault for the grid to recover, and to be checked.
 const REST: Duration = Duration::from_millis(3_500);
 /// The maximum number of recorded actions. A plan holds 200,000 events, and some actions become
 /// two.
-const MOST: usize = 90_000;
+const MAX_ACTIONS: usize = 90_000;
 
 /// All actions, each with its time since the start in microseconds.
 #[derive(Debug, Default)]
@@ -23,14 +23,14 @@ pub(crate) struct ActionLog {
 impl ActionLog {
     /// Records an action. Returns false if there is no room for it.
     pub(crate) fn push(&mut self, at: std::time::Duration, change: Change) -> bool {
-        let room = self.changes.len() < MOST;
+        let room = self.changes.len() < MAX_ACTIONS;
         if room {
             self.changes.push((at.as_micros() as u64, change));
         }
         room
     }
 
-    /// Returns the plan for `hosts` servers. Each has a client that sends what the server's master
+    /// Returns the plan for `hosts` servers. Each has a simulated client that repeats what the page
     /// sent.
     pub(crate) fn plan(&self, hosts: u16) -> Plan {
         let moment = |micros| Instant::ZERO + Duration::from_micros(micros);

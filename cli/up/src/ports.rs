@@ -14,8 +14,8 @@ const END: u16 = 32_000;
 /// The ports of one server.
 #[derive(Debug)]
 pub(crate) struct Ports {
-    /// The port for masters.
-    pub(crate) master: u16,
+    /// The port for clients.
+    pub(crate) client: u16,
     /// The base port. The server accepts links at this port plus its own id.
     pub(crate) base: u16,
     /// The relays that it dials, by the peer's id: one for each lower id.
@@ -23,8 +23,8 @@ pub(crate) struct Ports {
 }
 
 /// Finds ports for `servers` servers. For grids of the same size, searches with consecutive seeds
-/// begin in separate ranges, so grids that start at the same time rarely compete for ports. The id of
-/// the process is a good seed.
+/// begin in separate ranges, so grids that start at the same time rarely compete for ports. The id
+/// of the process is a good seed.
 ///
 /// # Errors
 /// There are too few free ports or descriptors.
@@ -32,9 +32,9 @@ pub(crate) fn find(servers: u16, seed: u32) -> io::Result<Vec<Ports>> {
     let needed = u32::from(servers) * (u32::from(servers) + 5) / 2;
     let room = u32::from(END - FIRST).saturating_sub(2 * needed).max(1);
     let mut next = FIRST + (seed.wrapping_mul(needed) % room) as u16;
-    let masters = find_masters(servers, &mut next)?;
+    let client_ports = find_client_ports(servers, &mut next)?;
     let mut all = Vec::new();
-    for (id, (master, _)) in (0..servers).zip(masters) {
+    for (id, (client, _)) in (0..servers).zip(client_ports) {
         let (base, relays) = loop {
             let base = next;
             let mut listeners = Vec::new();
@@ -52,7 +52,7 @@ pub(crate) fn find(servers: u16, seed: u32) -> io::Result<Vec<Ports>> {
             }
         };
         all.push(Ports {
-            master,
+            client,
             base,
             relays,
         });
@@ -60,23 +60,23 @@ pub(crate) fn find(servers: u16, seed: u32) -> io::Result<Vec<Ports>> {
     Ok(all)
 }
 
-/// Finds a port for the masters of each server, and listens there.
-fn find_masters(servers: u16, next: &mut u16) -> io::Result<Vec<(u16, TcpListener)>> {
-    let mut masters = Vec::new();
-    while masters.len() < usize::from(servers) {
+/// Finds a port for the clients of each server, and listens there.
+fn find_client_ports(servers: u16, next: &mut u16) -> io::Result<Vec<(u16, TcpListener)>> {
+    let mut client_ports = Vec::new();
+    while client_ports.len() < usize::from(servers) {
         if let Some(listener) = listen(*next)? {
-            masters.push((*next, listener));
+            client_ports.push((*next, listener));
         }
         *next = after(*next)?;
     }
-    Ok(masters)
+    Ok(client_ports)
 }
 
-/// Finds ports for masters only, as [`find`] does.
-pub(crate) fn masters(servers: u16, seed: u32) -> io::Result<Vec<(u16, TcpListener)>> {
+/// Like [`find`], but finds only a client port for each server, and listens on it.
+pub(crate) fn client_ports(servers: u16, seed: u32) -> io::Result<Vec<(u16, TcpListener)>> {
     let room = u32::from(END - FIRST) / 2;
     let mut next = FIRST + (seed.wrapping_mul(servers.into()) % room) as u16;
-    find_masters(servers, &mut next)
+    find_client_ports(servers, &mut next)
 }
 
 /// Listens on a port. Returns `None` if it is taken.
@@ -113,7 +113,7 @@ mod tests {
         let found = find(9, 77).unwrap();
         let mut ports = BTreeSet::new();
         for (id, server) in (0..).zip(&found) {
-            assert!(ports.insert(server.master));
+            assert!(ports.insert(server.client));
             assert_eq!(server.relays.len(), usize::from(id));
             for (peer, relay) in (0..).zip(&server.relays) {
                 assert_eq!(relay.local_addr().unwrap().port(), server.base + peer);
@@ -124,7 +124,7 @@ mod tests {
         assert!(find(9, 77).is_ok());
         drop(found);
         for server in find(9, 78).unwrap() {
-            assert!(!ports.contains(&server.master) && !ports.contains(&server.base));
+            assert!(!ports.contains(&server.client) && !ports.contains(&server.base));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The processes of servers that are started on this machine.
 
-use crate::client::run_master;
+use crate::client::run_client;
 use crate::grid::{Grid, MAX_COMMANDS, host};
 use crate::lines::next_line;
 use crate::networks;
@@ -36,8 +36,8 @@ impl Grid {
         let mut command = match &self.settings.source {
             Source::Started(started) => {
                 let mut command = Command::new(&started.binary);
-                match &self.workshop {
-                    Some(workshop) => workshop.prepare(&mut command, &started.state, id)?,
+                match &self.shop_servers {
+                    Some(shop_servers) => shop_servers.prepare(&mut command, &started.state, id)?,
                     None => drop(command.arg("serve").stdout(Stdio::null())),
                 }
                 command
@@ -88,11 +88,11 @@ impl Grid {
         self.record_action(Change::Start(host(id)));
         self.spawn(read_log(Rc::clone(self), id, server.incarnation, log));
         if self.foreign().is_some() {
-            // Its output may stay open, in a process that it leaves behind.
+            // A child process may keep the output pipe open, so poll for the server's exit too.
             let (grid, incarnation) = (Rc::clone(self), server.incarnation);
             self.spawn(async move { grid.ended(id, incarnation).await });
         }
-        self.spawn(run_master(
+        self.spawn(run_client(
             Rc::clone(self),
             id,
             server.incarnation,
@@ -101,7 +101,8 @@ impl Grid {
         Ok(())
     }
 
-    /// Handles the end of a server's log: the server has ended or is about to.
+    /// Waits for a server's process to exit, marks the server as down, and restarts it if
+    /// requested.
     pub(crate) async fn ended(self: &Rc<Self>, id: usize, incarnation: u32) {
         let status = loop {
             let found = match &mut self.servers.borrow_mut()[id] {
@@ -136,11 +137,11 @@ impl Grid {
             self.report(Some(id), "error", &format!("exited unexpectedly: {status}"));
         }
         if restarts {
-            self.start_or_tell(id);
+            self.start_or_report(id);
         }
     }
 
-    pub(crate) fn start_or_tell(self: &Rc<Self>, id: usize) {
+    pub(crate) fn start_or_report(self: &Rc<Self>, id: usize) {
         if let Err(error) = self.start(id) {
             self.report(Some(id), "error", &format!("cannot be started: {error}"));
         }
@@ -172,24 +173,26 @@ impl Grid {
     }
 
     pub(crate) fn pause(&self, id: usize, stops: bool) -> Result<(), String> {
-        let (signal, status, word, change) = match stops {
-            true => (
+        let (signal, status, word, change) = if stops {
+            (
                 Signal::STOP,
                 Status::Stopped,
                 "stopped",
                 Change::Pause(host(id)),
-            ),
-            false => (
+            )
+        } else {
+            (
                 Signal::CONT,
                 Status::Up,
                 "continued",
                 Change::Resume(host(id)),
-            ),
+            )
         };
         if (self.status(id) == Status::Stopped) == stops {
-            return match stops {
-                true => Err(format!("server {id} is already stopped")),
-                false => Err(format!("server {id} is not stopped")),
+            return if stops {
+                Err(format!("server {id} is already stopped"))
+            } else {
+                Err(format!("server {id} is not stopped"))
             };
         }
         self.signal(id, signal)?;
@@ -199,7 +202,7 @@ impl Grid {
         Ok(())
     }
 
-    /// Ends all servers, cleanly where possible, and removes their persistent state.
+    /// Stops all servers, gracefully where possible, and removes their persistent state.
     pub(crate) async fn end(&self) {
         self.is_ending.set(true);
         let mut children: Vec<Child> = {
@@ -225,7 +228,7 @@ impl Grid {
         }
         match &self.settings.source {
             Source::Started(started) => drop(fs::remove_dir_all(&started.state)),
-            Source::Foreign(_) => networks::end_orphans(),
+            Source::Foreign(_) => networks::kill_orphans(),
             Source::Watched(_) | Source::Recorded(_) => {}
         }
     }
@@ -257,7 +260,7 @@ fn options(started: &Started, protocol: Protocol, base: u16) -> Vec<OsString> {
     options
 }
 
-/// Returns the process group of a server: a server that others wrote may consist of several
+/// Returns the process group of a server: a third-party server may consist of several
 /// processes.
 fn group(child: &Child) -> io::Result<Pid> {
     Pid::from_raw(child.id() as i32).ok_or_else(|| io::Error::other("no such process"))
@@ -272,7 +275,7 @@ fn status_of(child: &mut Child) -> io::Result<Option<ExitStatus>> {
     let Some(status) = child.try_wait()? else {
         return Ok(None);
     };
-    // Its other processes are children of this one by now.
+    // Reap the server's other processes, which this process has adopted by now.
     let group = group(child)?;
     while let Ok(Some(_)) = waitpgid(group, WaitOptions::NOHANG) {}
     Ok(test_kill_process_group(group).is_err().then_some(status))

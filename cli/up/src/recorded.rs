@@ -15,7 +15,7 @@ use std::time::Duration;
 /// [`FRAME`].
 const FRAMES: u32 = 2_000;
 /// The minimum duration of a frame.
-const LEAST: Duration = Duration::from_millis(1);
+const MIN_FRAME: Duration = Duration::from_millis(1);
 
 /// The state of the links during a replay.
 struct Links {
@@ -33,7 +33,7 @@ impl Grid {
     /// Creates all frames of the run.
     pub(crate) fn replay(self: &Rc<Self>, events: &[RecordedEvent]) {
         let last = events.last().map_or(Duration::ZERO, |event| event.at);
-        let step = (last / FRAMES).clamp(LEAST, FRAME);
+        let step = (last / FRAMES).clamp(MIN_FRAME, FRAME);
         self.step.set(step);
         self.history.borrow_mut().keep_all();
         let has = |id: usize, started: bool| {
@@ -127,7 +127,7 @@ impl Grid {
         }
     }
 
-    /// Adds the texts that a server of the chat read from a peer or a client to its log.
+    /// Adds the messages that a server of the chat read from a peer or a client to its log.
     fn read(&self, id: usize, from_peer: bool, lines: &mut Lines, text: &str) {
         lines.read(text.replace("\\n", "\n").as_bytes(), |line| {
             let line = String::from_utf8_lossy(line);
@@ -237,6 +237,7 @@ impl Grid {
 mod tests {
     use super::*;
     use crate::settings::{Settings, Source};
+    use serde_json::Value;
     use serde_json::json;
     use smol::LocalExecutor;
 

@@ -1,6 +1,6 @@
 //! The events of a past run, from server recordings or from the trace of a simulation.
 
-use crate::settings::Protocol;
+use chatroom_serve::Choice as Protocol;
 use chatroom_sim::trace::Record;
 use serde_json::Value;
 use std::time::Duration;

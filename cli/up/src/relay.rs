@@ -14,18 +14,18 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The maximum number of pieces, of at most [`PIECE`] bytes each, that a relay queues per direction
-/// of a connection. The rest stays in the sender's socket.
+/// The maximum number of chunks, of at most [`CHUNK_SIZE`] bytes each, that a relay queues per
+/// direction of a connection. The rest stays in the sender's socket.
 const WAITING: usize = 64;
 /// The maximum number of bytes per read.
-const PIECE: usize = 32 << 10;
+const CHUNK_SIZE: usize = 32 << 10;
 /// How often to check whether a direction is still blocked.
 const TICK: Duration = Duration::from_millis(5);
 /// How long a dial over a blocked link is held before it is dropped. Servers give up earlier.
 const HOLD: Duration = Duration::from_secs(1);
 /// The pause after a failed accept, most likely for lack of a descriptor.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The time between the end of a process's connections and that of its listeners.
+/// How long an exiting process may take to close its listeners after it has closed its connections.
 const EXIT: Duration = Duration::from_millis(2);
 
 /// Accepts the connections from `dialler` to `target`, which listens on `port`.
@@ -39,8 +39,8 @@ pub(crate) async fn serve(
     loop {
         match listener.accept().await {
             Ok((socket, _)) => {
-                let grid_of_it = Rc::clone(&grid);
-                let link = async move { link(&grid_of_it, dialler, target, &socket, port).await };
+                let task_grid = Rc::clone(&grid);
+                let link = async move { link(&task_grid, dialler, target, &socket, port).await };
                 grid.spawn(link);
             }
             Err(_) => {
@@ -102,8 +102,8 @@ async fn forward(
     zip(reading, write(direction, to, reception, &queued, &waiting)).await;
 }
 
-/// The time at which a piece was read, and its bytes.
-type Piece = (Instant, Vec<u8>);
+/// The time at which a chunk was read, and its bytes.
+type Chunk = (Instant, Vec<u8>);
 
 async fn read(
     grid: &Grid,
@@ -111,10 +111,10 @@ async fn read(
     from: &Async<TcpStream>,
     to: &Async<TcpStream>,
     reception: &Reception<'_>,
-    queue: &Sender<Piece>,
+    queue: &Sender<Chunk>,
     waiting: &Cell<usize>,
 ) {
-    thread_local!(static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; PIECE]));
+    thread_local!(static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; CHUNK_SIZE]));
     let mut lines = Lines::default();
     loop {
         let rest = BUFFER.with_borrow_mut(|buffer| {
@@ -145,7 +145,7 @@ async fn read(
                     return;
                 }
             }
-            Err(error) if is_passing(&error) => {
+            Err(error) if is_transient(&error) => {
                 if from.readable().await.is_err() {
                     return;
                 }
@@ -155,7 +155,7 @@ async fn read(
     }
 }
 
-fn is_passing(error: &std::io::Error) -> bool {
+fn is_transient(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
@@ -163,7 +163,7 @@ async fn write(
     direction: &LinkDirection,
     mut to: &Async<TcpStream>,
     reception: &Reception<'_>,
-    queued: &Receiver<Piece>,
+    queued: &Receiver<Chunk>,
     waiting: &Cell<usize>,
 ) {
     while let Ok((at, bytes)) = queued.recv().await {
@@ -191,14 +191,15 @@ async fn wait_until_restored(direction: &LinkDirection) {
 }
 
 impl Grid {
-    /// Listens in each network in place of the servers that listen in the others. A dial to a dead
-    /// server must be refused, because some servers take an open connection for a sign of life.
+    /// In each server's network namespace, opens a relay for every port on which a peer listens,
+    /// and closes stale relays. A dial to a dead server must be refused, because some servers take
+    /// an open connection for a sign of life.
     pub(crate) fn update_relays(self: &Rc<Self>) {
         let Some(networks) = self.networks() else {
             return;
         };
         let mut relays = self.links.relays.borrow_mut();
-        // The ports that are relays' already, each with the network in which it is.
+        // The ports on which relays already listen, each with its namespace.
         let held = |relays: &BTreeMap<Link, _>| -> BTreeSet<(usize, u16)> {
             relays.keys().map(|link| (link.0, link.2)).collect()
         };
@@ -229,8 +230,8 @@ impl Grid {
         }
     }
 
-    /// Waits until a server that has just closed a connection has also closed its listeners, if it
-    /// is about to end.
+    /// Updates the relays after a server has closed a connection. Waits briefly first, so that an
+    /// exiting server has closed its listeners too.
     pub(crate) async fn settle_relays(self: &Rc<Self>) {
         if self.networks().is_some() {
             Timer::after(EXIT).await;
@@ -243,7 +244,7 @@ impl Grid {
         let word = self.settings.protocol.word();
         let mut messages = 0;
         if self.foreign().is_some() {
-            messages = self.find_texts(direction, bytes);
+            messages = self.find_messages(direction, bytes);
         } else {
             lines.read(bytes, |line| {
                 messages += u64::from(direction.record_line(line, word, self.now()))

@@ -1,6 +1,6 @@
-//! One server: its state, its log, and the connection of its master.
+//! What the page knows about one server: its process, its status and the tail of its log.
 
-use crate::texts::Text;
+use crate::message_index::LoggedMessage;
 use smol::channel::Sender;
 use std::collections::VecDeque;
 use std::process::Child;
@@ -11,14 +11,14 @@ pub(crate) const TAIL: usize = 60;
 /// The state of a server. The page uses the same numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// It is not running.
+    /// The server is not running.
     Down = 0,
-    /// It does not accept its master yet.
+    /// The server does not accept clients yet.
     #[default]
     Starting = 1,
-    /// It is running.
+    /// The server is running.
     Up = 2,
-    /// It is stopped or does not respond.
+    /// The server is suspended or does not respond.
     Stopped = 3,
 }
 
@@ -33,20 +33,21 @@ pub(crate) struct Server {
     pub(crate) is_killed: bool,
     /// Whether to start it again once it has ended.
     pub(crate) restarts: bool,
-    /// The queue of lines for its master to send.
+    /// The queue of lines that the page's client will send to the server.
     pub(crate) commands: Option<Sender<String>>,
     /// Its ballot, or `coordinator`, if it is the leader.
     pub(crate) leads: Option<String>,
-    /// The groups of agents that have a replica here, each with whether that leads.
+    /// The agents' replication groups with a replica on this server, and whether that replica is
+    /// the leader.
     pub(crate) agents: Vec<(String, bool)>,
     /// Why it is not ready, according to its last status.
     pub(crate) unready: Option<String>,
-    /// Whether it lacks a quorum, according to the same.
+    /// Whether the server lacks a quorum, according to its last status.
     pub(crate) lacks_quorum: bool,
     /// Whether a request for its status is pending.
     pub(crate) status_requested: bool,
     /// The last entries of its log.
-    pub(crate) tail: VecDeque<Text>,
+    pub(crate) tail: VecDeque<LoggedMessage>,
     /// The number of entries in its log.
     pub(crate) logged: u64,
     /// The number of entries since the last frame.
@@ -57,8 +58,8 @@ pub(crate) struct Server {
     pub(crate) is_replaying: bool,
     /// The number of status requests since its last reply.
     pub(crate) unanswered: u32,
-    /// For servers that others wrote: the question without an answer, the last question, and the
-    /// last answer to `get`.
+    /// For third-party servers: the unanswered poll. `asked` is the last poll, and `answer` the
+    /// last reply to `get`.
     pub(crate) question: Option<&'static str>,
     pub(crate) asked: &'static str,
     pub(crate) answer: String,
@@ -70,7 +71,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Handles the fields of its status.
+    /// Updates the server's role and readiness from its reply to `status`.
     pub(crate) fn handle_status(&mut self, fields: &str) {
         let unready = field(fields, "unready");
         self.unready = unready.map(|reason| reason.replace("%20", " ").replace("%25", "%"));
@@ -92,13 +93,13 @@ impl Server {
         }
     }
 
-    /// Begins its log again.
+    /// Empties the page's copy of the server's log.
     pub(crate) fn clear_log(&mut self) {
         self.tail.clear();
         (self.logged, self.new_entries) = (0, 0);
     }
 
-    pub(crate) fn log(&mut self, text: Text) {
+    pub(crate) fn log(&mut self, text: LoggedMessage) {
         self.tail.push_back(text);
         if self.tail.len() > TAIL {
             self.tail.pop_front();

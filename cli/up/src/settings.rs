@@ -24,21 +24,21 @@ pub struct Settings {
 /// Where the servers run.
 #[derive(Clone, Debug)]
 pub enum Source {
-    /// On this machine. They are started for the page and end with it.
+    /// Chatroom's own servers, which are started on this machine and stopped when the page exits.
     Started(Started),
-    /// On this machine too, but others wrote them.
+    /// Third-party servers, which are started on this machine.
     Foreign(Foreign),
-    /// Elsewhere.
+    /// Servers that are already running, to which the page connects as a client.
     Watched(Watched),
-    /// In the past. These events are ordered by time.
+    /// A past run, given as its events in order of time.
     Recorded(Vec<RecordedEvent>),
 }
 
 /// Servers that are started on this machine.
 #[derive(Clone, Debug)]
 pub struct Started {
-    /// The program whose `serve` command runs a server. For agents, it must call [`serve_shop`] if its
-    /// first argument is [`SERVE_SHOP`].
+    /// The program whose `serve` command runs a server. For agents, it must call [`serve_shop`] if
+    /// its first argument is [`SERVE_SHOP`].
     pub binary: PathBuf,
     /// The runtime of the servers, a value of `serve --runtime`.
     pub runtime: &'static str,
@@ -46,14 +46,14 @@ pub struct Started {
     pub state: PathBuf,
 }
 
-/// Servers that others wrote, started on this machine.
+/// Third-party servers, such as a student's solution of a lab, that are started on this machine.
 #[derive(Clone, Debug)]
 pub struct Foreign {
-    /// The absolute path of the directory in which they run. Its program `process` gets the
-    /// arguments `ID N PORT`.
+    /// The absolute path of the servers' working directory. The executable `process` in it is run
+    /// with the arguments `ID N PORT`.
     pub directory: PathBuf,
-    /// A network for each server. Without them the servers share that of this machine, and their
-    /// links can neither be seen nor cut.
+    /// A network namespace for each server. With `None`, the servers share the host's network, and
+    /// the page can neither show nor cut their links.
     pub networks: Option<Networks>,
 }
 

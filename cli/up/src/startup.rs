@@ -1,12 +1,12 @@
 //! Creates the grid and starts its background tasks.
 
-use crate::agents::shop_server::Workshop;
+use crate::agents::shop_server::ShopServers;
 use crate::grid::{ForeignLinks, Grid};
 use crate::history::FRAME;
 use crate::link_direction::LinkDirection;
+use crate::message_index::MessageIndex;
 use crate::server::{Server, Status};
 use crate::settings::{Protocol, Settings, Source};
-use crate::texts::Texts;
 use crate::{client, foreign, networks, ports, relay};
 use smol::{Async, LocalExecutor, Timer};
 use std::cell::{Cell, RefCell};
@@ -15,7 +15,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// How long the start of a server may take. The next one starts afterwards.
+/// How long to wait for a third-party server to accept clients before the next one is started.
 const START: Duration = Duration::from_secs(3);
 /// The time from the start of a server until others can connect to it.
 const SETTLE: Duration = Duration::from_millis(50);
@@ -26,19 +26,21 @@ impl Grid {
     /// Creates a grid whose relays listen and whose servers are not running yet.
     pub(crate) fn new(
         settings: Settings,
-        workshop: Option<Workshop>,
+        shop_servers: Option<ShopServers>,
         executor: Rc<LocalExecutor<'static>>,
     ) -> io::Result<Rc<Self>> {
         let n = usize::from(settings.servers);
-        let (mut found, mut masters) = (Vec::new(), Vec::new());
+        let (mut found, mut client_ports) = (Vec::new(), Vec::new());
         match &settings.source {
             Source::Started(_) => found = ports::find(settings.servers, std::process::id())?,
-            Source::Foreign(_) => masters = ports::masters(settings.servers, std::process::id())?,
+            Source::Foreign(_) => {
+                client_ports = ports::client_ports(settings.servers, std::process::id())?
+            }
             Source::Watched(_) | Source::Recorded(_) => {}
         }
         let ports: Vec<_> = match &found[..] {
-            [] => masters.iter().map(|(port, _)| (*port, 0)).collect(),
-            found => found.iter().map(|each| (each.master, each.base)).collect(),
+            [] => client_ports.iter().map(|(port, _)| (*port, 0)).collect(),
+            found => found.iter().map(|each| (each.client, each.base)).collect(),
         };
         let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string();
         let grid = Rc::new(Self {
@@ -49,13 +51,13 @@ impl Grid {
             addresses: match &settings.source {
                 Source::Watched(watched) => watched.addresses.clone(),
                 Source::Started(_) | Source::Foreign(_) | Source::Recorded(_) => {
-                    ports.iter().map(|(master, _)| local(*master)).collect()
+                    ports.iter().map(|(client, _)| local(*client)).collect()
                 }
             },
             ports,
             servers: RefCell::new((0..n).map(|_| Server::default()).collect()),
             directions: (0..n * n).map(|_| LinkDirection::default()).collect(),
-            texts: RefCell::new(Texts::new(n)),
+            texts: RefCell::new(MessageIndex::new(n)),
             recent: RefCell::default(),
             history: RefCell::default(),
             last_frame: RefCell::default(),
@@ -63,8 +65,8 @@ impl Grid {
             next_message: Cell::new(1),
             is_ending: Cell::new(false),
             links: ForeignLinks::default(),
-            composed: RefCell::default(),
-            workshop,
+            agents: RefCell::default(),
+            shop_servers,
             settings,
         });
         for (dialler, found) in found.into_iter().enumerate() {
@@ -76,7 +78,7 @@ impl Grid {
             }
         }
         if grid.networks().is_some() {
-            for (id, (_, listener)) in masters.into_iter().enumerate() {
+            for (id, (_, listener)) in client_ports.into_iter().enumerate() {
                 let clients = foreign::accept_clients(Rc::clone(&grid), id, Async::new(listener)?);
                 grid.spawn(clients);
             }
@@ -120,7 +122,7 @@ async fn frames(grid: Rc<Grid>) {
 async fn start_foreign(grid: Rc<Grid>) {
     networks::adopt_orphans();
     for id in 0..grid.n() {
-        grid.start_or_tell(id);
+        grid.start_or_report(id);
         let begun = Instant::now();
         while grid.status(id) == Status::Starting && begun.elapsed() < START {
             Timer::after(CHECK).await;
@@ -134,7 +136,7 @@ async fn start_foreign(grid: Rc<Grid>) {
     }
 }
 
-/// Keeps the relays like the listeners that they stand for.
+/// Periodically opens and closes relays to match the ports on which third-party servers listen.
 async fn relay_all(grid: Rc<Grid>) {
     loop {
         grid.update_relays();

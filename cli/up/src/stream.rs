@@ -1,21 +1,21 @@
 //! Streams of messages to the page.
 //!
-//! The page uses WebSockets, since a browser opens at most six other connections to one address, for
-//! all its tabs together. Programs can read the same streams as server-sent events.
+//! The page uses WebSockets, since a browser opens at most six other connections to one address,
+//! for all its tabs together. Programs can read the same streams as server-sent events.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use sha1_smol::Sha1;
 
 /// What RFC 6455 appends to a client's key.
 const SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// The first byte of a WebSocket's message: a whole text.
+/// The first byte of an unfragmented WebSocket text frame.
 const TEXT: u8 = 0x81;
 
 /// The encoding of a stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Stream {
     Events,
-    /// With the key in the client's request.
+    /// A WebSocket, with the client's `Sec-WebSocket-Key`.
     WebSocket(String),
 }
 
@@ -43,8 +43,8 @@ impl Stream {
         match self {
             Self::Events => {
                 into.extend(b"data: ");
-                // A carriage return would end the line, so that a text could contain further
-                // messages, such as texts of other people.
+                // A carriage return would end the event's line, which would let a user forge
+                // further events.
                 let bytes = message.bytes();
                 into.extend(bytes.map(|byte| if byte == b'\r' { b' ' } else { byte }));
                 into.extend(b"\n\n");

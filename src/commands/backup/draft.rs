@@ -1,7 +1,8 @@
-//! Replaces a file atomically, by way of a draft `FILE.NUMBER.partial` beside it.
+//! Replaces a file atomically, by renaming a temporary file (the *draft*) `FILE.NUMBER.partial`.
 //!
-//! The number is random, since process ids repeat in containers. A writer locks its draft, so one without
-//! a lock was left by a killed process. The next writer removes it before it needs the room.
+//! The number is random, since process ids repeat in containers. A writer locks its draft, so one
+//! without a lock was left by a killed process. The next writer removes it before it needs the
+//! room.
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -52,7 +53,8 @@ fn create(path: &Path) -> io::Result<(File, PathBuf)> {
     }
 }
 
-/// Removes the drafts of `path` that nobody writes. One that can't be removed is in nobody's way.
+/// Removes the drafts of `path` that no process has locked. Errors are ignored, since a leftover
+/// draft blocks no later backup.
 fn remove_abandoned(folder: &Path, path: &Path) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let draft = entry.path();

@@ -1,5 +1,5 @@
-//! The file of a backup: a line with its version and the checksum of the rest, which is a snapshot of the
-//! store as text.
+//! The file of a backup: a line with its version and the checksum of the rest, which is a snapshot
+//! of the store as text.
 
 use super::draft;
 use chatroom_cli::failure::Failure;
@@ -13,8 +13,8 @@ const MAGIC: &str = "chatroom-backup ";
 const VERSION: &str = "1";
 
 fn checksum(snapshot: &str) -> String {
-    let sum = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(snapshot.as_bytes());
-    format!("{sum:08x}")
+    let crc32 = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(snapshot.as_bytes());
+    format!("{crc32:08x}")
 }
 
 pub(super) fn write(path: &Path, store: &KeyValue) -> Result<(), Failure> {
@@ -36,8 +36,8 @@ fn parse(bytes: &[u8]) -> Result<KeyValue, &'static str> {
     if version != VERSION {
         return Err("is a backup of a later release");
     }
-    let (sum, snapshot) = rest.split_once('\n').ok_or(DAMAGED)?;
-    let is_whole = sum == checksum(snapshot);
+    let (crc32, snapshot) = rest.split_once('\n').ok_or(DAMAGED)?;
+    let is_whole = crc32 == checksum(snapshot);
     let store = is_whole.then(|| KeyValue::restore(snapshot));
     store.flatten().ok_or(DAMAGED)
 }
@@ -46,7 +46,8 @@ pub(super) fn read(path: &Path) -> Result<KeyValue, Failure> {
     let (mut bytes, shown) = (Vec::new(), path.display());
     let hint = "name a file as `chatroom backup` wrote it";
     // No store has a larger snapshot.
-    let read = File::open(path).and_then(|it| it.take(RECORD_MAX as u64).read_to_end(&mut bytes));
+    let read =
+        File::open(path).and_then(|file| file.take(RECORD_MAX as u64).read_to_end(&mut bytes));
     read.map_err(|error| Failure::denied(format!("cannot read {shown}: {error}"), hint))?;
     parse(&bytes).map_err(|why| Failure::denied(format!("{shown} {why}"), hint))
 }

@@ -1,5 +1,5 @@
-//! GoOvid's types of agents. They send to virtual ids: the routes in the configuration say which agents
-//! these are.
+//! The agent types of GoOvid. An agent addresses others by virtual ids, which the routes in the
+//! configuration map to actual agents.
 
 use chatroom_agents::{Address, Agent, AgentType, Machine, Turn};
 use chatroom_paxos::KeyValue;
@@ -8,14 +8,15 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::marker::PhantomData;
 
-/// How many lines a terminal keeps until somebody reads them, and how many readers may wait for one. Beyond
-/// that the oldest is dropped.
+/// How many lines a terminal keeps until somebody reads them, and how many readers may wait for
+/// one. Beyond that the oldest is dropped.
 const KEPT: usize = 1_000;
 
 /// The types whose state is stored if they have the attribute `log`.
 pub(super) const REPLICA_TYPES: [&str; 2] = ["kvs_replica", "paxos_replica"];
 
-/// All types. Boxes identify an agent by its id and the name of its type, so these names can't change.
+/// All types. Boxes identify an agent by its id and the name of its type, so these names can't
+/// change.
 pub(super) fn types() -> Vec<AgentType> {
     [
         AgentType::of::<Terminal<Chat>>("chat"),
@@ -41,15 +42,17 @@ pub(super) trait Typed: Clone + Debug + Default + Hash + Send + Sync + 'static {
     const ROUTES: &'static [&'static str];
     const ATTRIBUTES: &'static [&'static str];
 
+    /// Handles a typed line.
+    ///
     /// # Errors
-    /// What was expected instead of this line.
+    /// The line is malformed. The error describes the expected form.
     fn handle(turn: &mut Turn<'_>, line: &str) -> Result<(), &'static str>;
 }
 
 /// An agent with a terminal, which shows what other agents send.
 ///
-/// Its terminal is a client, and sends `type LINE`, which is answered with `ok`, and `show`, which is
-/// answered with `shown LINE` once there is a line.
+/// Its terminal is a client, and sends `type LINE`, which is answered with `ok`, and `show`, which
+/// is answered with `shown LINE` once there is a line.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Terminal<T> {
     unread: VecDeque<String>,
@@ -160,7 +163,7 @@ impl Typed for PaxosClient {
     }
 }
 
-/// Types at the terminals of the Paxos chat's clients.
+/// Injects a line into a Paxos chat client, as if it had been typed at that client's terminal.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Controller;
 
@@ -169,14 +172,16 @@ impl Typed for Controller {
     const ATTRIBUTES: &'static [&'static str] = &["clients", "replicas"];
 
     fn handle(turn: &mut Turn<'_>, line: &str) -> Result<(), &'static str> {
-        let request = line.strip_prefix("req ").and_then(|it| it.split_once(' '));
+        let request = line
+            .strip_prefix("req ")
+            .and_then(|rest| rest.split_once(' '));
         let (client, text) = request.ok_or("req CLIENT TEXT")?;
         turn.send(client, ["type ", text].concat());
         Ok(())
     }
 }
 
-/// Stands between terminals and replicas of the store. It has no state.
+/// A stateless proxy between terminals and the store's replicas.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct StoreClient;
 
@@ -242,7 +247,8 @@ impl Agent for StoreReplica {
     }
 }
 
-/// Puts what clients say in one order, and tells it to all of them. Clients of its server can `get` it.
+/// Orders the Paxos chat's messages, and sends each to all client agents. `get` returns the whole
+/// log.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct PaxosReplica(Vec<String>);
 

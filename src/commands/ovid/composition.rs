@@ -1,7 +1,7 @@
 //! Turns a configuration of GoOvid into the table of agents that our servers use.
 
 use super::agents::{REPLICA_TYPES, types};
-use super::configuration::{Configuration, Described};
+use super::configuration::{AgentConfig, Configuration};
 use super::limits::{MAX_MISTAKES, abridge};
 use chatroom_agents::{AgentSpec, Composition, Mistake};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +16,8 @@ const NEEDED: [(&str, &[&str]); 4] = [
 /// Attributes that are lists of virtual ids, for which there must be routes.
 const LISTS: [&str; 3] = ["contacts", "replicas", "clients"];
 
-/// Returns our name for an agent's type. GoOvid's versions have several.
-fn type_of(agent: &Described) -> &str {
+/// Returns the canonical name of an agent's type. Versions of GoOvid use different names.
+fn type_of(agent: &AgentConfig) -> &str {
     let has_replicas = agent.attrs.0.iter().any(|(name, _)| name == "replicas");
     match &*agent.kind {
         "tty" => "kvs_tty",
@@ -55,24 +55,30 @@ fn agent_of(target: &str) -> &str {
 }
 
 impl Configuration {
-    /// Returns the table.
+    /// Validates the configuration, and converts it to the servers' description of agents.
     ///
     /// # Errors
-    /// The mistakes. If there are more than [`MAX_MISTAKES`], some of the further ones may be missing.
+    /// The mistakes. If there are more than [`MAX_MISTAKES`], some of the further ones may be
+    /// missing.
     pub(super) fn composition(&self) -> Result<Composition, Vec<Mistake>> {
         let boxes = self.boxes();
-        let agents = { self.0.iter() }
+        let agents = self
+            .0
+            .iter()
             .map(|(id, described)| {
                 let mut agent = AgentSpec::new(id, type_of(described));
-                let attributes =
-                    { described.attrs.0.iter() }.map(|(k, v)| (k.clone(), v.0.clone()));
+                let attributes = described
+                    .attrs
+                    .0
+                    .iter()
+                    .map(|(k, v)| (k.clone(), v.0.clone()));
                 agent.attributes = attributes.collect();
                 for (virtual_id, targets) in &described.routes.0 {
                     let targets = targets.0.iter().map(|(to, port)| format!("{to}.{port}"));
                     let known = agent.routes.entry(virtual_id.clone()).or_default();
                     known.extend(targets);
                 }
-                let own = boxes.iter().position(|it| *it == described.at);
+                let own = boxes.iter().position(|address| *address == described.at);
                 agent.servers = own.into_iter().map(|own| own as u32).collect();
                 agent.durable =
                     REPLICA_TYPES.contains(&&*agent.kind) && agent.attributes.contains_key("log");
@@ -100,8 +106,9 @@ impl Configuration {
     }
 }
 
-/// Removes the unknown types, attributes, routes and targets beyond those that will be reported. For each of them
-/// [`Composition::mistakes`] would search all names for a similar one, and keep a message.
+/// Removes the unknown types, attributes, routes and targets beyond those that will be reported.
+/// For each of them [`Composition::mistakes`] would search all names for a similar one, and keep a
+/// message.
 fn drop_excess_unknown_names(composition: &mut Composition) {
     let Composition { types, agents, .. } = composition;
     let names: BTreeSet<_> = agents.iter().map(|agent| agent.name.clone()).collect();
@@ -113,7 +120,7 @@ fn drop_excess_unknown_names(composition: &mut Composition) {
     for agent in agents {
         let Some(kind) = types.iter().find(|kind| kind.name == agent.kind) else {
             if !keeps(false) {
-                // Routes may lead to it, so its name stays.
+                // Keep the agent's name, so that routes to it are not reported as errors too.
                 *agent = AgentSpec::new(&agent.name, "dummy");
             }
             continue;
@@ -129,7 +136,8 @@ fn drop_excess_unknown_names(composition: &mut Composition) {
     }
 }
 
-/// Returns the attributes that an agent lacks, and the routes that its attributes need.
+/// Returns an error for each required attribute that is missing, and each listed id without a
+/// route.
 fn lacking(agent: &AgentSpec) -> impl Iterator<Item = Mistake> {
     let needed = NEEDED.iter().filter(|(kind, _)| *kind == agent.kind);
     let needed = needed.flat_map(|(_, attributes)| *attributes);
@@ -147,7 +155,7 @@ fn lacking(agent: &AgentSpec) -> impl Iterator<Item = Mistake> {
     missing.chain(unrouted)
 }
 
-/// Returns the replicas of the store that have no route to a client that asks them.
+/// Returns an error for each store replica that has no route back to one of its clients.
 fn unanswered(agents: &[AgentSpec]) -> impl Iterator<Item = Mistake> {
     let replicas = agents.iter().filter(|agent| agent.kind == "kvs_replica");
     let replicas: BTreeMap<_, _> = replicas.map(|agent| (&*agent.name, agent)).collect();
@@ -161,14 +169,17 @@ fn unanswered(agents: &[AgentSpec]) -> impl Iterator<Item = Mistake> {
             .into_values()
             .filter(move |replica| !replica.routes.contains_key(id));
         mute.map(move |replica| {
-            let problem = format!("missing: it answers agent {} by it", client.name);
+            let problem = format!(
+                "missing: the replica needs this route to answer agent {}",
+                client.name
+            );
             mistake(replica, format!("routes.{}", abridge(id)), problem)
         })
     })
 }
 
-/// Makes replicas of the Paxos chat that name each other one agent, called after the first, with a voter in
-/// the box of each.
+/// Merges Paxos chat replicas that list each other into one replicated agent. It has the name of
+/// the first replica, and a voter in each replica's box.
 fn merge_replicas(agents: &mut Vec<AgentSpec>) -> Vec<Mistake> {
     let members = |agent: &AgentSpec| -> BTreeSet<String> {
         let routes = list(agent, "replicas").filter_map(|id| agent.routes.get(id));
@@ -179,7 +190,7 @@ fn merge_replicas(agents: &mut Vec<AgentSpec>) -> Vec<Mistake> {
     };
     let replicas = agents.iter().filter(|agent| agent.kind == "paxos_replica");
     let by_name: BTreeMap<_, _> = replicas.clone().map(|agent| (&agent.name, agent)).collect();
-    // The agent that each one becomes.
+    // Maps each replica's name to the name and the servers of the merged agent.
     let mut merged = BTreeMap::new();
     for agent in replicas {
         if merged.contains_key(&agent.name) {
@@ -192,7 +203,9 @@ fn merge_replicas(agents: &mut Vec<AgentSpec>) -> Vec<Mistake> {
                 .is_some_and(|other| members(other) == group)
         };
         if !group.contains(&agent.name) || !group.iter().all(fits) {
-            let problem = "expected itself, and replicas that name the same ones".into();
+            let problem =
+                "expected a list that includes this agent, and is the same for all its replicas"
+                    .into();
             return vec![mistake(agent, "attrs.replicas".into(), problem)];
         }
         let servers = group.iter().flat_map(|name| &by_name[name].servers);
@@ -226,7 +239,7 @@ fn merge_replicas(agents: &mut Vec<AgentSpec>) -> Vec<Mistake> {
             let mut known = BTreeSet::new();
             targets.retain(|target| known.insert(target.clone()));
         }
-        // A client says everything once to each group.
+        // A client must send each message once to the merged agent, not once for each replica.
         let mut known = BTreeSet::new();
         let distinct = list(agent, "replicas").filter(|id| known.insert(agent.routes.get(*id)));
         let distinct: Vec<_> = distinct.collect();
@@ -302,11 +315,11 @@ mod tests {
                     ),
                     ("3", "kvs", 1, "", r#""2": {"2": 2}"#),
                 ],
-                r#"agent.3: routes.7: missing: it answers agent 2 by it"#,
+                r#"agent.3: routes.7: missing: the replica needs this route to answer agent 2"#,
             ),
             (
                 &[("1", "replica", 1, r#""replicas": [], "clients": []"#, "")],
-                r#"agent.1: attrs.replicas = "": expected itself, and replicas that name the same ones"#,
+                r#"agent.1: attrs.replicas = "": expected a list that includes this agent, and is the same for all its replicas"#,
             ),
         ] {
             let text = configuration(agents);

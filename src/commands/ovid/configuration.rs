@@ -12,12 +12,12 @@ use std::net::SocketAddr;
 
 /// The agents of a grid, in the order of the file.
 #[derive(Debug)]
-pub(super) struct Configuration(pub(super) Vec<(String, Described)>);
+pub(super) struct Configuration(pub(super) Vec<(String, AgentConfig)>);
 
 /// What the file says of an agent.
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Described {
+pub(super) struct AgentConfig {
     #[serde(rename = "type")]
     pub(super) kind: String,
     /// The address of its box.
@@ -60,7 +60,7 @@ impl Configuration {
         Ok(configuration)
     }
 
-    /// Returns the addresses of all boxes in the order of their texts, which is that of the servers' ids.
+    /// Returns the addresses of all boxes, sorted as strings. A box's index is its server id.
     pub(super) fn boxes(&self) -> Vec<SocketAddr> {
         let mut boxes: Vec<_> = self.0.iter().map(|(_, agent)| agent.at).collect();
         boxes.sort_by_cached_key(ToString::to_string);

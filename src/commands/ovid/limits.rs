@@ -1,7 +1,7 @@
 //! The limits of a configuration, and of the errors about it.
 //!
-//! A value of two bytes in the file takes hundreds in a running box, so the file's size alone does not bound
-//! the memory. A first pass therefore measures the JSON without keeping any of it.
+//! A value of two bytes in the file takes hundreds in a running box, so the file's size alone does
+//! not bound the memory. A first pass therefore measures the JSON without keeping any of it.
 
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::fmt;
@@ -19,7 +19,8 @@ pub(super) const MAX_MISTAKES: usize = 20;
 /// How many bytes a long text keeps at each end in an error.
 const EXCERPT: usize = 120;
 
-/// Leaves out the middle of a long text. In an error, the ends have the place and the expectation.
+/// Shortens a long string by removing its middle. An error keeps its location and its expectation,
+/// which are at the two ends.
 pub(super) fn abridge(text: &str) -> String {
     if text.len() <= 3 * EXCERPT {
         return text.to_owned();

@@ -1,7 +1,8 @@
 //! The manifest in a box's folder, which lists the replicas whose data the folder has.
 //!
-//! The log knows a replica only by a hash of its name, type and servers. The manifest lets a box say what has
-//! changed in the configuration, and find its data in another folder. Earlier releases wrote none.
+//! The log knows a replica only by a hash of its name, type and servers. The manifest lets a box
+//! say what has changed in the configuration, and find its data in another folder. Earlier releases
+//! wrote none.
 
 use chatroom_serve::failure::Failure;
 use serde::{Deserialize, Serialize};
@@ -35,7 +36,8 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// Returns why none of the replicas that its box now has can continue with the data of this one.
+    /// Returns why this stored replica's data fits none of the `configured` replicas, or `None` if
+    /// it fits.
     pub(super) fn conflict(&self, configured: &[Self]) -> Option<String> {
         let Some(now) = configured.iter().find(|now| now.agent == self.agent) else {
             return Some("the configuration no longer has that agent in that box".into());
@@ -98,7 +100,8 @@ impl Manifest {
     }
 }
 
-/// Creates a folder and its parents. The driver takes the name of an existing folder to be durable.
+/// Creates a folder and its parents, and syncs their directory entries. The storage layer assumes
+/// that an existing folder is already durable.
 fn create_durably(folder: &Path, mode: u32) -> io::Result<()> {
     let Some(parent) = folder.parent().filter(|_| !folder.is_dir()) else {
         return Ok(());

@@ -1,4 +1,5 @@
-//! `chatroom ovid`: runs one box of a GoOvid grid.
+//! `chatroom ovid`: runs one box of a configuration for GoOvid, a teaching framework. A *box* is
+//! GoOvid's term for a server process that hosts agents.
 
 mod agents;
 mod composition;
@@ -29,16 +30,16 @@ use terminal::MAX_TERMINALS;
 /// The name of the service that runs the agents.
 const AGENTS: &str = "agents";
 
-/// Run one box of a GoOvid grid, with its agents.
+/// Run one box (a server process) of a GoOvid configuration, with its agents.
 ///
-/// CONFIG is a configuration of GoOvid. Lines from standard input go to the box's first agent that has a
-/// terminal, and what its agents show is printed. If several have one, a line `agent ID` chooses another,
-/// and each printed line begins with the agent's id.
+/// CONFIG is a configuration of GoOvid. Lines from standard input go to the box's first agent that
+/// has a terminal, and what its agents show is printed. If several have one, a line `agent ID`
+/// chooses another, and each printed line begins with the agent's id.
 ///
 /// With PORT there is no terminal. Clients connect to that port instead, and chat as with
 /// `chatroom serve`: `get`, `alive`, `broadcast TEXT`. After a first line `service agents`, a line
-/// `agent ID` chooses an agent; `type LINE` types at its terminal, and `show` waits for a line that it
-/// shows.
+/// `agent ID` chooses an agent; `type LINE` types at its terminal, and `show` waits for a line that
+/// it shows.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -80,7 +81,8 @@ pub(crate) struct Ovid {
     log: Verbosity,
     /// The directory for the state of replicas with the attribute `log`, which survives a restart.
     ///
-    /// An installed program has no default; one that runs from cargo's folder `target` uses `state` there.
+    /// An installed program has no default; one that runs from cargo's folder `target` uses `state`
+    /// there.
     #[arg(long, env = "CHATROOM_STATE", value_name = "DIR")]
     state: Option<PathBuf>,
 }
@@ -93,10 +95,12 @@ fn name_of(value: impl ValueEnum) -> String {
 /// Returns the agents of a box that have a terminal.
 fn terminals(composition: &Composition, own: u32) -> Vec<String> {
     let has_terminal = |kind: &str| {
-        let kind = composition.types.iter().find(|it| it.name == kind);
+        let kind = composition.types.iter().find(|known| known.name == kind);
         kind.is_some_and(|kind| kind.messages.contains(&"show"))
     };
-    let agents = { composition.agents.iter() }
+    let agents = composition
+        .agents
+        .iter()
         .filter(|agent| agent.servers.contains(&own) && has_terminal(&agent.kind));
     agents.map(|agent| agent.name.clone()).collect()
 }
@@ -151,7 +155,7 @@ impl Ovid {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         let (boxes, composition) = self.read()?;
         let names: Vec<_> = boxes.iter().map(ToString::to_string).collect();
-        let Some(id) = boxes.iter().position(|it| *it == self.own) else {
+        let Some(id) = boxes.iter().position(|address| *address == self.own) else {
             return Err(Failure::usage(
                 format!("{} has no box {}", self.configuration.display(), self.own),
                 format!("expected one of {}", names.join(", ")),
@@ -161,8 +165,8 @@ impl Ovid {
             Some(host) => SocketAddr::new(host, address.port()),
             None => address,
         };
-        let places: BTreeSet<_> = boxes.iter().map(|it| at(*it)).collect();
-        if let Some(host) = self.host.filter(|_| places.len() < boxes.len()) {
+        let addresses: BTreeSet<_> = boxes.iter().map(|address| at(*address)).collect();
+        if let Some(host) = self.host.filter(|_| addresses.len() < boxes.len()) {
             return Err(Failure::usage(
                 format!("two boxes would have the same port on {host}"),
                 "run them without --host and CHATROOM_HOST, or give them other ports",
@@ -176,13 +180,15 @@ impl Ovid {
         };
         let clients = SocketAddr::new(clients, port);
         let routes = boxes.iter().enumerate();
-        let routes: Vec<_> = routes.map(|(id, it)| format!("{id}={}", at(*it))).collect();
+        let routes: Vec<_> = routes
+            .map(|(id, address)| format!("{id}={}", at(*address)))
+            .collect();
         let mut options = vec![
             id.to_string(),
             boxes.len().to_string(),
             port.to_string(),
             format!("--masters={clients}"),
-            // Not used, but it must not collide with the port.
+            // The base port is unused, but must not collide with the client port.
             "--base-port=1".to_owned(),
             format!("--listen={}", at(self.own)),
             format!("--route={}", routes.join(",")),
@@ -216,7 +222,8 @@ impl Ovid {
             config.incarnation = incarnation;
             config.limits.masters += terminal_count;
             config.ephemeral = state.is_none();
-            // The box ends when its chat is told to crash, or its agents refuse their files.
+            // The box exits if its chat is told to crash, or if its agents reject their stored
+            // state.
             config.protocol = ServiceList::new()
                 .with::<Room>("chat", names)
                 .essential()

@@ -1,7 +1,9 @@
-//! The folder for a box's state, and the checks that a changed configuration leaves no stored data behind.
+//! The folder for a box's state, and the checks that a changed configuration leaves no stored data
+//! behind.
 //!
-//! The folder is named after the configuration's file and the box, and a server id is the position of a box
-//! among all addresses. So an edit can separate a replica from its data. The box then refuses to start.
+//! The folder is named after the configuration's file and the box, and a server id is the position
+//! of a box among all addresses. So an edit can separate a replica from its data. The box then
+//! refuses to start.
 
 use super::agents::REPLICA_TYPES;
 use super::limits::abridge;
@@ -13,7 +15,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{self, Path, PathBuf};
 
-/// Stands between the configuration's name and the box's address in the name of a folder.
+/// Separates the configuration's name from the box's address in the name of a folder.
 const SEPARATOR: &str = "-ovid-";
 const UNDO_HINT: &str = "undo that change of the configuration, or move that folder out of the state \
      directory to begin without its data";
@@ -52,7 +54,8 @@ impl Layout {
                 of_box.push(Replica {
                     agent: agent.name.clone(),
                     kind: agent.kind.clone(),
-                    // It is only compared, and each replica has a copy.
+                    // Shortened to save memory: the value is only compared, and each replica has a
+                    // copy.
                     log: agent.attributes.get("log").map(|log| abridge(log)),
                     server,
                     voters: agent.servers.clone(),
@@ -119,7 +122,8 @@ impl Layout {
         Ok(Some(State { folder, previous }))
     }
 
-    /// Checks that the relevant replicas in a folder of this configuration can continue where they are.
+    /// Checks that the configuration still fits each replica in `folder` that `is_relevant`
+    /// selects.
     fn check_unchanged(
         &self,
         folder: &Folder,
@@ -150,7 +154,8 @@ impl Layout {
         })
     }
 
-    /// Checks that no other folder has the data of the `new` replicas, which would start empty in `folder`.
+    /// Checks that no other folder has the data of the `new` replicas, which would start empty in
+    /// `folder`.
     fn check_other_folders(
         &self,
         directory: &Path,
@@ -160,7 +165,7 @@ impl Layout {
     ) -> Result<(), Failure> {
         let others = entries(directory).filter(|path| path != folder);
         let mut others: Vec<_> = others.filter_map(Folder::with_data).collect();
-        // Of the folders of an agent's replicas, the error should name that of this box.
+        // If several folders conflict, report the one of this box.
         others.sort_by_key(|other| (other.address != own, other.path.clone()));
         // By creating the folder, the user says that this is a new grid.
         let may_be_renamed = self.stores(own) && !folder.exists();
@@ -193,12 +198,14 @@ impl Layout {
     }
 }
 
-/// Returns whether a folder of a configuration with another name probably has the data of a `new` replica.
+/// Returns whether a folder of a configuration with another name probably has the data of a `new`
+/// replica.
 fn is_predecessor(manifest: Option<&Manifest>, is_same_box: bool, new: &[&Replica]) -> bool {
     let Some(manifest) = manifest else {
         return is_same_box;
     };
-    // If the other file still exists, this one is a copy or another grid, and must be more alike.
+    // If the other configuration still exists, this may be an unrelated grid, so require a closer
+    // match.
     let is_renamed = !Path::new(&manifest.configuration).exists();
     manifest.replicas.iter().any(|stored| {
         let mut of_type = new.iter().filter(|replica| replica.kind == stored.kind);
@@ -231,7 +238,8 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 impl State {
-    /// Restores the manifest after a failure, so that the configuration that last worked is still accepted.
+    /// Restores the manifest after a failure, so that the configuration that last worked is still
+    /// accepted.
     pub(super) fn roll_back(&self) {
         // The failure that led here is the one to report.
         let _ = match &self.previous {

@@ -52,7 +52,8 @@ impl Agent {
     }
 }
 
-/// Serves the terminals of these agents of the box whose clients connect to `at`, until the process ends.
+/// Serves the terminals of these agents of the box whose clients connect to `at`, until the process
+/// ends.
 pub(super) fn serve(at: SocketAddr, agents: Vec<String>) {
     if let Some(first) = agents.first().cloned() {
         thread::spawn(move || show(at, &agents));
@@ -60,8 +61,8 @@ pub(super) fn serve(at: SocketAddr, agents: Vec<String>) {
     }
 }
 
-/// Prints what the agents show, until the server or standard output closes. One thread serves all of them,
-/// because the allocator reserves up to 64 MiB for each thread.
+/// Prints what the agents show, until the server or standard output closes. One thread serves all
+/// of them, because the allocator reserves up to 64 MiB for each thread.
 fn show(at: SocketAddr, names: &[String]) -> io::Result<()> {
     let poller = Poller::new()?;
     let mut agents = Vec::new();

@@ -1,7 +1,8 @@
-//! A grid of agents on the page: where its replicas are, and what its servers trace.
+//! The page's support for agents (replicated services): placement, request tracing and
+//! reconfiguration.
 
 mod change;
-mod judge;
+mod checker;
 pub(crate) mod proposal;
 mod requests;
 mod shop;

@@ -5,32 +5,33 @@ use chatroom_agents::{BUCKETS, Composition, Table};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// What a person wants of an agent.
+/// A change to an agent's replicas or shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Wish {
-    /// A group's replica on one server should be on another one.
-    Move(String, u32, u32),
-    /// Two more voters, or as many as there is room for.
+pub(crate) enum Reconfiguration {
+    /// Moves a replication group's replica from one server to another.
+    Move { group: String, from: u32, to: u32 },
+    /// Adds two voters to the named agent, up to one in each zone.
     Replicate(String),
-    /// Twice as many shards.
+    /// Doubles the number of shards of the named agent.
     Split(String),
 }
 
-/// The last change that was asked for.
+/// The most recently proposed reconfiguration.
 #[derive(Debug, Default)]
 pub(super) struct Proposal {
-    /// Higher than that of the one before.
+    /// Identifies the proposal. Each new proposal has a higher number.
     pub(super) number: u64,
     pub(super) what: String,
-    /// The lines that say which agents are wanted.
+    /// The operator commands that describe the target configuration.
     pub(super) orders: String,
-    /// The version of the table from which the steps lead there.
+    /// The version of the placement table on which the previewed steps are based.
     pub(super) version: u64,
     pub(super) stage: Stage,
     pub(super) steps: Vec<String>,
-    /// What it waits for, or why it was refused.
+    /// What the reconfiguration is waiting for, or why it was refused.
     pub(super) notes: Vec<String>,
-    /// How many requests were answered while it ran, and the slowest of them after its time.
+    /// How many requests were answered during the reconfiguration. `slowest` has the latency in
+    /// microseconds and the description of the slowest one.
     pub(super) requests: u64,
     pub(super) slowest: Option<(i64, Value)>,
 }
@@ -46,19 +47,22 @@ pub(super) enum Stage {
     Refused,
 }
 
-impl Wish {
-    /// Returns the agents that a table would have, and the wish in words.
+impl Reconfiguration {
+    /// Returns the configuration that results from this change, and a description for the user.
     pub(super) fn applied_to(&self, table: &Table) -> Result<(Composition, String), String> {
         let mut goal = table.composition();
         let servers = goal.zones.len() as u32;
-        let (Self::Move(group, ..) | Self::Replicate(group) | Self::Split(group)) = self;
+        let (Self::Move { group, .. } | Self::Replicate(group) | Self::Split(group)) = self;
         let name = group.split('/').next().unwrap_or_default();
-        let agent = goal.agents.iter_mut().find(|it| it.name == name);
+        let agent = goal.agents.iter_mut().find(|agent| agent.name == name);
         let agent = agent.ok_or_else(|| format!("there is no agent {name:?}"))?;
         let what = match self {
-            Self::Move(_, from, to) => {
-                let found = table.placements().find(|it| it.name == *group);
-                let mut voters = BTreeSet::from_iter(found.into_iter().flat_map(|it| it.voters));
+            Self::Move { from, to, .. } => {
+                let found = table
+                    .placements()
+                    .find(|placement| placement.name == *group);
+                let mut voters =
+                    BTreeSet::from_iter(found.into_iter().flat_map(|placement| placement.voters));
                 if !voters.remove(from) {
                     return Err(format!("server {from} has no replica of {group}"));
                 }
@@ -76,7 +80,7 @@ impl Wish {
                     return Err(format!("{name} has a replica in each zone already"));
                 }
                 agent.voters = room.min(agent.voters + 2);
-                let zone = |id: u32| goal.zones.get(id as usize).filter(|it| !it.is_empty());
+                let zone = |id: u32| goal.zones.get(id as usize).filter(|zone| !zone.is_empty());
                 for id in 0..servers {
                     let is_taken = |other: &u32| zone(id).is_some() && zone(*other) == zone(id);
                     if (1..agent.voters as usize).contains(&agent.servers.len())
@@ -101,10 +105,14 @@ impl Proposal {
     /// Counts requests that were answered.
     pub(super) fn count<'a>(&mut self, answered: impl Iterator<Item = &'a Request>) {
         for request in answered.filter(|_| self.stage == Stage::Running) {
-            let took = request.took().unwrap_or_default();
+            let latency = request.latency().unwrap_or_default();
             self.requests += 1;
-            if self.slowest.as_ref().is_none_or(|(most, _)| took > *most) {
-                self.slowest = Some((took, request.describe()));
+            if self
+                .slowest
+                .as_ref()
+                .is_none_or(|(most, _)| latency > *most)
+            {
+                self.slowest = Some((latency, request.describe()));
             }
         }
     }

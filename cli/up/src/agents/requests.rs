@@ -1,6 +1,7 @@
-//! The ways of requests from agent to agent, put together from the traces of all servers.
+//! Reconstructs the path of each request from agent to agent, from the traces of all servers.
 //!
-//! All times are microseconds on the clock of the page.
+//! All times are microseconds on the page's clock. A *mark* is the fingerprint by which traces
+//! match the sending of a message (its *cause*) with its handling.
 
 use crate::lines::excerpt;
 use chatroom_agents::{AgentsEvent, Observed, Turn};
@@ -8,14 +9,15 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-/// How long events are held back, so that those of all servers can be sorted; and how long one waits
-/// for its cause, which is missing if the trace began after it.
+/// How long events are buffered so that those of all servers can be sorted, in microseconds. An
+/// event then waits up to `CAUSE_TIMEOUT` for the matching send, which may predate the trace.
 const HOLD: i64 = 50_000;
-const CAUSE: i64 = 500_000;
-/// From when a request counts as waiting, and until when: an agent need not answer.
+const CAUSE_TIMEOUT: i64 = 500_000;
+/// The ages at which an unanswered request is shown as waiting, in microseconds. There is an upper
+/// bound because an agent need not reply.
 const WAITING: std::ops::Range<i64> = 20_000..60_000_000;
-/// How many events and messages on their way are kept. Beyond that new events are dropped, and ways end
-/// early.
+/// The maximum number of buffered events, and of messages in flight. Beyond it they are dropped,
+/// and the paths of their requests stay incomplete.
 const MAX_KEPT: usize = 50_000;
 /// How many requests are kept. Beyond that the oldest are forgotten.
 const MAX_REQUESTS: usize = 10_000;
@@ -25,7 +27,7 @@ const MAX_TEXT: usize = 120;
 /// How many requests the page lists, and how many of those that wait.
 const LISTED: usize = 30;
 const LISTED_WAITING: usize = 5;
-/// Once that list is full, it gets a request after so much time, so that one can read it.
+/// Once the request list is full, it gains one entry per this many microseconds, to stay readable.
 const PACE: i64 = 300_000;
 
 #[derive(Debug)]
@@ -39,43 +41,44 @@ pub(super) struct Request {
     is_own: bool,
     /// `[FROM, AGENT, SHARD, SERVER, MESSAGE, SENT, HANDLED]`, with times since the request.
     hops: Vec<Value>,
-    /// After how long the client was sent what, and whether that is an error.
+    /// The reply: its latency, its payload, and whether it is an error.
     answer: Option<(i64, String, bool)>,
 }
 
 /// A message that was sent and has not been handled.
 #[derive(Debug)]
 struct Sent {
-    /// The request from which it follows.
+    /// The id of the client request that led to this message.
     request: Option<u64>,
     at: i64,
     /// The agent that sent it, unless a client did.
     from: Option<Arc<str>>,
 }
 
-/// When a server traced an event, or `None` for the end of its trace.
+/// A time, a server, and the event that it traced. `None` means that the server's trace ended.
 type Entry = (i64, usize, Option<AgentsEvent>);
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// The time up to which events are sorted, and up to which they were in the frame before.
+    /// The time up to which events have been sorted. `before` is its value in the previous frame.
     now: i64,
     before: i64,
     arrived: Vec<Entry>,
-    /// Sorted events that wait for their causes.
+    /// Sorted events whose matching send has not been seen yet.
     early: Vec<Entry>,
-    /// The index of each bucket's next message. A message counts where it was handled first.
+    /// The index of the next message, by agent, bucket and epoch. Every replica reports each
+    /// message, and only the first report counts.
     next: HashMap<(Arc<str>, u16, u64), u64>,
-    /// By mark, in order.
+    /// The messages in flight, by fingerprint, oldest first.
     sent: HashMap<u64, VecDeque<Sent>>,
     requests: BTreeMap<u64, Request>,
-    /// The requests without an answer, by their marks.
+    /// The ids of unanswered requests, by fingerprint.
     open: HashMap<u64, u64>,
-    /// The last message that was sent from the page, after its server.
+    /// The server and the payload of the last message that the user sent from the page.
     own: Option<(usize, String)>,
     listed: VecDeque<u64>,
     changed: BTreeSet<u64>,
-    /// The time up to which the pace of the list is used up.
+    /// The rate limiter's clock, which advances by [`PACE`] for each listed request.
     paced: i64,
 }
 
@@ -85,9 +88,9 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl Request {
-    /// Returns how long its client waited, if it has an answer.
-    pub(super) fn took(&self) -> Option<i64> {
-        self.answer.as_ref().map(|(took, ..)| *took)
+    /// Returns the request's latency in microseconds, if it was answered.
+    pub(super) fn latency(&self) -> Option<i64> {
+        self.answer.as_ref().map(|(latency, ..)| *latency)
     }
 
     pub(super) fn describe(&self) -> Value {
@@ -114,8 +117,8 @@ impl Requests {
         self.requests.get(&id)
     }
 
-    /// Handles the events that are old enough, whose times may be wrong by `error`. Returns the requests
-    /// that were answered.
+    /// Handles the events that are old enough, whose times may be wrong by `error`. Returns the
+    /// requests that were answered.
     pub(super) fn advance(&mut self, now: i64, error: i64) -> Vec<u64> {
         (self.before, self.now) = (self.now, now - HOLD - error);
         self.arrived.sort_by_key(|(at, ..)| *at);
@@ -138,7 +141,7 @@ impl Requests {
         loop {
             let mut early = std::mem::take(&mut self.early);
             let before = early.len();
-            // A message must not take the cause of an equal one that waits.
+            // Equal messages are matched with their sends in order, so none may overtake another.
             let mut waiting = BTreeSet::new();
             early.retain(|entry| {
                 let mark = match &entry.2 {
@@ -157,7 +160,8 @@ impl Requests {
         while self.requests.len() > MAX_REQUESTS {
             self.requests.pop_first();
         }
-        let is_open = |it: &Request| it.answer.is_none() && now - it.at < WAITING.end;
+        let is_open =
+            |request: &Request| request.answer.is_none() && now - request.at < WAITING.end;
         let requests = &self.requests;
         self.open
             .retain(|_, id| requests.get(id).is_some_and(is_open));
@@ -167,7 +171,8 @@ impl Requests {
         answered
     }
 
-    /// Handles an event, unless it must wait for its cause.
+    /// Handles an event. Returns false if it must be retried because its send has not been seen
+    /// yet.
     fn handle(
         &mut self,
         &(at, server, ref event): &Entry,
@@ -180,12 +185,12 @@ impl Requests {
                 agent,
                 message,
                 ..
-            }) => self.begin((at, server), sender.mark(), agent, text(message)),
+            }) => self.begin(at, server, sender.mark(), agent, text(message)),
             Some(AgentsEvent::Handled {
                 agent,
                 shard,
                 observed,
-            }) => return self.hop((at, server), error, (agent, *shard), observed),
+            }) => return self.hop(at, server, error, agent, *shard, observed),
             Some(AgentsEvent::Answered {
                 sender,
                 is_error,
@@ -193,27 +198,32 @@ impl Requests {
                 ..
             }) => {
                 let id = self.open.remove(&sender.mark());
-                if let Some(it) = id.and_then(|id| self.requests.get_mut(&id)) {
-                    it.answer = Some((at - it.at, text(answer), *is_error));
-                    done.push(it.id);
+                if let Some(request) = id.and_then(|id| self.requests.get_mut(&id)) {
+                    request.answer = Some((at - request.at, text(answer), *is_error));
+                    done.push(request.id);
                 }
             }
             Some(_) => {}
             None => {
-                let open = self.requests.values_mut().filter(|it| it.answer.is_none());
-                for it in open.filter(|it| it.server == server) {
+                let open = self
+                    .requests
+                    .values_mut()
+                    .filter(|request| request.answer.is_none());
+                for request in open.filter(|request| request.server == server) {
                     let why = "unknown, since the page has lost the server".into();
-                    it.answer = Some((at - it.at, why, true));
-                    done.push(it.id);
+                    request.answer = Some((at - request.at, why, true));
+                    done.push(request.id);
                 }
             }
         }
         true
     }
 
-    fn begin(&mut self, (at, server): (i64, usize), mark: u64, agent: &Arc<str>, message: String) {
+    fn begin(&mut self, at: i64, server: usize, mark: u64, agent: &Arc<str>, message: String) {
         let id = self.requests.last_key_value().map_or(0, |(id, _)| id + 1);
-        let own = self.own.take_if(|it| it.0 == server && it.1 == message);
+        let own = self
+            .own
+            .take_if(|(via, sent)| *via == server && *sent == message);
         let request = Request {
             id,
             at,
@@ -237,38 +247,48 @@ impl Requests {
         sent.push_back(Sent { request, at, from });
     }
 
-    /// Adds a turn of an agent to the request from which it follows, unless it must wait for its cause.
+    /// Adds an agent's handling of a message to the path of the request that led to it. Returns
+    /// false if the send of that message has not been seen yet, and may still arrive.
     fn hop(
         &mut self,
-        (at, server): (i64, usize),
+        at: i64,
+        server: usize,
         error: i64,
-        (agent, shard): (&Arc<str>, u32),
+        agent: &Arc<str>,
+        shard: u32,
         observed: &Observed,
     ) -> bool {
         let Some((mark, marks)) = observed.marks.split_first() else {
             return true;
         };
         let mut equal = self.sent.remove(mark).unwrap_or_default();
-        let is_cause = equal.front().is_some_and(|it| it.at <= at + error);
+        let is_cause = equal.front().is_some_and(|sent| sent.at <= at + error);
         let cause = is_cause.then(|| equal.pop_front()).flatten();
         if !equal.is_empty() {
             self.sent.insert(*mark, equal);
         }
-        if cause.is_none() && self.before < at + CAUSE {
+        if cause.is_none() && self.before < at + CAUSE_TIMEOUT {
             return false;
         }
-        let at = cause.as_ref().map_or(at, |it| at.max(it.at));
-        let id = cause.as_ref().and_then(|it| it.request);
+        let at = cause.as_ref().map_or(at, |sent| at.max(sent.at));
+        let id = cause.as_ref().and_then(|sent| sent.request);
         let request = id.and_then(|id| self.requests.get_mut(&id));
-        if let Some((it, cause)) = request.filter(|it| it.hops.len() < MAX_HOPS).zip(cause) {
+        if let Some((request, cause)) = request
+            .filter(|request| request.hops.len() < MAX_HOPS)
+            .zip(cause)
+        {
             let from = match &*observed.port {
                 Turn::TIMER => "timer",
                 _ => cause.from.as_deref().unwrap_or("client"),
             };
-            let (message, sent, handled) = (text(&observed.message), cause.at - it.at, at - it.at);
+            let (message, sent, handled) = (
+                text(&observed.message),
+                cause.at - request.at,
+                at - request.at,
+            );
             let hop = json!([from, &**agent, shard, server, message, sent, handled]);
-            it.hops.push(hop);
-            self.changed.insert(it.id);
+            request.hops.push(hop);
+            self.changed.insert(request.id);
         }
         for mark in marks {
             self.send(*mark, id, at, Some(Arc::clone(agent)));
@@ -286,11 +306,11 @@ impl Requests {
         }
     }
 
-    /// Lists the slowest of the requests that were answered. Returns the listed ones that have changed, or
-    /// all of them.
-    pub(super) fn take_news(&mut self, mut answered: Vec<u64>, all: bool) -> Vec<Value> {
+    /// Adds the slowest `answered` requests to the page's list. Returns the entries that have
+    /// changed, or every entry if `all` is set.
+    pub(super) fn take_updates(&mut self, mut answered: Vec<u64>, all: bool) -> Vec<Value> {
         self.changed.extend(&answered);
-        answered.sort_by_key(|id| self.get(*id).and_then(Request::took));
+        answered.sort_by_key(|id| self.get(*id).and_then(Request::latency));
         self.paced = self.paced.max(self.now);
         while self.paced < self.now + LISTED as i64 * PACE
             && let Some(id) = answered.pop()
@@ -308,7 +328,7 @@ impl Requests {
     pub(super) fn waiting(&self) -> Value {
         let open: BTreeSet<_> = self.open.values().copied().collect();
         let open = open.iter().filter_map(|id| self.get(*id));
-        let waiting = open.filter(|it| WAITING.contains(&(self.now - it.at)));
+        let waiting = open.filter(|request| WAITING.contains(&(self.now - request.at)));
         let oldest = waiting.clone().take(LISTED_WAITING).map(Request::describe);
         json!([waiting.count(), Value::from_iter(oldest)])
     }

@@ -1,11 +1,13 @@
-//! The grid of agents that the page starts: the simulator's [`shop`], with traffic and a judge.
+//! The demo of `chatroom up --protocol agents`: the simulator's [`shop`], with generated traffic
+//! and a checker.
 //!
-//! The judge needs every event, also the last ones of a server that is killed, and causes before their
-//! effects. So all servers write their events to one socket, before they send anything that follows.
+//! The checker needs every event in causal order, including the last ones of a killed server. So
+//! all servers write each event to one shared socket before they send any message that results from
+//! it.
 
-use super::judge::Judge;
-use super::shop_server::{MAX_EVENT, Workshop};
-use super::state::Composed;
+use super::checker::Checker;
+use super::shop_server::{MAX_EVENT, ShopServers};
+use super::state::AgentsState;
 use crate::connection::Connection;
 use crate::grid::{Grid, host};
 use chatroom_agents::examples::fill;
@@ -26,49 +28,51 @@ use std::time::{Duration, Instant};
 
 /// The interval between two requests of the traffic, in the whole grid.
 const TRAFFIC: Duration = Duration::from_millis(20);
-/// The client of a plan that sends them.
+/// The number of the simulated client that sends the generated requests in an exported plan.
 const CUSTOMER: u8 = 1;
-/// How long a plan is looked for that fails like the real servers, and how many requests it has more.
+/// How long to search for a simulator seed that reproduces a violation of the real servers. The
+/// search appends `MORE_TRAFFIC` requests to the plan.
 const SEARCH: Duration = Duration::from_secs(5);
 const MORE_TRAFFIC: u64 = 50;
 /// The pause before the traffic generator reconnects to a server.
 const REDIAL_PAUSE: Duration = Duration::from_millis(200);
 
 impl Grid {
-    /// Begins to judge the shop and to send it requests, if this grid is one.
+    /// Starts the checker and the traffic generators, if this grid runs the demo shop.
     pub(super) fn open_shop(self: &Rc<Self>) {
-        if self.workshop.is_none() {
+        if self.shop_servers.is_none() {
             return;
         }
         let servers = self.settings.servers;
         let reference = Reference::new(&shop(servers), servers.into(), false);
-        let it = &mut *self.composed.borrow_mut();
-        it.judge = Some(Judge::new(reference.expect("the shop has no mistakes")));
-        it.has_traffic = true;
-        self.spawn(judge(Rc::clone(self)));
+        let agents = &mut *self.agents.borrow_mut();
+        agents.checker = Some(Checker::new(reference.expect("the shop has no mistakes")));
+        agents.has_traffic = true;
+        self.spawn(checker(Rc::clone(self)));
         (0..self.n()).for_each(|id| self.spawn(customer(Rc::clone(self), id)));
     }
 
-    /// Returns a plan for the servers of the shop, if this grid is one: one that fails if they have.
+    /// Adapts an exported plan to the demo shop, if this grid runs it. If the checker has caught an
+    /// injected bug, searches for a seed with which the simulator fails too.
     pub(crate) async fn for_shop(&self, mut plan: Plan) -> Plan {
-        let Some(&Workshop { flaw, .. }) = self.workshop.as_ref() else {
+        let Some(&ShopServers { injected_bug, .. }) = self.shop_servers.as_ref() else {
             return plan;
         };
-        let broken = flaw.map(|it| ("broken", it.name()));
+        let broken = injected_bug.map(|bug| ("broken", bug.name()));
         let notes = broken.into_iter().chain([SHOP]);
         plan.notes
             .extend(notes.map(|(name, value)| (name.into(), value.into())));
         let has_failed = self
-            .composed
+            .agents
             .borrow()
-            .judge
+            .checker
             .as_ref()
-            .is_some_and(Judge::has_failed);
-        let Some(flaw) = flaw.filter(|_| has_failed) else {
+            .is_some_and(Checker::has_failed);
+        let Some(injected_bug) = injected_bug.filter(|_| has_failed) else {
             return plan;
         };
         let saved = plan.clone();
-        let failing = smol::unblock(move || failing(plan, flaw)).await;
+        let failing = smol::unblock(move || failing(plan, injected_bug)).await;
         failing.unwrap_or_else(|| {
             let text = "the simulator does not fail with this plan: let the traffic run, and save it again";
             self.report(None, "warn", text);
@@ -77,13 +81,13 @@ impl Grid {
     }
 
     pub(crate) fn set_traffic(&self, is_on: bool) {
-        self.composed.borrow_mut().has_traffic = is_on;
+        self.agents.borrow_mut().has_traffic = is_on;
     }
 }
 
-/// Returns the plan with a seed for which it fails. Simulated servers have other timings and leaders than
-/// the real ones had, so the traffic also goes on for a while.
-fn failing(mut plan: Plan, flaw: Flaw) -> Option<Plan> {
+/// Searches for a seed with which the plan fails in the simulator. Simulated timings and leaders
+/// differ from the real ones, so further requests are appended to give the bug more chances.
+fn failing(mut plan: Plan, injected_bug: Flaw) -> Option<Plan> {
     let (shop, end) = (shop(plan.hosts), Instant::now() + SEARCH);
     for number in 0..MORE_TRAFFIC {
         let client = customer_of(number as usize % usize::from(plan.hosts));
@@ -91,7 +95,7 @@ fn failing(mut plan: Plan, flaw: Flaw) -> Option<Plan> {
         let lines = example(&shop, Choice::seed(number));
         plan.push(plan.phases.heal + after, Change::Say(client, lines.into()));
     }
-    let servers = broken_servers(flaw);
+    let servers = broken_servers(injected_bug);
     while servers.judge(&plan).ok()?.verdict.violation.is_none() {
         if Instant::now() > end {
             return None;
@@ -111,25 +115,26 @@ fn customer_of(id: usize) -> Client {
     }
 }
 
-async fn judge(grid: Rc<Grid>) {
+async fn checker(grid: Rc<Grid>) {
     let mut datagram = vec![0; MAX_EVENT];
-    while let Some(workshop) = &grid.workshop
-        && let Ok(length) = workshop.reader.recv(&mut datagram).await
+    while let Some(shop_servers) = &grid.shop_servers
+        && let Ok(length) = shop_servers.reader.recv(&mut datagram).await
     {
         yield_now().await;
-        let it = &mut *grid.composed.borrow_mut();
+        let agents = &mut *grid.agents.borrow_mut();
         if let Some((id, event)) = datagram[..length].split_first()
-            && let Some((event, judge)) = AgentsEvent::from_bytes(event).zip(it.judge.as_mut())
-            && let Some(violation) = judge.observe((*id).into(), &event)
+            && let Some((event, checker)) =
+                AgentsEvent::from_bytes(event).zip(agents.checker.as_mut())
+            && let Some(violation) = checker.observe((*id).into(), &event)
         {
             grid.report(None, "error", violation);
-            // The plan should end here.
-            it.has_traffic = false;
+            // Stop the traffic, so that the exported plan ends at the violation.
+            agents.has_traffic = false;
         }
     }
 }
 
-/// Sends the examples of the agents to one server, while the traffic is on.
+/// Sends random example requests to one server while the traffic is on, and reconnects as needed.
 async fn customer(grid: Rc<Grid>, id: usize) {
     loop {
         if let Ok(connection) = grid.connect(id).await {
@@ -147,10 +152,10 @@ async fn buy(grid: &Grid, id: usize, (reads, mut writes): Connection) -> io::Res
     let asking = async {
         loop {
             Timer::after(TRAFFIC * grid.n() as u32).await;
-            let is_open = |it: &Composed| {
-                it.has_traffic && it.table().is_some_and(|table| table.version() > 0)
+            let is_open = |agents: &AgentsState| {
+                agents.has_traffic && agents.table().is_some_and(|table| table.version() > 0)
             };
-            if !is_open(&grid.composed.borrow()) {
+            if !is_open(&grid.agents.borrow()) {
                 continue;
             }
             let lines = example(&shop, Choice::seed(grid.micros() as u64));
@@ -163,7 +168,7 @@ async fn buy(grid: &Grid, id: usize, (reads, mut writes): Connection) -> io::Res
     or(copy(reads, sink()), asking).await
 }
 
-/// Returns any message to any agent, after the line that chooses it.
+/// Returns two lines: one that selects a random agent, and a random example message for it.
 fn example(shop: &Composition, choice: Choice) -> String {
     let mut draws = 0;
     let mut draw = |limit: u64| {
@@ -171,8 +176,8 @@ fn example(shop: &Composition, choice: Choice) -> String {
         choice.at(draws).below(limit)
     };
     let agent = &shop.agents[draw(shop.agents.len() as u64) as usize];
-    let kind = shop.types.iter().find(|it| it.name == agent.kind);
-    let messages = kind.map_or(&[""][..], |it| it.messages);
+    let kind = shop.types.iter().find(|kind| kind.name == agent.kind);
+    let messages = kind.map_or(&[""][..], |kind| kind.messages);
     let message = messages[draw(messages.len() as u64) as usize];
     format!("agent {}\n{}\n", agent.name, fill(message, draw, "0"))
 }

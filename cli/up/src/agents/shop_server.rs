@@ -15,58 +15,64 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// The first argument with which the page starts its own program as a server of the shop.
+/// The hidden subcommand with which the page runs its own executable as a server of the demo shop.
 pub const SERVE_SHOP: &str = "serve-shop";
-/// The largest event in bytes. Those of the shop have at most a client's line, or the table.
+/// The maximum size of an event in bytes. The largest contain a client's line or the placement
+/// table.
 pub(super) const MAX_EVENT: usize = 256 << 10;
 
-/// What the servers of the shop share.
+/// What the demo shop's servers share: the injected bug, if any, and the socket for their events.
 #[derive(Debug)]
-pub(crate) struct Workshop {
-    pub(crate) flaw: Option<Flaw>,
+pub(crate) struct ShopServers {
+    pub(crate) injected_bug: Option<Flaw>,
     /// The ends of the socket for events. Each datagram has the id of a server, and its event.
     writer: UnixDatagram,
     pub(super) reader: Async<UnixDatagram>,
 }
 
-impl Workshop {
-    pub(crate) fn new(flaw: Option<Flaw>) -> io::Result<Self> {
+impl ShopServers {
+    pub(crate) fn new(injected_bug: Option<Flaw>) -> io::Result<Self> {
         let (writer, reader) = UnixDatagram::pair()?;
         set_socket_send_buffer_size(&writer, MAX_EVENT)?;
         set_socket_recv_buffer_size(&reader, MAX_EVENT)?;
         let reader = Async::new(reader)?;
         Ok(Self {
-            flaw,
+            injected_bug,
             writer,
             reader,
         })
     }
 
-    /// Makes a command run a server of the shop, once it has the options of `serve`.
+    /// Sets up `command` to run server `id` of the demo shop. The caller appends the options of
+    /// `serve`.
     pub(crate) fn prepare(&self, command: &mut Command, state: &Path, id: usize) -> io::Result<()> {
-        command.args([SERVE_SHOP, self.flaw.map_or("", Flaw::name)]);
+        command.args([SERVE_SHOP, self.injected_bug.map_or("", Flaw::name)]);
         command.arg(state.join(id.to_string()));
         command.stdout(OwnedFd::from(self.writer.try_clone()?));
         Ok(())
     }
 }
 
-/// Runs a server of the shop, with the arguments after [`SERVE_SHOP`]: the name of a flaw or an empty
-/// text, its directory, and the options of `serve`.
+/// Runs a server of the demo shop. `arguments` are those after [`SERVE_SHOP`]: the name of a bug to
+/// inject (or an empty string), the state directory, and the options of `serve`.
 ///
 /// # Errors
 /// The arguments are wrong, or the system denied a resource.
 pub fn serve_shop(mut arguments: impl Iterator<Item = String>) -> Result<ExitCode, Failure> {
-    let flaw = arguments.next().unwrap_or_default();
+    let injected_bug = arguments.next().unwrap_or_default();
     let state = arguments.next().map(PathBuf::from);
     let options: Vec<_> = arguments.collect();
     let id = options.first().and_then(|id| id.parse().ok()).unwrap_or(0);
     let serve = Serve::of(options)?;
-    match Flaw::ALL.iter().copied().find(|it| it.name() == flaw) {
+    match Flaw::ALL
+        .iter()
+        .copied()
+        .find(|bug| bug.name() == injected_bug)
+    {
         None => run::<Agents>(&serve, id, state, |composition| composition),
-        flaw => run::<Flawed>(&serve, id, state, |composition| Options {
+        injected_bug => run::<Flawed>(&serve, id, state, |composition| Options {
             composition,
-            flaw,
+            flaw: injected_bug,
         }),
     }
 }
@@ -91,7 +97,8 @@ where
             return;
         };
         let datagram = [&[id], &*event].concat();
-        // Linux waits for room, macOS does not. After any other error the page is gone.
+        // If the socket is full, Linux blocks but macOS fails. Any other error means that the page
+        // has exited.
         while let Err(Errno::INTR | Errno::NOBUFS) = rustix::io::write(io::stdout(), &datagram) {
             std::thread::yield_now();
         }

@@ -1,6 +1,6 @@
 //! What the page knows about a grid's agents: their placement, requests and reconfiguration.
 
-use super::judge::Judge;
+use super::checker::Checker;
 use super::proposal::Proposal;
 use super::requests::Requests;
 use crate::server::{Server, Status};
@@ -9,51 +9,53 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How many groups and agents the page shows. A server's status names no more.
+/// The maximum number of replication groups and agents on the page. A server's status has the same
+/// limit.
 const MAX_SHOWN: usize = 200;
-/// Clocks drift apart by less than one part in so many.
+/// Clocks are assumed to drift apart by less than one microsecond in this many (100 ppm).
 const DRIFT: i64 = 10_000;
 
 /// What the page knows of a grid's agents, besides the status of each server.
 #[derive(Debug, Default)]
-pub(crate) struct Composed {
-    /// The table and the clock of each server that is traced.
+pub(crate) struct AgentsState {
+    /// The placement table that each traced server last reported.
     pub(super) tables: BTreeMap<usize, Arc<Table>>,
     pub(super) clocks: BTreeMap<usize, Clock>,
-    /// Why servers are not traced.
+    /// The error with which a server refused to be traced.
     pub(super) refusal: Option<String>,
     pub(super) requests: Requests,
     pub(super) proposal: Option<Proposal>,
-    pub(super) judge: Option<Judge>,
+    pub(super) checker: Option<Checker>,
     pub(super) has_traffic: bool,
-    /// The members of the last frames.
+    /// The last value sent for each JSON field of a frame, so that unchanged fields can be omitted.
     pub(super) shown: Map<String, Value>,
 }
 
 /// How a server's clock relates to that of the page (Cristian 1989). All times are microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    /// What must be added to its times, and by how much that may be wrong.
+    /// Add this to a server's time to get the page's time, which is accurate to within `error`.
     pub(super) offset: i64,
     pub(super) error: i64,
     /// When this was measured.
     pub(super) at: i64,
 }
 
-impl Composed {
+impl AgentsState {
     /// Ensures that a message which the user sends through `server` appears in the request list.
     pub(crate) fn expect_request(&mut self, server: usize, message: &str) {
         self.requests.expect(server, message);
     }
 
-    /// Returns the latest table.
+    /// Returns the newest placement table that any server has reported.
     pub(super) fn table(&self) -> Option<&Table> {
-        let tables = self.tables.values().map(|it| &**it);
-        tables.max_by_key(|it| it.version())
+        let tables = self.tables.values().map(|table| &**table);
+        tables.max_by_key(|table| table.version())
     }
 
-    /// Notes that a server's clock was read between two times of the page.
-    pub(super) fn read_clock(&mut self, id: usize, read: i64, (asked, at): (i64, i64)) {
+    /// Records that server `id`'s clock showed `read` between the page's times `asked` and `at`,
+    /// unless the previous estimate is more accurate.
+    pub(super) fn read_clock(&mut self, id: usize, read: i64, asked: i64, at: i64) {
         let error = (at - asked) / 2;
         let is_better = |old: &Clock| error <= old.error + (at - old.at) / DRIFT;
         if self.clocks.get(&id).is_none_or(is_better) {
@@ -79,23 +81,29 @@ impl Composed {
             let group = |(name, (leader, hosts))| json!([name, leader, hosts, hosts, false]);
             return groups.map(group).collect();
         };
-        let groups = table.placements().take(MAX_SHOWN).map(|it| {
-            let leader = known.get(&*it.name).and_then(|(leader, _)| *leader);
-            json!([it.name, leader, it.hosts, it.voters, it.is_changing])
+        let groups = table.placements().take(MAX_SHOWN).map(|group| {
+            let leader = known.get(&*group.name).and_then(|(leader, _)| *leader);
+            json!([
+                group.name,
+                leader,
+                group.hosts,
+                group.voters,
+                group.is_changing
+            ])
         });
         groups.collect()
     }
 
-    /// Describes the table, or why it is unknown.
+    /// Returns the placement table as JSON, or the reason why it is unavailable.
     pub(super) fn describe(&self) -> Value {
         let Some(table) = self.table() else {
             return json!({ "refusal": self.refusal });
         };
         let wanted = table.composition();
-        let agents = wanted.agents.iter().take(MAX_SHOWN).map(|it| {
+        let agents = wanted.agents.iter().take(MAX_SHOWN).map(|agent| {
             json!({
-                "name": it.name, "type": it.kind, "voters": it.voters, "shards": it.shards,
-                "routes": it.routes, "durable": it.durable,
+                "name": agent.name, "type": agent.kind, "voters": agent.voters, "shards": agent.shards,
+                "routes": agent.routes, "durable": agent.durable,
             })
         });
         json!({

@@ -1,6 +1,6 @@
 //! Reads the stream of agent events (`@grid trace`) from each server, and adds them to the frames.
 
-use super::judge::Judge;
+use super::checker::Checker;
 use super::proposal::Proposal;
 use crate::connection::Connection;
 use crate::grid::Grid;
@@ -16,66 +16,79 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The interval between two readings of a server's clock, and between dials.
-const AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Grid {
-    /// Begins to trace all servers, and to judge those of the shop.
+    /// Starts to trace all servers. For the demo shop, also starts the checker and the traffic.
     pub(crate) fn follow_agents(self: &Rc<Self>) {
         (0..self.n()).for_each(|id| self.spawn(trace(Rc::clone(self), id)));
         self.open_shop();
     }
 
-    /// Adds the members for agents to a frame: `a`, the [groups](super::state::Composed::groups); `d`, the table;
-    /// `y`, requests with their hops; `v`, the number of those that wait, and the oldest of them;
-    /// `u`, the error of their times in microseconds; `c`, the change; `j`, the judge's verdict; `f`,
-    /// whether there is traffic.
+    /// Adds the fields about agents to a frame:
+    ///
+    /// - `a`: the replication groups
+    /// - `d`: the placement table
+    /// - `y`: requests with their hops
+    /// - `v`: the number of unanswered requests, and the oldest of them
+    /// - `u`: the uncertainty of all request times, in microseconds
+    /// - `c`: the proposed reconfiguration
+    /// - `j`: the checker's verdict
+    /// - `f`: whether background traffic is on
     pub(crate) fn put_agents(&self, frame: &mut Map<String, Value>, is_key: bool) {
-        let it = &mut *self.composed.borrow_mut();
-        let error = 2 * it.clocks.values().map(|it| it.error).max().unwrap_or(0);
-        let answered = it.requests.advance(self.micros(), error);
-        if let Some(proposal) = &mut it.proposal {
-            proposal.count(answered.iter().filter_map(|id| it.requests.get(*id)));
+        let agents = &mut *self.agents.borrow_mut();
+        let error = 2 * agents
+            .clocks
+            .values()
+            .map(|clock| clock.error)
+            .max()
+            .unwrap_or(0);
+        let answered = agents.requests.advance(self.micros(), error);
+        if let Some(proposal) = &mut agents.proposal {
+            proposal.count(answered.iter().filter_map(|id| agents.requests.get(*id)));
         }
-        let requests = it.requests.take_news(answered, is_key);
+        let requests = agents.requests.take_updates(answered, is_key);
         if is_key || !requests.is_empty() {
             frame.insert("y".into(), requests.into());
         }
         for (name, value) in [
-            ("a", it.groups(&self.servers.borrow()).into()),
-            ("d", it.describe()),
-            ("v", it.requests.waiting()),
+            ("a", agents.groups(&self.servers.borrow()).into()),
+            ("d", agents.describe()),
+            ("v", agents.requests.waiting()),
             ("u", error.into()),
-            ("c", it.proposal.as_ref().map(Proposal::describe).into()),
-            ("j", it.judge.as_ref().map(Judge::describe).into()),
-            ("f", it.has_traffic.into()),
+            ("c", agents.proposal.as_ref().map(Proposal::describe).into()),
+            ("j", agents.checker.as_ref().map(Checker::describe).into()),
+            ("f", agents.has_traffic.into()),
         ] {
-            if is_key || it.shown.get(name) != Some(&value) {
+            if is_key || agents.shown.get(name) != Some(&value) {
                 frame.insert(name.into(), value.clone());
-                it.shown.insert(name.into(), value);
+                agents.shown.insert(name.into(), value);
             }
         }
     }
 }
 
-/// Traces one server for as long as the program runs, unless the page's certificate does not allow it.
+/// Traces one server for as long as the program runs, unless the page's certificate does not allow
+/// it.
 async fn trace(grid: Rc<Grid>, id: usize) {
     loop {
         if let Ok(connection) = grid.connect(id).await {
             let refusal = read_trace(&grid, id, connection).await;
-            let it = &mut *grid.composed.borrow_mut();
-            it.tables.remove(&id);
-            it.clocks.remove(&id);
-            it.requests.push(grid.micros(), id, None);
+            let agents = &mut *grid.agents.borrow_mut();
+            agents.tables.remove(&id);
+            agents.clocks.remove(&id);
+            agents.requests.push(grid.micros(), id, None);
             if let Ok(Some(why)) = refusal {
-                it.refusal = Some(why);
+                agents.refusal = Some(why);
                 return;
             }
         }
-        Timer::after(AGAIN).await;
+        Timer::after(POLL_INTERVAL).await;
     }
 }
 
-/// Reads a server's trace until the connection ends. Returns why it is forbidden, if it is.
+/// Reads a server's trace until the connection closes. Returns the server's error if it denies
+/// permission.
 async fn read_trace(
     grid: &Grid,
     id: usize,
@@ -87,14 +100,14 @@ async fn read_trace(
         writes.write_all(b"codes\n@grid trace\n").await?;
         loop {
             writes.flush().await?;
-            Timer::after(AGAIN).await;
+            Timer::after(POLL_INTERVAL).await;
             if asked.get().is_none() {
                 asked.set(Some(grid.micros()));
                 writes.write_all(b"@grid clock\n").await?;
             }
         }
     };
-    let hearing = async {
+    let reading = async {
         let (mut lines, mut line, mut last) = (BufReader::new(reads), Vec::new(), 0);
         while next_line(&mut lines, &mut line).await? {
             // A busy grid must not keep the page from its other work.
@@ -108,21 +121,21 @@ async fn read_trace(
             let Some(Traced { at, event, .. }) = Traced::parse(&line) else {
                 continue;
             };
-            let (it, at) = (&mut *grid.composed.borrow_mut(), at.as_micros() as i64);
-            if (event.is_none() || !it.clocks.contains_key(&id))
+            let (agents, at) = (&mut *grid.agents.borrow_mut(), at.as_micros() as i64);
+            if (event.is_none() || !agents.clocks.contains_key(&id))
                 && let Some(asked) = asked.take()
             {
-                it.read_clock(id, at, (asked, grid.micros()));
+                agents.read_clock(id, at, asked, grid.micros());
             }
             // A better reading of the clock must not reorder events.
-            last = last.max(at + it.clocks.get(&id).map_or(0, |it| it.offset));
+            last = last.max(at + agents.clocks.get(&id).map_or(0, |clock| clock.offset));
             match event {
-                Some(AgentsEvent::Table(table)) => drop(it.tables.insert(id, table)),
-                Some(event) => it.requests.push(last, id, Some(event)),
+                Some(AgentsEvent::Table(table)) => drop(agents.tables.insert(id, table)),
+                Some(event) => agents.requests.push(last, id, Some(event)),
                 None => {}
             }
         }
         Ok(None)
     };
-    or(hearing, asking).await
+    or(reading, asking).await
 }

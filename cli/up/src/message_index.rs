@@ -1,7 +1,7 @@
-//! The texts in the servers' logs. A text has the same id in all logs.
+//! The messages in the servers' logs. A message has the same id in all logs.
 //!
-//! Servers report the sender of a text, but not its number. The texts of one sender arrive
-//! everywhere in the same order, so the next text with the same content is the same text.
+//! Servers report the sender of a message, but not its number. The messages of one sender arrive
+//! everywhere in the same order, so the next message with the same content is the same message.
 
 use crate::lines::excerpt;
 use std::collections::VecDeque;
@@ -9,41 +9,41 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The number of remembered texts per sender. If a server is further behind, its texts are shown as
-/// new ones.
+/// The number of remembered messages per sender. If a server is further behind, its messages are
+/// shown as new ones.
 const REMEMBERED: usize = 2048;
-/// The maximum length of a text on the page, in bytes.
+/// The maximum length of a message on the page, in bytes.
 const MAX_TEXT: usize = 200;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Text {
+pub(crate) struct LoggedMessage {
     pub(crate) id: u64,
     /// The sender, if the protocol reports it.
     pub(crate) sender: Option<usize>,
-    /// The beginning of the text.
+    /// The beginning of the message.
     pub(crate) shown: Rc<str>,
     hash: u64,
     first: Instant,
 }
 
-/// The texts of one sender, and the position of each server's log in them.
+/// The messages of one sender, and the position of each server's log in them.
 #[derive(Debug, Default)]
 struct Stream {
-    texts: VecDeque<Text>,
-    /// The number of texts that are no longer remembered.
+    texts: VecDeque<LoggedMessage>,
+    /// The number of messages that are no longer remembered.
     forgotten: u64,
     read: Vec<u64>,
 }
 
-/// The texts of all senders.
+/// The messages of all senders.
 #[derive(Debug)]
-pub(crate) struct Texts {
-    /// Ordered by sender. The last stream is for texts without a sender.
+pub(crate) struct MessageIndex {
+    /// Ordered by sender. The last stream is for messages without a sender.
     streams: Vec<Stream>,
     next: u64,
 }
 
-impl Texts {
+impl MessageIndex {
     pub(crate) fn new(servers: usize) -> Self {
         let stream = |_| Stream {
             read: vec![0; servers],
@@ -55,8 +55,8 @@ impl Texts {
         }
     }
 
-    /// Resets a server's log, which continues with new texts, or repeats old ones if `with_past` is
-    /// set.
+    /// Resets a server's log, which continues with new messages, or repeats old ones if `with_past`
+    /// is set.
     pub(crate) fn begin(&mut self, server: usize, with_past: bool) {
         for stream in &mut self.streams {
             let end = stream.forgotten + stream.texts.len() as u64;
@@ -64,15 +64,15 @@ impl Texts {
         }
     }
 
-    /// Adds the next text to a server's log. Returns the text, and the time since it appeared in
-    /// the first log, or `None` if this is the first.
+    /// Adds the next message to a server's log. Returns the message, and the time since it appeared
+    /// in the first log, or `None` if this is the first.
     pub(crate) fn log(
         &mut self,
         server: usize,
         sender: Option<usize>,
         text: &str,
         now: Instant,
-    ) -> (&Text, Option<Duration>) {
+    ) -> (&LoggedMessage, Option<Duration>) {
         let last = self.streams.len() - 1;
         let stream = &mut self.streams[sender.unwrap_or(last).min(last)];
         let mut hasher = DefaultHasher::new();
@@ -80,7 +80,7 @@ impl Texts {
         let hash = hasher.finish();
         let from = stream.read[server].saturating_sub(stream.forgotten) as usize;
         let mut behind = stream.texts.iter().skip(from);
-        let (index, took) = match behind.position(|known| known.hash == hash) {
+        let (index, latency) = match behind.position(|known| known.hash == hash) {
             Some(further) => {
                 let known = &stream.texts[from + further];
                 (
@@ -91,7 +91,7 @@ impl Texts {
             None => {
                 let (id, shown) = (self.next, excerpt(text, MAX_TEXT).into());
                 self.next += 1;
-                stream.texts.push_back(Text {
+                stream.texts.push_back(LoggedMessage {
                     id,
                     sender,
                     shown,
@@ -106,7 +106,7 @@ impl Texts {
             }
         };
         stream.read[server] = stream.forgotten + index as u64 + 1;
-        (&stream.texts[index], took)
+        (&stream.texts[index], latency)
     }
 }
 
@@ -114,20 +114,20 @@ impl Texts {
 mod tests {
     use super::*;
 
-    fn log(texts: &mut Texts, server: usize, sender: usize, text: &str) -> u64 {
+    fn log(texts: &mut MessageIndex, server: usize, sender: usize, text: &str) -> u64 {
         texts.log(server, Some(sender), text, Instant::now()).0.id
     }
 
     #[test]
     fn a_text_has_the_same_id_in_all_logs() {
-        let mut texts = Texts::new(3);
+        let mut texts = MessageIndex::new(3);
         let first = log(&mut texts, 1, 0, "hello");
         let second = log(&mut texts, 1, 0, "hello");
         assert_ne!(first, second);
         assert_eq!(log(&mut texts, 0, 0, "hello"), first);
         assert_eq!(log(&mut texts, 0, 0, "hello"), second);
         assert_ne!(log(&mut texts, 0, 2, "hello"), first, "another sender");
-        // Server 2 starts late: its texts are new, even if they equal an old one.
+        // Server 2 starts late: its messages are new, even if they equal an old one.
         texts.begin(2, false);
         let third = log(&mut texts, 2, 0, "hello");
         assert!(third > second);
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn remembered_texts_are_bounded() {
-        let mut texts = Texts::new(1);
+        let mut texts = MessageIndex::new(1);
         for number in 0..3 * REMEMBERED {
             log(&mut texts, 0, 0, &number.to_string());
         }

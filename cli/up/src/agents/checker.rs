@@ -1,25 +1,27 @@
-//! Judges a running grid as the simulator does: one order of all messages must explain every answer.
+//! Checks a running grid against the simulator's reference model: executing all messages in a
+//! single order must produce every reply that clients got.
 
 use chatroom_agents::{Address, AgentsEvent, Answer, Reference};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// How many requests without an answer are remembered, to name them. Beyond that all are forgotten.
+/// The maximum number of unanswered requests kept for quoting in a violation. At the limit, all are
+/// dropped.
 const MAX_OPEN: usize = 10_000;
 
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct Checker {
     reference: Reference,
     events: u64,
-    /// The number of answers that were those of the agents' code.
+    /// The number of replies that matched the reference model.
     explained: u64,
-    /// What each request without an answer asked.
+    /// A description of each unanswered request, by its sender.
     open: BTreeMap<Address, String>,
-    /// The first property that was violated, and how. Nothing is judged after that.
+    /// The name of the first violated property, and a description. Checking stops after it.
     violation: Option<(&'static str, String)>,
 }
 
-impl Judge {
+impl Checker {
     pub(super) const fn new(reference: Reference) -> Self {
         Self {
             reference,
@@ -62,7 +64,7 @@ impl Judge {
                 return Ok(());
             };
             if !texts.contains(text) {
-                let texts: Vec<_> = texts.iter().map(|it| show(it)).collect();
+                let texts: Vec<_> = texts.iter().map(|reply| show(reply)).collect();
                 let (got, texts) = (show(text), texts.join(" or "));
                 let text = format!(
                     "a client of server {server} got the answer {got}{asked}: expected {texts}"
@@ -92,7 +94,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_the_agent_would_not_give_is_wrong() {
-        let mut judge = Judge::new(Reference::new(&shop(1), 1, false).unwrap());
+        let mut checker = Checker::new(Reference::new(&shop(1), 1, false).unwrap());
         for (index, text) in [(0, "sales 0"), (1, "sales 7")] {
             // The next request of a client of server 0.
             let sender: Address = format!("0100010{}", index + 1).parse().unwrap();
@@ -128,11 +130,11 @@ mod tests {
                     text: text.into(),
                 },
             ] {
-                judge.observe(0, &event);
+                checker.observe(0, &event);
             }
         }
         let text = r#"a client of server 0 got the answer "sales 7" of till to "sales": expected "sales 0""#;
         let expected = json!({ "explained": 1, "violation": ["answers", text] });
-        assert_eq!(judge.describe(), expected);
+        assert_eq!(checker.describe(), expected);
     }
 }
