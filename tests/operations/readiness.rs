@@ -12,7 +12,7 @@ use std::fs;
 
 impl Group {
     /// Starts three servers with metrics.
-    fn metered(options: &str) -> Self {
+    fn with_health_checks(options: &str) -> Self {
         Self::new(3, &format!("{options} --metrics {{host}}:910{{id}}"))
     }
 
@@ -51,7 +51,7 @@ impl Group {
 #[test]
 fn a_server_without_a_vote_is_not_ready() {
     for runtime in RUNTIMES {
-        let mut group = Group::metered(&format!(
+        let mut group = Group::with_health_checks(&format!(
             "--protocol kv --runtime {runtime} --state {{folder}}"
         ));
         (0..3).for_each(|id| group.wait_until_ready(id));
@@ -108,7 +108,8 @@ fn a_rolling_restart_loses_nothing() {
                 true => ("put a 1", "ok", "value 1"),
                 false => ("add a u", "ack commit", "resp u"),
             };
-            let mut group = Group::metered(&format!("--protocol {options} --runtime {runtime}"));
+            let mut group =
+                Group::with_health_checks(&format!("--protocol {options} --runtime {runtime}"));
             (0..3).for_each(|id| group.wait_until_ready(id));
             group.wait_for(1, write, done);
             // An empty disk costs a server its vote, which only an operator gives back, but not its
@@ -137,14 +138,14 @@ fn a_blocked_commit_is_not_ready() {
         ("3pc", &[0, 1], "1 of 3 servers are up"),
     ] {
         let options = format!("--protocol commit --commit {mode} --state {{folder}}");
-        let mut group = Group::metered(&options);
+        let mut group = Group::with_health_checks(&options);
         (0..3).for_each(|id| group.wait_until_ready(id));
         stopped.iter().for_each(|id| group.kill(*id));
         group.wait_for_health(2, |is_ready, said| !is_ready && said.contains(reason));
         assert_eq!(group.status().0, Some(1));
     }
     // After a total failure of three-phase commit, the last to fail is needed.
-    let mut group = Group::metered("--protocol commit --commit 3pc --state {folder}");
+    let mut group = Group::with_health_checks("--protocol commit --commit 3pc --state {folder}");
     (0..3).for_each(|id| group.wait_until_ready(id));
     group.wait_for(0, "add a u", "ack commit");
     group.kill(0);
