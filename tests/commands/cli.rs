@@ -1,4 +1,4 @@
-//! The command line, tested from outside: error messages, and how a server ends.
+//! The command line, tested from outside: error messages, and how a server exits.
 
 use crate::server::{
     self, Group, RUNTIMES, Server, Signal, chatroom, folder, host, run, run_with, text, wrapped,
@@ -194,7 +194,7 @@ fn a_crash_command_exits_with_status_3() {
 
 #[test]
 fn a_grid_of_both_runtimes_delivers_to_all() {
-    let group = Group::each(["std", "smol", "std"].map(|it| format!("--runtime {it}")));
+    let group = Group::each(["std", "smol", "std"].map(|runtime| format!("--runtime {runtime}")));
     group.wait_connected();
     group[1].master().send("broadcast from the middle");
     (0..3).for_each(|id| group.wait_for(id, "get", "messages from the middle"));

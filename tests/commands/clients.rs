@@ -21,9 +21,10 @@ impl Service {
     fn start(head: &str, tail: &str, has_tls: bool) -> Self {
         let hosts = [host(), host(), host()];
         let text = format!("{head}\n{}{tail}", on(&hosts));
-        let file = match has_tls {
-            true => GridFile::with_tls(&text),
-            false => GridFile::new(&text),
+        let file = if has_tls {
+            GridFile::with_tls(&text)
+        } else {
+            GridFile::new(&text)
         };
         let mut options = "--log error".to_owned();
         if !head.is_empty() || !tail.is_empty() {
@@ -45,7 +46,7 @@ impl Service {
     }
 
     fn server(&mut self, address: &str) -> &mut Server {
-        let id = self.addresses.iter().position(|it| it == address);
+        let id = self.addresses.iter().position(|known| known == address);
         &mut self.servers[id.unwrap()]
     }
 
@@ -187,7 +188,7 @@ fn chats_go_on_at_another_server() -> Result<(), Error> {
             text: text.into(),
         };
         let events = chat.watch(100)?.map(Result::unwrap);
-        let mut events = events.filter(|it| !matches!(it, Event::Up(_) | Event::Down(_)));
+        let mut events = events.filter(|event| !matches!(event, Event::Up(_) | Event::Down(_)));
         assert_eq!(events.next(), Some(delivered(0, "one, two")));
         grid.kill(chat.server()?);
         assert_eq!(events.next(), Some(Event::Reconnected));
@@ -314,7 +315,7 @@ fn shell_tells_outcomes_by_exit_status() -> Result<(), Error> {
     let watched = grid.run(&format!("kv watch c --after {after} --count 2"), b"");
     let changes = text(&watched.stdout)
         .lines()
-        .map(|it| it.split_once(' ').unwrap().1);
+        .map(|line| line.split_once(' ').unwrap().1);
     assert_eq!(changes.collect::<Vec<_>>(), ["put c 1", "delete c"]);
     grid.servers.truncate(1);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! The examples do what their pages say.
+//! The examples behave as the manual describes.
 
 // Cargo builds examples, but does not run their tests.
 #[allow(dead_code, reason = "its `main` is not called")]

@@ -1,5 +1,4 @@
-//! People on a grid, through a server's death: from a shell, in plain lines, and with an IRC
-//! client.
+//! Chat clients keep working when a server dies: the shell commands, the piped chat, and IRC.
 
 use crate::server::{self, Group, Lines, Process, TIMEOUT, chatroom, connect, run, run_with, text};
 use std::io::Write;
@@ -72,7 +71,7 @@ fn say_watch_and_get_work_from_a_shell() {
     let log = run(&format!("get {host}:10000"));
     assert!(text(&log.stdout).starts_with("hello, grid,2"));
 
-    // Of standard input, everything is said that can be.
+    // An invalid line of standard input does not keep the other lines from being sent.
     let long = "x".repeat(70_000);
     for command in ["say --server", "say --as ann --server", "chat --as ann"] {
         let mut command = chatroom(&format!("{command} {host}:10000"));
@@ -105,7 +104,7 @@ fn a_chat_fails_over_to_the_next_server() {
     let received = until(&bob.output, "#lobby ann: three");
     let count = |text: &str| received.iter().filter(|line| line.ends_with(text)).count();
     assert_eq!((count("ann: two"), count("ann: one")), (1, 0));
-    // She was never away if her next server was heard before the first one's links broke.
+    // The user never appears to leave if she rejoins before her first server is reported down.
     assert!(count("ann is gone: server 0 went down") <= 1);
     bob.send("four");
     let received = until(&ann.output, "#lobby bob: four");

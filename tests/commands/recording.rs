@@ -73,7 +73,7 @@ fn a_different_server_does_not_match_the_recording() {
     assert_eq!(grid.ask(0, "alive"), "alive 0");
     grid.kill(0);
     let made = fs::read(&files(&grid.folder)[0]).unwrap();
-    // The header of a server that accepts only short texts, with the outputs of one that accepts
+    // The header of a server that accepts only short messages, with the outputs of one that accepts
     // all.
     let text = String::from_utf8_lossy(&made);
     let lines = text

@@ -1,4 +1,4 @@
-//! How a server starts and ends, tested from outside: environment variables, denied resources, and
+//! How a server starts and exits, tested from outside: environment variables, denied resources, and
 //! signals.
 
 use crate::server::{
@@ -164,7 +164,7 @@ fn every_variable_in_the_sources_is_known() {
         "SOMETHING_ELSE",
     ];
     names.retain(|name| !wrong.contains(&&name["CHATROOM_".len()..]));
-    // An invalid id ends the server after it has checked the variables.
+    // With an invalid id, the server exits right after it has checked the variables.
     let is_known = |protocol: &str, names: &[&str]| {
         let values = names.iter().map(|name| match *name {
             "CHATROOM_PROTOCOL" => (name, "commit"),
@@ -287,7 +287,7 @@ fn too_few_threads_are_reported_in_one_sentence() {
 #[test]
 fn too_few_descriptors_are_reported_in_one_sentence() {
     for runtime in RUNTIMES {
-        // The number that it needs depends on what it inherits.
+        // How many descriptors the server needs depends on how many it inherits.
         let mut most = 8;
         while let Some(said) = startup_error(runtime, most) {
             assert!(said.contains("Too many open files"), "{most}: {said}");

@@ -1,5 +1,5 @@
-//! The commands of the teaching material: broken servers by name, and the lab's scripts, drawn and
-//! saved.
+//! The commands of the teaching material: injecting bugs by name, and drawing and saving lab
+//! scripts.
 
 use crate::server::{chatroom, folder};
 use std::fs;

@@ -14,10 +14,13 @@ fn shop(folder: &Path, arguments: &str) -> Command {
     command
 }
 
-/// Sends lines to a server once it is ready, and waits for so many replies.
+/// Sends lines to a server once it is ready, and waits for the given number of replies.
 fn talk(server: &Server, lines: &str, replies: usize) {
     let mut client = server.master();
-    wait_for(|| client.ask("status"), |it| !it.contains("unready"));
+    wait_for(
+        || client.ask("status"),
+        |status| !status.contains("unready"),
+    );
     client.send(lines);
     for _ in 0..replies {
         client.read_line().expect("a reply");

@@ -51,7 +51,7 @@ const AT_LINKS: [&[u8]; 20] = [
     b"\xff\xfe\xfd\n",
 ];
 
-/// Input for the master port: everything except valid `broadcast` and `crash` commands, which any
+/// Input for the client port: everything except valid `broadcast` and `crash` commands, which any
 /// client may send.
 const AT_MASTERS: [&[u8]; 16] = [
     b"",
@@ -105,7 +105,7 @@ fn check_under_attack(kind: Kind) {
     eprintln!(
         "{count} attacks on each kind of port in {took:.1?}; {before:?} bytes, then {after:?}"
     );
-    // Masters are still served, and the grid has lost nothing.
+    // Clients are still served, and the grid has lost nothing.
     until("all servers are connected", || {
         grid.master(1).alive() == [0, 1, 2]
     });
@@ -118,7 +118,7 @@ fn check_under_attack(kind: Kind) {
     }
 }
 
-/// Makes `count` attacks on the link ports, and as many on the master ports.
+/// Makes `count` attacks on the link ports, and as many on the client ports.
 fn attack(grid: &RecordedGrid, count: usize) {
     let made = [AtomicUsize::new(0), AtomicUsize::new(0)];
     thread::scope(|scope| {

@@ -64,7 +64,7 @@ fn run(case: fn(Kind), kind: Kind) {
 struct Direction {
     /// While set, nothing passes, not even the end of the stream.
     cut: AtomicBool,
-    /// The delay of every piece, in milliseconds.
+    /// The delay of every chunk, in milliseconds.
     delay: AtomicU64,
 }
 
@@ -349,7 +349,7 @@ fn no_message_is_lost_on_a_flapping_link(kind: Kind) {
     run_on_hosts("flapping", kind);
 }
 
-/// The history of concurrent clients, judged by the soak's checker.
+/// Runs concurrent clients, and checks their history with the soak test's checker.
 fn a_replicated_store_is_linearizable_on_a_bad_network(kind: Kind) {
     if std::env::var_os(INSIDE).is_some_and(|role| role == "clients") {
         let addresses = [1, 2, 3].map(|host| ([10, 83, 0, host], 10_000).into());

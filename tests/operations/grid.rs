@@ -142,7 +142,7 @@ fn status_goes_on_waiting_after_it_was_suspended() {
     let errors = Lines::new(status.stderr.take().unwrap());
     let (server, _) = listener.accept().unwrap();
     Lines::new(server.try_clone().unwrap()).wait_for(&["status"]);
-    // Nothing shows when its read has begun.
+    // The test can't observe when the command has begun its read.
     for _ in 0..10 {
         status.stop();
         status.signal(Signal::CONT);
@@ -409,7 +409,10 @@ fn replicated_protocols_refuse_membership_changes() {
             "{file} now has 2 servers instead of 1, but {why}: the grid is unchanged"
         )]);
         // A coordinator announces itself first.
-        let status = wait_for(|| master.ask("status"), |it| it.starts_with("status "));
+        let status = wait_for(
+            || master.ask("status"),
+            |reply| reply.starts_with("status "),
+        );
         assert!(status.contains(" servers=1 "), "{status}");
     }
 }
@@ -483,8 +486,8 @@ fn grid_files_in_contrib_are_valid() {
     }
 }
 
-/// Runs `grid apply` against a server that gives these replies in turn. Returns the status and the versions from
-/// which it was asked to apply.
+/// Runs `grid apply` against a server that gives these replies in turn. Returns the status and the
+/// versions from which it was asked to apply.
 fn apply_with_replies(options: &str, replies: &[&str]) -> (Option<i32>, Vec<String>) {
     let file = GridFile::new(&(on(&[host()]) + "[agent.a]\ntype = \"kv\"\n"));
     let listener = TcpListener::bind((host(), 0)).unwrap();

@@ -139,7 +139,7 @@ fn check_limits_are_logged(runtime: &str) {
     let _silent = [(); 4].map(|()| server.connect(10_000));
     wait_for_reason("evicted to make room for new connections");
 
-    // A master that is idle for less than ten seconds keeps its place.
+    // A client that is idle for less than ten seconds keeps its connection slot.
     let reply = |mut master: &TcpStream| {
         master.write_all(b"alive\n").unwrap();
         let mut line = String::new();
@@ -271,7 +271,7 @@ fn servers_with_other_timeouts_stay_linked_and_warn() {
 #[test]
 fn peers_that_announce_no_timeouts_cause_hints() {
     let (server, log) = logged(host(), 0, 2, "--heartbeat 200 --suspicion 400");
-    // Server 1 of another make is silent after its first line, until it is suspected.
+    // A third-party server 1 is silent after its first line, until it is suspected.
     for _ in 0..2 {
         let mut peer = server.connect(3000);
         peer.write_all(b"ping 1\n").unwrap();
@@ -281,7 +281,7 @@ fn peers_that_announce_no_timeouts_cause_hints() {
         "WARN peer 1 was silent for more than 400 ms, 2 times within 60 s: ",
         "is its --heartbeat longer than the --suspicion of this server",
     ]);
-    // Server 0 of another make ends each session.
+    // A third-party server 0 closes each session.
     let host = host();
     let peer = TcpListener::bind((host, 3000)).unwrap();
     let (_server, log) = logged(host, 1, 2, "--heartbeat 3000 --suspicion 6000");

@@ -169,8 +169,8 @@ fn metrics_of_a_replicated_log_match_its_status() {
                 let status = grid.ask(id, "status");
                 let metrics = grid.scrape(id);
                 OF_LOG.iter().all(|(metric, field)| {
-                    let fields = status.split(' ').filter_map(|field| field.split_once('='));
-                    let (_, value) = { fields }.find(|(name, _)| name == field).expect(field);
+                    let mut fields = status.split(' ').filter_map(|field| field.split_once('='));
+                    let (_, value) = fields.find(|(name, _)| name == field).expect(field);
                     let expected = match (*metric, value) {
                         ("chatroom_members", ids) => ids.split(',').count() as f64,
                         ("chatroom_leads", role) => f64::from(u8::from(role == "leader")),
@@ -227,7 +227,7 @@ fn process_metrics_match_the_kernel() {
             .find(|line| line.starts_with("Max open files"));
         let most = most.unwrap().split_whitespace().nth(3).unwrap();
         assert_eq!(before["process_max_fds"], most.parse::<f64>().unwrap());
-        // Every master uses a descriptor.
+        // Every client uses a descriptor.
         let mut masters: Vec<_> = (0..5).map(|_| grid[0].master()).collect();
         for master in &mut masters {
             master.ask("alive");
@@ -407,7 +407,7 @@ fn stalled_scrapers_do_not_block_the_server() {
             receiver.ask("get").ends_with(",199")
         });
         assert_eq!(sender.ask("alive"), "alive 0,1");
-        // The strangers are still connected, but each was given up after its time limit.
+        // The hostile clients still hold their sockets, but the server has timed each of them out.
         grid.wait_for_metrics(0, "a later scraper is served", |value| {
             value("broadcasts_total") == 200.0
         });
@@ -425,7 +425,12 @@ fn a_server_is_ready_with_a_majority_and_live_without_one() {
         let output = command.output().unwrap();
         (output.status.code(), text(&output.stdout).to_owned())
     };
-    let becomes = |code, said: &str| wait_for(|| health(""), |it| *it == (Some(code), said.into()));
+    let becomes = |code, said: &str| {
+        wait_for(
+            || health(""),
+            |outcome| *outcome == (Some(code), said.into()),
+        )
+    };
     becomes(0, "2 of 2 servers are up\n");
     grid[1].master().send("crash");
     becomes(1, "1 of 2 servers are up\n");

@@ -1,5 +1,5 @@
-//! Whether a server is ready, tested from outside: what `chatroom health` and `chatroom status` say of
-//! real processes, some of which lose everything that they stored.
+//! Whether a server is ready, tested from outside: what `chatroom health` and `chatroom status` say
+//! of real processes, some of which lose everything that they stored.
 #![cfg(unix)]
 
 mod hangs;
@@ -74,7 +74,7 @@ fn a_server_without_a_vote_is_not_ready() {
         group.wait_for(1, "replace 0", "ok");
         group.wait_until_ready(0);
 
-        // Without votes of a majority nobody is ready, although all see each other.
+        // Without a majority of voters no server is ready, although all are connected.
         for id in [0, 1] {
             group.kill(id);
             group.lose_files(id);
@@ -104,16 +104,17 @@ fn a_rolling_restart_loses_nothing() {
             "commit --commit paxos --state {folder}",
             "commit --commit 2pc --state {folder}",
         ] {
-            let (write, done, reply) = match options.starts_with("kv") {
-                true => ("put a 1", "ok", "value 1"),
-                false => ("add a u", "ack commit", "resp u"),
+            let (write, done, reply) = if options.starts_with("kv") {
+                ("put a 1", "ok", "value 1")
+            } else {
+                ("add a u", "ack commit", "resp u")
             };
             let mut group =
                 Group::with_health_checks(&format!("--protocol {options} --runtime {runtime}"));
             (0..3).for_each(|id| group.wait_until_ready(id));
             group.wait_for(1, write, done);
-            // An empty disk costs a server its vote, which only an operator gives back, but not its
-            // part in a commit.
+            // A server that lost its disk can't vote until an operator restores its vote. It can
+            // still take part in atomic commit.
             let loses = options.contains("commit");
             for id in 0..3 {
                 group.kill(id);
@@ -144,7 +145,7 @@ fn a_blocked_commit_is_not_ready() {
         group.wait_for_health(2, |is_ready, said| !is_ready && said.contains(reason));
         assert_eq!(group.status().0, Some(1));
     }
-    // After a total failure of three-phase commit, the last to fail is needed.
+    // After all servers of three-phase commit have failed, recovery needs the one that failed last.
     let mut group = Group::with_health_checks("--protocol commit --commit 3pc --state {folder}");
     (0..3).for_each(|id| group.wait_until_ready(id));
     group.wait_for(0, "add a u", "ack commit");
@@ -192,6 +193,6 @@ fn replicas_that_could_not_take_over_are_counted() {
         metrics.contains("\nchatroom_ready 1\n") && metrics.contains("\nchatroom_lacking 0\n")
     });
     servers.truncate(1);
-    // The store and the table.
+    // The store's replica and the metadata replica.
     wait_for(scrape, |metrics| metrics.contains("\nchatroom_lacking 2\n"));
 }

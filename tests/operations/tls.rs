@@ -199,7 +199,10 @@ fn client_commands_work_with_certificates() {
     let [at, other, _] = grid.hosts.map(|host| format!("{host}:10000"));
     let (reader, speaker) = (grid.options("read"), grid.options("speak"));
     let until = |arguments: &str, wanted: &str| {
-        wait_for(|| run(arguments), |it| text(&it.stdout).contains(wanted));
+        wait_for(
+            || run(arguments),
+            |output| text(&output.stdout).contains(wanted),
+        );
     };
     until(&format!("status {at} --json {reader}"), "\"up\":[0,1,2]");
     // The certificate is the client's, or the one in the grid's file.
@@ -337,7 +340,8 @@ fn connections_without_a_valid_certificate_are_refused() {
             let text = fs::read_to_string(path).unwrap();
             let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
             let names = text.split(|c| !is_name(c));
-            // A chat has neither a quorum nor replicas: see tests/operations/metrics.rs and tests/operations/readiness.rs.
+            // A chat has neither a quorum nor replicas: see tests/operations/metrics.rs and
+            // tests/operations/readiness.rs.
             let replicated = ["chatroom_quorum", "chatroom_lacking"];
             let of_all = |name: &&str| name.starts_with("chatroom_") && !replicated.contains(name);
             for name in names.filter(of_all) {
@@ -583,7 +587,8 @@ fn keys_are_private_and_nothing_is_overwritten() {
     assert_eq!(fs::read(grid.path("test-node-0.key")).unwrap(), before);
 }
 
-/// A key whose line breaks were lost, as by `echo $KEY >FILE`, or that was given instead of its name.
+/// A key whose line breaks were lost, as by `echo $KEY >FILE`, or that was given instead of its
+/// name.
 #[test]
 fn no_error_contains_a_private_key() {
     let grid = SecuredGrid::new("std");

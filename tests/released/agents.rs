@@ -25,7 +25,8 @@ locks = { type = "locks", voters = 3, shards = 2 }
 /// The exit status of a server that can't run with its files.
 const REFUSED: i32 = 5;
 
-/// A client that creates one key or lock after another. A request that took effect twice would find its own.
+/// A client that creates one key or lock after another. A request that was applied twice would
+/// fail, because its key or lock would already exist.
 struct Writer {
     agent: &'static str,
     /// The number and the reply of each acknowledged request.
@@ -84,7 +85,8 @@ impl Writer {
     }
 }
 
-/// Every other key has an escape: 502d186 chose a key's shard by its spelling, so the upgrade moves these.
+/// Every other key has an escape: 502d186 chose a key's shard by its spelling, so the upgrade moves
+/// these.
 fn key(number: usize) -> String {
     format!("{}{number}", ["k", "caf%C3%A9"][number % 2])
 }

@@ -1,5 +1,5 @@
-//! What was released stays: files of earlier releases open whole, and grids of an earlier release and
-//! this one lose nothing while one server after the other is replaced.
+//! Compatibility with earlier releases: their files open without loss, and a rolling upgrade or
+//! downgrade loses no data.
 #![cfg(unix)]
 
 mod agents;
@@ -30,7 +30,7 @@ fn ask(master: &mut Master, line: &str) -> Option<String> {
 fn reply(master: &mut Master) -> Option<String> {
     loop {
         let reply = String::from_utf8(master.line().ok()?).ok()?;
-        // A server tells its masters when it becomes the coordinator.
+        // A server tells its clients when it becomes the coordinator.
         if !reply.starts_with("coordinator ") {
             return Some(reply);
         }
@@ -59,16 +59,17 @@ fn wait_until_ready(grid: &str, servers: &mut [Server]) {
     }
 }
 
-/// The time between two acknowledgements within which a server must have been replaced as the leader
-/// or coordinator, on a busy machine too.
+/// The time between two acknowledgements within which a server must have been replaced as the
+/// leader or coordinator, on a busy machine too.
 const FAILOVER: Duration = Duration::from_secs(5);
 
 /// What a client writes, numbered from 1, and what must be there in the end.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Load {
-    /// Each write replaces the value of the last one, so none can be lost, applied twice or reordered.
+    /// Each write replaces the value of the last one, so none can be lost, applied twice or
+    /// reordered.
     KeyValue,
-    /// Texts of the ordered chat.
+    /// Messages of the ordered chat.
     Ordered,
     /// Messages of the replicated log.
     Paxos,
@@ -86,7 +87,7 @@ struct Writer {
     session: String,
     /// The attempts of the ordered chat so far. One without an answer may have succeeded.
     attempts: usize,
-    /// The texts that the ordered chat acknowledged.
+    /// The messages that the ordered chat acknowledged.
     texts: Vec<String>,
     longest_gap: Duration,
 }
@@ -236,8 +237,8 @@ fn master(host: Ipv4Addr, port: u16) -> Option<Master> {
     Master::new(socket, Duration::from_secs(3)).ok()
 }
 
-/// Starts three servers of an earlier release, replaces each by one of this build, and then each by one
-/// of that release again.
+/// Starts three servers of an earlier release, replaces each by one of this build, and then each by
+/// one of that release again.
 fn replace_each(load: Load, options: &str, old: &Path) {
     let (host, state) = (host(), folder());
     let start = |id, is_new: bool| {
@@ -255,7 +256,7 @@ fn replace_each(load: Load, options: &str, old: &Path) {
             for id in 0..3 {
                 wait_for_writes(&acknowledged, load);
                 let server = &mut servers[id];
-                // The way there is planned, the way back may be an emergency.
+                // An upgrade is planned, but a downgrade may follow a crash.
                 let (signal, status) = if is_new {
                     (Signal::TERM, Some(0))
                 } else {

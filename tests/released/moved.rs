@@ -1,5 +1,6 @@
 //! Items that have moved to another crate since a release still have their old paths.
-//! cargo-semver-checks does not follow them there, so `.ci/semver` accepts those that are imported here.
+//! cargo-semver-checks does not follow them there, so `.ci/semver` accepts those that are imported
+//! here.
 #![allow(unused_imports, reason = "that they compile is the test")]
 
 use chatroom_cli::commit_by as _;

@@ -1,4 +1,4 @@
-//! Copies of the stored samples, and the checks of those of 01babe3.
+//! Makes working copies of state that earlier releases stored, and checks that of release 01babe3.
 
 use crate::ask;
 use crate::server::{Folder, Server, chatroom, files, folder, host, text, wait_for};
@@ -95,9 +95,10 @@ impl Sample {
             let mut process = chatroom("");
             for argument in command[0].as_array().unwrap() {
                 let argument = word(argument);
-                process.arg(match argument == "10000" {
-                    true => format!("{}:{argument}", self.host),
-                    false => argument,
+                process.arg(if argument == "10000" {
+                    format!("{}:{argument}", self.host)
+                } else {
+                    argument
                 });
             }
             let output = process.current_dir(&*self.folder).output().unwrap();

@@ -84,8 +84,9 @@ pub struct Release {
     pub binary: PathBuf,
 }
 
-/// Returns the releases that `.ci/last-release` has built, oldest first. `CHATROOM_TEST_LAST_RELEASE`
-/// may name the binary of the last one. A missing release is skipped with a notice.
+/// Returns the releases that `.ci/last-release` has built, oldest first.
+/// `CHATROOM_TEST_LAST_RELEASE` may name the binary of the last one. A missing release is skipped
+/// with a notice.
 ///
 /// # Panics
 /// If one is missing and `REQUIRE_RELEASES` is set, as in CI.
@@ -115,8 +116,9 @@ pub fn releases() -> &'static [Release] {
 /// Set for a test that runs in namespaces of its own.
 pub const INSIDE: &str = "CHATROOM_TEST_INSIDE";
 
-/// Runs the test called `name` again, in the namespaces of `unshare FLAGS` after the script `setup`,
-/// and there calls `test`. If `setup` and then `probe` don't work on this machine, says so.
+/// Runs the test called `name` again, in the namespaces of `unshare FLAGS` after the script
+/// `setup`, and there calls `test`. If `setup` and then `probe` don't work on this machine, says
+/// so.
 pub fn in_namespaces(name: &str, flags: &str, setup: &str, probe: &str, test: impl FnOnce()) {
     if env::var_os(INSIDE).is_some() {
         return test();
@@ -139,7 +141,7 @@ pub fn in_namespaces(name: &str, flags: &str, setup: &str, probe: &str, test: im
     assert!(ran.status.success() && said.contains("1 passed"), "{said}");
 }
 
-/// A server's process, killed on drop, and the address for its masters.
+/// A server's process, killed on drop, and the address for its clients.
 pub struct Server {
     process: Process,
     pub host: Ipv4Addr,
@@ -183,12 +185,12 @@ impl Server {
         Master::connect((self.host, self.port), TIMEOUT)
     }
 
-    /// Waits until it has ended, and returns its exit status.
+    /// Waits until the server has exited, and returns its exit status.
     pub fn status(&mut self) -> Option<i32> {
         self.wait_within(TIMEOUT).expect("it ends").code()
     }
 
-    /// Ends it with a signal, and returns its exit status.
+    /// Sends the server a signal, waits until it has exited, and returns its exit status.
     pub fn end(&mut self, signal: Signal) -> Option<i32> {
         self.signal(signal);
         self.status()
@@ -264,7 +266,7 @@ impl Group {
         all.into_iter().find(is_own).expect("its files")
     }
 
-    /// Returns the address for the masters of a server.
+    /// Returns the address for the clients of a server.
     pub fn address(&self, id: usize) -> String {
         format!("{}:{}", self.host, master_port(id))
     }
@@ -367,12 +369,12 @@ impl GridFile {
         format!("serve --grid {self} --id {id} {options}")
     }
 
-    /// Starts a server whose master port is 10000 on `host`.
+    /// Starts a server whose client port is 10000 on `host`.
     pub fn server(&self, host: Ipv4Addr, id: usize, options: &str) -> Server {
         Server::spawn(chatroom(&self.serve(id, options)), host, 10_000)
     }
 
-    /// The same, and collects its log.
+    /// Starts a server whose client port is 10000 on `host`, and collects its log.
     pub fn logged(&self, host: Ipv4Addr, id: usize, options: &str) -> (Server, Lines) {
         Server::logged(chatroom(&self.serve(id, options)), host, 10_000)
     }

@@ -1,4 +1,5 @@
-//! What clients of a chain see beyond the lab's scripts: referrals, the order of replies, limits, frames.
+//! What clients of a chain see beyond the lab's scripts: referrals, the order of replies, limits,
+//! frames.
 #![cfg(unix)]
 
 use crate::server::{self, Master, RUNTIMES, Server, host};

@@ -1,9 +1,10 @@
-//! Each code of an error once, from a real server; `forbidden` needs certificates, so it is in tls.rs.
+//! Provokes each error code from a real server. `forbidden` needs certificates, so it is in
+//! tests/operations/tls.rs.
 #![cfg(unix)]
 
 use crate::server::{Server, host, run, text};
 
-/// Sends commands to a new master that has asked for codes, and compares the begin of each reply.
+/// Sends commands on a new connection with error codes enabled, and checks how each reply starts.
 fn check(server: &Server, replies: &[(&str, &str)]) {
     let mut master = server.master();
     assert_eq!(master.ask("codes"), "codes");
@@ -11,7 +12,7 @@ fn check(server: &Server, replies: &[(&str, &str)]) {
         let reply = master.ask(command);
         assert!(reply.starts_with(begin), "{command:?}: {reply}");
     }
-    // Others read the sentences alone.
+    // Clients that have not asked for codes get only the error's description.
     let (command, coded) = replies[0];
     let mut words = coded.splitn(3, ' ');
     let sentence = words.nth(2).unwrap();

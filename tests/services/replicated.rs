@@ -85,9 +85,12 @@ fn frames_carry_arbitrary_bytes() {
 /// Escapes a value as the store does for clients of the line protocol.
 fn escaped(bytes: &[u8]) -> String {
     let plain = |byte: &u8| (32..127).contains(byte) && *byte != b'%';
-    let shown = bytes.iter().map(|byte| match plain(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02x}"),
+    let shown = bytes.iter().map(|byte| {
+        if plain(byte) {
+            char::from(*byte).to_string()
+        } else {
+            format!("%{byte:02x}")
+        }
     });
     shown.collect()
 }
@@ -225,9 +228,10 @@ fn an_older_copy_of_the_files_is_refused() {
         "--protocol commit --commit 2pc",
     ] {
         let group = &mut durable(options);
-        let (write, reply) = match options.contains("kv") {
-            true => ("put a 1", "ok"),
-            false => ("add a 1", "ack commit"),
+        let (write, reply) = if options.contains("kv") {
+            ("put a 1", "ok")
+        } else {
+            ("add a 1", "ack commit")
         };
         group.wait_for(2, write, reply);
         let files = group.state(2);
@@ -237,7 +241,8 @@ fn an_older_copy_of_the_files_is_refused() {
         let copy: Vec<_> = server::files(&files).into_iter().map(read).collect();
         group.start(2);
         group.wait_for(2, write, reply);
-        // Only what its peers know can tell that the copy is older. It tells them when it stores something.
+        // Only the peers can detect the rollback. The server reports to them when it stores
+        // something.
         let start = format!(" 2={}.", wait_for_start(&files, &first));
         until("the peers know of the start", || {
             group.wait_for(2, write, reply);
@@ -340,7 +345,7 @@ fn a_server_votes_once_it_is_added() {
     }
 }
 
-/// The servers do not know each other's master ports.
+/// The servers do not know each other's client ports.
 #[test]
 fn status_shows_roles_and_what_others_see() {
     let mut group = durable("--protocol paxos --framing length");
@@ -348,7 +353,9 @@ fn status_shows_roles_and_what_others_see() {
     let [first, all] = [at(0), [0, 1, 2].map(at).join(" ")];
     let until = |arguments: &str, is_expected: &dyn Fn(&str, Option<i32>) -> bool| {
         let status = || run(&format!("status {arguments}"));
-        wait_for(status, |it| is_expected(text(&it.stdout), it.status.code()));
+        wait_for(status, |output| {
+            is_expected(text(&output.stdout), output.status.code())
+        });
     };
     until(&all, &|said, code| {
         said.matches("follower of").count() == 2 && code == Some(0)
@@ -386,14 +393,14 @@ fn a_minority_may_lose_its_memory_repeatedly() {
             // Wait until it votes again before the next one is killed.
             wait_for(
                 || group.ask(id, "status"),
-                |it| !it.contains("role=learner"),
+                |status| !status.contains("role=learner"),
             );
         }
     }
 }
 
-/// A folder of state has a name that depends on options. With others, a server must not silently start
-/// without its data; but other grids may share the folder.
+/// The name of the state folder depends on the options. If they change, the server must not
+/// silently start without its data. Other grids may still share the parent folder.
 #[test]
 fn data_stored_under_another_name_is_not_ignored() {
     let (host, state, grid) = (host(), folder(), GridFile::new(""));
@@ -412,7 +419,10 @@ fn data_stored_under_another_name_is_not_ignored() {
     };
     let serve = |line: &str, ask: &str| {
         let server = Server::spawn(server::chatroom(line), host, 10_000);
-        wait_for(|| server.master().ask(ask), |it| !it.starts_with("error"))
+        wait_for(
+            || server.master().ask(ask),
+            |reply| !reply.starts_with("error"),
+        )
     };
     let refused = |line: &str, own: &str, other: &str| {
         let ended = run(line);

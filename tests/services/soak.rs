@@ -1,5 +1,5 @@
-//! Short soaks, which check that the harnesses run, judge, and find nothing. Long soaks are
-//! separate programs, `chatroom-soak` and `chatroom-soak-kv`.
+//! Short soak tests, which verify that the harnesses run their checks and find no violation. Long
+//! ones are separate programs, `chatroom-soak` and `chatroom-soak-kv`.
 
 use chatroom_soak::{Runtimes, Settings, run, store};
 use std::path::PathBuf;

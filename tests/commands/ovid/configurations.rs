@@ -107,7 +107,8 @@ impl Grid {
         Server::spawn(command, *host, port)
     }
 
-    /// Runs the terminal and the store in box `port`, types lines, and returns the answer to the last one.
+    /// Runs the terminal and the store in box `port`, types lines, and returns the answer to the
+    /// last one.
     fn ask(&self, port: u16, lines: &str) -> String {
         let (_store, mut terminal) = (self.start(port), self.start(5000));
         let shown = Lines::new(terminal.stdout.take().unwrap());

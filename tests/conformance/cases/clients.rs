@@ -39,7 +39,7 @@ fn connect_and_send(grid: &RecordedGrid, port: u16, line: &str, resets: bool) {
 /// The listener that clients connect to, and what they send.
 #[derive(Clone, Copy)]
 enum Traffic {
-    /// A master's broadcast.
+    /// A client's broadcast.
     Broadcast,
     /// A session of a peer, the same for all clients.
     AsOnePeer,
@@ -71,7 +71,7 @@ fn single_server(kind: Kind) -> RecordedGrid {
     grid
 }
 
-/// Waits until the log has `count` texts, then asserts that each is there once, and in order if
+/// Waits until the log has `count` messages, then asserts that each is there once, and in order if
 /// `ordered`.
 fn check_log(grid: &RecordedGrid, count: usize, ordered: bool) {
     let mut master = grid.master(0);

@@ -1,4 +1,4 @@
-//! Hostile clients: web browsers, idle masters, floods of connections, and impostors.
+//! Hostile clients: web browsers, idle clients, floods of connections, and impostors.
 
 use crate::grid::pump::{Pump, complete, text};
 use crate::grid::raw_client::{RawClient, begin_to_connect};
@@ -35,7 +35,7 @@ pub(crate) fn http_requests_are_refused_and_not_executed(kind: Kind) {
                 pieces.send(&[*byte]);
             }
             pieces.assert_closed();
-            // A master that was already served is closed as well.
+            // A client that was already served is closed as well.
             let mut master = grid.master(id);
             assert_eq!(master.alive(), [0, 1]);
             master.write(request.as_bytes()).unwrap();
@@ -54,14 +54,14 @@ pub(crate) fn http_requests_are_refused_and_not_executed(kind: Kind) {
     pump.stop_and_check(&grid);
 }
 
-/// All places for masters are taken, so the next master gets an error. Once the others have been
-/// idle for ten seconds it gets a place, and the master that loses its place gets an error.
+/// All connection slots are taken, so the next client gets an error. Once the others have been idle
+/// for ten seconds, the new client gets a slot, and the evicted one gets an error.
 pub(crate) fn idle_masters_are_evicted_with_an_error(kind: Kind) {
     const MASTERS: usize = 32;
     let grid = RecordedGrid::connected(&all(kind, 1), long_timeouts());
     let mut idle: Vec<_> = (0..MASTERS).map(|_| grid.master(0)).collect();
-    // The master that `RecordedGrid::connected` used has left, but keeps its place until the server
-    // notices.
+    // The client that `RecordedGrid::connected` used has left, but keeps its connection slot until
+    // the server notices.
     for master in &mut idle {
         until("every master is admitted", || {
             let reply = master.ask("alive");
@@ -84,7 +84,7 @@ pub(crate) fn idle_masters_are_evicted_with_an_error(kind: Kind) {
         since.elapsed() > 5 * SECOND,
         "a master was evicted before it was idle for long"
     );
-    // The master that has been idle longest.
+    // The client that has been idle longest.
     let last = idle[0].read_line();
     assert!(last.is_some_and(|line| line.starts_with("error ")));
     assert_eq!(idle[0].read_line(), None, "it is closed");

@@ -67,7 +67,7 @@ pub(crate) fn invalid_lines_close_only_their_link(kind: Kind) {
             peer.assert_closed();
         }
     }
-    // Once it has identified itself, a peer may have a higher limit, but not any.
+    // A peer that has identified itself may send longer lines, but there is still a limit.
     let mut peer = RawClient::new(grid.host, link_port(0));
     peer.send(b"ping 3\n");
     peer.send(&vec![b'y'; LONGEST + 100]);
@@ -138,7 +138,7 @@ pub(crate) fn masters_may_reset_at_any_byte(kind: Kind) {
             master.reset();
         }
     }
-    // The reset connections occupy no places: masters are still served.
+    // The reset connections occupy no connection slots: clients are still served.
     until("masters are served", || grid.master(0).alive() == [0, 1, 2]);
     pump.stop_and_check(&grid);
 }

@@ -1,4 +1,4 @@
-//! Masters that come and go, many masters at once, masters that do not read, and watchers.
+//! Clients that come and go, many clients at once, clients that do not read, and watchers.
 
 use crate::grid::pump::{Pump, complete, is_ascending, numbers, text};
 use crate::grid::server::texts;
@@ -54,7 +54,7 @@ pub(crate) fn a_slow_master_blocks_nobody_and_gets_every_reply(kind: Kind) {
     for number in 0..20 {
         other.send(&format!("broadcast {} {filler}", text(9, number)));
     }
-    // The log is complete before another master asks for it.
+    // The log is complete before another client asks for it.
     assert_eq!(other.get().len(), 20);
     let pump = Pump::start(&grid, &[0, 1, 2]);
     let mut slow = grid.master(0);

@@ -98,7 +98,7 @@ fn check_upgrade(kind: Kind, earlier: Kind) {
                 assert!(of.iter().copied().eq(0..count), "{sender} at {at}: {of:?}");
             }
         }
-        // Otherwise the next round would take the last of these for its own.
+        // Otherwise the next round would count late messages of this round as its own.
         let mut master = grid.master(id);
         for (sender, count) in counts {
             until("the restarted server has the last message", || {

@@ -70,8 +70,8 @@ pub(crate) fn a_second_link_replaces_an_ended_or_silent_one(kind: Kind) {
     old.send(b"msg 1 ghost\n");
     master.wait_for_log("the second message", |log| log.len() > 1);
     old.send(b"msg 1 ghost\n");
-    // A third link has to wait for the second, which must have sent something: unlike a server, it has
-    // been silent for 600 ms.
+    // A third link has to wait for the second, which must have sent something: unlike a server, it
+    // has been silent for 600 ms.
     new.send(b"msg 1 three\n");
     let mut newest = RawClient::new(grid.host, port);
     newest.send(b"ping 1\nmsg 1 four\n");
@@ -125,7 +125,7 @@ pub(crate) fn connections_survive_a_lack_of_descriptors(kind: Kind) {
     let mut master = grid.master(0);
     assert_eq!(master.alive(), [0, 1, 2]);
     let pump = Pump::start(&grid, &[0, 1, 2]);
-    // The server's limits on links and masters are higher than its limit on descriptors.
+    // The server's limits on links and clients are higher than its limit on descriptors.
     let port = link_port(0);
     let flood: Vec<_> = (0..120).map(|_| RawClient::new(grid.host, port)).collect();
     let listeners = master_port(0);

@@ -1,4 +1,4 @@
-//! Peers and masters that read slowly or not at all: a slow reader keeps its session, one that
+//! Peers and clients that read slowly or not at all: a slow reader keeps its session, one that
 //! reads nothing does not block others, and neither costs more memory than its limit.
 
 use crate::grid::raw_client::RawClient;
@@ -14,7 +14,7 @@ use std::sync::{Mutex, OnceLock};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-/// Bytes of each text, without its number.
+/// Bytes of each message, without its number.
 const FILLER: usize = 4000;
 /// Low limits on a peer's lag, which a test reaches soon.
 const LOW_LIMITS: &str = "--max-lag 8000000 --max-high-water 500000";
@@ -117,11 +117,11 @@ fn single_server(kind: Kind, peers: usize, options: &str) -> RecordedGrid {
     grid
 }
 
-/// Broadcasts at server 0, 40 texts at a time, until `enough` returns true. Returns the number of
-/// texts.
+/// Broadcasts at server 0, 40 messages at a time, until `enough` returns true. Returns the number
+/// of messages.
 fn broadcast_until(grid: &RecordedGrid, mut enough: impl FnMut(usize) -> bool) -> usize {
     let mut master = grid.master(0);
-    // The server may stop reading from this master while a peer lags, so writes must not block for
+    // The server may stop reading from this client while a peer lags, so writes must not block for
     // long.
     let write_timeout = Some(Duration::from_millis(100));
     master.socket().set_write_timeout(write_timeout).unwrap();
@@ -144,7 +144,7 @@ fn broadcast_until(grid: &RecordedGrid, mut enough: impl FnMut(usize) -> bool) -
 }
 
 /// Two slow readers of `rate` bytes a second, one with a small and one with a large receive buffer,
-/// and a fast one: the broadcasting master is slowed down, and no peer is dropped.
+/// and a fast one: the broadcasting client is slowed down, and no peer is dropped.
 fn slow_readers_stay_connected(kind: Kind, rate: f64) {
     const TIME: Duration = Duration::from_secs(3);
     let grid = single_server(kind, 3, LOW_LIMITS);
@@ -252,7 +252,7 @@ pub(crate) fn peers_that_ping_but_never_read_are_dropped(kind: Kind) {
 }
 
 /// Contradictory limits are refused with an error that names both options. With the smallest valid
-/// limits, the longest text still reaches watchers and peers that have nothing else queued.
+/// limits, the longest message still reaches watchers and peers that have nothing else queued.
 pub(crate) fn the_longest_text_fits_any_valid_limits(kind: Kind) {
     const TEXT: usize = 1_000_000;
     let mut options = format!("--max-message {TEXT} --max-high-water 1");
@@ -288,7 +288,7 @@ pub(crate) fn the_longest_text_fits_any_valid_limits(kind: Kind) {
     assert_eq!(master.alive(), [0, 1]);
 }
 
-/// Requests of a few bytes whose replies are never read cost at most 256 KiB per master
+/// Requests of a few bytes whose replies are never read cost at most 256 KiB per client
 /// (PROTOCOL.md).
 pub(crate) fn masters_that_never_read_use_little_memory(kind: Kind) {
     const MASTERS: usize = 32;

@@ -1,4 +1,4 @@
-//! How servers end and come back: killed, stopped, terminated, all at once.
+//! How servers exit and restart: killed, suspended, terminated, and all at once.
 
 use crate::grid::pump::{Pump, complete, is_ascending, numbers, text};
 use crate::grid::server::Signal;
@@ -114,8 +114,7 @@ pub(crate) fn a_paused_server_suspects_no_live_peer(kind: Kind) {
     assert!(downs.is_empty(), "live peers are suspected: {downs:?}");
 }
 
-/// As when a machine is suspended or a container frozen: nobody was away from anybody, so no server
-/// suspects another.
+/// All servers pause together, as when a machine is suspended, so none may suspect another.
 pub(crate) fn a_pause_of_the_whole_grid_breaks_no_session(kind: Kind) {
     // A busy machine may delay a server for a second after the pause.
     let (options, pause) = if strict() {
@@ -194,7 +193,8 @@ pub(crate) fn shutdown_under_load_loses_no_accepted_message(kind: Kind) {
         assert_eq!(grid.wait_exit(0), Some(0));
         within("a server under load ends", begin.elapsed(), 2 * SECOND);
         flood.join().unwrap();
-        // What the watcher was told of was accepted; the other servers have that and perhaps more.
+        // Each message that the watcher saw was accepted, so the other servers must have at least
+        // those.
         let accepted = accepted();
         for id in [1, 2] {
             let log = grid

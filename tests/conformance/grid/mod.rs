@@ -28,7 +28,7 @@ use watch::Watch;
 /// Timeouts so long that no live server is suspected, however busy the machine, for cases in which
 /// every message must arrive.
 const LONG_TIMEOUTS: &str = "--suspicion 25000 --greeting 25000 --dial 25000";
-/// The number of texts that [`RecordedGrid::check_delivery`] has broadcast.
+/// The number of messages that [`RecordedGrid::check_delivery`] has broadcast.
 static DELIVERY_CHECKS: AtomicUsize = AtomicUsize::new(0);
 
 /// The binary under test: this build's, or the one of another release that `CHATROOM_TEST_BINARY`
@@ -292,7 +292,7 @@ impl RecordedGrid {
         child.wait_within(timeout()).expect("it ends").code()
     }
 
-    /// Connects to the master port of a server.
+    /// Connects to the client port of a server.
     pub(crate) fn master(&self, id: usize) -> Master {
         Master::connect((self.host, master_port(id)), timeout())
     }
@@ -328,13 +328,13 @@ impl RecordedGrid {
         self.wait_alive(&self.ids())
     }
 
-    /// Broadcasts texts at `from` until one of them has reached all of `to`. A busy machine may
+    /// Broadcasts messages at `from` until one of them has reached all of `to`. A busy machine may
     /// break sessions, which can lose messages.
     pub(crate) fn check_delivery(&self, from: usize, to: &[usize]) {
         let mut sender = self.master(from);
         let mut receivers: Vec<_> = to.iter().map(|&id| self.master(id)).collect();
         until(&format!("a message of {from} reaches {to:?}"), || {
-            // Each text is unique, so that an earlier one is not mistaken for it.
+            // Each message is unique, so that an earlier one is not mistaken for it.
             let text = format!(
                 "reach.{from}.{}",
                 DELIVERY_CHECKS.fetch_add(1, Ordering::Relaxed)

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The pause between two broadcasts of one server.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Broadcasts numbered texts `ID.K` at some servers of a grid until it is stopped.
+/// Broadcasts numbered messages `ID.K` at some servers of a grid until it is stopped.
 pub(crate) struct Pump {
     stop: Arc<AtomicBool>,
     senders: Vec<(usize, JoinHandle<usize>)>,
@@ -20,7 +20,7 @@ impl Pump {
         let stop = Arc::new(AtomicBool::new(false));
         let senders = ids.iter().map(|&id| {
             let mut master = grid.master(id);
-            // A master that was served once keeps its place as long as it is not idle.
+            // A client that was served once keeps its connection slot as long as it is not idle.
             master.alive();
             let stop = Arc::clone(&stop);
             let sender = thread::spawn(move || {
@@ -62,9 +62,9 @@ impl Pump {
     }
 }
 
-/// Broadcasts texts of 4 KB at server 0 until it has dropped `stalled`, however much the system
-/// buffers. Returns the number of broadcasts. Waits for `readers` after every 100 texts; otherwise
-/// a busy machine might get them dropped too.
+/// Broadcasts messages of 4 KB at server 0 until it has dropped `stalled`, however much the system
+/// buffers. Returns the number of broadcasts. Waits for `readers` after every 100 messages;
+/// otherwise a busy machine might get them dropped too.
 pub(crate) fn broadcast_until_dropped(
     grid: &RecordedGrid,
     stalled: usize,

@@ -1,4 +1,4 @@
-//! A master that watches a server.
+//! A client that watches a server.
 
 use super::server::{Lines, Master, wait_for};
 
@@ -11,7 +11,12 @@ impl Watch {
         master.socket().set_read_timeout(None).unwrap();
         let lines = Lines::new(master.reader);
         // The reply shows that watching has begun; reports may arrive before it.
-        let find = || lines.all().iter().position(|it| it.starts_with("alive "));
+        let find = || {
+            lines
+                .all()
+                .iter()
+                .position(|line| line.starts_with("alive "))
+        };
         let reply = wait_for(find, Option::is_some).unwrap();
         lines.all().remove(reply);
         Self(lines)

@@ -14,7 +14,8 @@ const STORE: &str = "[agent.store]\ntype = \"kv\"\nvoters = 3\n";
 const TALLY: &str = "[agent.tally]\ntype = \"tally\"\nvoters = 3\n";
 const HANG: [&str; 2] = ["agent tally hangs in `handle`", "--suspend-agent tally"];
 
-/// Counts `add`. Unless it is `FIXED`, it never returns from `block` or the key of `lost`, and ignores `double`.
+/// An agent that counts `add` messages. Unless `FIXED`, it hangs while handling `block` or
+/// computing the key of `lost`, and ignores `double`.
 #[derive(Clone, Debug, Default, Hash)]
 struct Tally<const FIXED: bool>(u8);
 
@@ -102,8 +103,8 @@ impl Grid {
         servers
     }
 
-    /// Checks what an operator sees of a hung majority, and ends all servers. The last one may never learn
-    /// that the message was decided.
+    /// Checks what an operator sees of a hung majority, and ends all servers. The last one may
+    /// never learn that the message was decided.
     fn expect_hang(&self, mut servers: [(Server, Lines); 3]) {
         let hangs = |id: &usize| !servers[*id].1.with(&HANG).is_empty();
         for id in wait_for(

@@ -57,8 +57,9 @@ fn error_of(child: Child) -> String {
 /// Where [`stalling_relay`] listens, as if it were a server.
 const RELAY: u16 = 9;
 
-/// Passes connections on to server 0, or to server 1 once that is dead. After 300 kB in one direction it
-/// says so and passes nothing more to server 0, so that a test can kill a process in the middle of its work.
+/// Relays connections to server 0, or to server 1 once server 0 is dead. After 300 kB in one
+/// direction, notifies the test and stalls server 0's traffic, so that the test can kill a process
+/// in mid-transfer.
 fn stalling_relay(host: Ipv4Addr) -> mpsc::Receiver<()> {
     const LIMIT: u64 = 300_000;
     let listener = TcpListener::bind((host, 10_000 + RELAY)).unwrap();
@@ -74,7 +75,9 @@ fn stalling_relay(host: Ipv4Addr) -> mpsc::Receiver<()> {
                 let (stalled, left) = (stalled.clone(), Arc::clone(&left));
                 to.set_nodelay(true).unwrap();
                 thread::spawn(move || {
-                    if io::copy(&mut (&from).take(limit), &mut to).is_ok_and(|it| it == LIMIT) {
+                    if io::copy(&mut (&from).take(limit), &mut to)
+                        .is_ok_and(|copied| copied == LIMIT)
+                    {
                         left.store(0, Ordering::SeqCst);
                         let _ = stalled.send(());
                     }
@@ -141,7 +144,7 @@ fn survivor_gives_every_key_that_it_acknowledged() {
         let mut group = Group::filled(runtime);
         let file = group.folder.join("backup");
         group.kill(0);
-        // Now nothing is decided without server 2, which is killed before it can store that it was.
+        // Every commit now needs server 2, which is killed before it can persist the decision.
         group.wait_for(1, "put last acknowledged", "ok");
         (1..3).for_each(|id| group.kill(id));
         for id in [0, 1] {

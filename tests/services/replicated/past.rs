@@ -1,4 +1,5 @@
-//! What `watch COUNT` repeats of the ordered chat after snapshots, also beside earlier releases.
+//! The history that `watch COUNT` replays in the totally ordered chat after snapshots, also in
+//! grids with earlier releases.
 
 use super::durable;
 use crate::server::{Server, Signal, master_port, program, releases, serve, until};
@@ -8,7 +9,7 @@ fn wait_for_texts(server: &Server, texts: &[String]) {
     until("it has all texts", || server.master().ask("get") == log);
 }
 
-/// Checks the last 60 texts, most of which are in the snapshot.
+/// Checks the last 60 messages, most of which are in the snapshot.
 fn check_past(server: &Server, texts: &[String]) {
     wait_for_texts(server, texts);
     let mut master = server.master();
@@ -37,7 +38,8 @@ fn past_texts_survive_restarts_and_transfers_of_snapshots() {
         let snapshot = group.state(id).join("paxos-snapshot.snapshot");
         until("a snapshot is stored", || snapshot.exists());
     }
-    // After a restart they have no slots from before it, so server 2 gets a snapshot.
+    // After a restart the others have no log entries from before the snapshot, so server 2 is sent
+    // the snapshot.
     (0..2).for_each(|id| group.kill(id));
     (0..3).for_each(|id| group.start(id));
     (0..3).for_each(|id| check_past(&group[id], &texts));
