@@ -6,4 +6,3 @@ mod server;
 mod chain;
 mod error_codes;
 mod replicated;
-mod soak;
