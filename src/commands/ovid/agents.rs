@@ -8,9 +8,11 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::marker::PhantomData;
 
-/// How many lines a terminal keeps until somebody reads them, and how many readers may wait for
-/// one. Beyond that the oldest is dropped.
-const KEPT: usize = 1_000;
+/// The memory for lines that a terminal has not printed yet, in bytes. Beyond it the oldest lines
+/// are dropped, and the terminal prints how many.
+const MAX_UNREAD_BYTES: usize = 64 << 20;
+/// How many readers may wait for a line. Beyond that the oldest is dropped.
+const MAX_READERS: usize = 1_000;
 
 /// The types whose state is stored if they have the attribute `log`.
 pub(super) const REPLICA_TYPES: [&str; 2] = ["kvs_replica", "paxos_replica"];
@@ -49,13 +51,48 @@ pub(super) trait Typed: Clone + Debug + Default + Hash + Send + Sync + 'static {
     fn handle(turn: &mut Turn<'_>, line: &str) -> Result<(), &'static str>;
 }
 
+/// The lines that a terminal has yet to print.
+#[derive(Clone, Debug, Default, Hash, serde::Serialize, serde::Deserialize)]
+struct Unread {
+    lines: VecDeque<String>,
+    bytes: usize,
+    /// The number of lines that were dropped before the first of `lines`.
+    dropped: u64,
+}
+
+impl Unread {
+    fn push(&mut self, line: String) {
+        self.bytes += size_of::<String>() + line.len();
+        self.lines.push_back(line);
+        while self.bytes > MAX_UNREAD_BYTES && self.pop_line().is_some() {
+            self.dropped += 1;
+        }
+    }
+
+    fn pop(&mut self) -> Option<String> {
+        match std::mem::take(&mut self.dropped) {
+            0 => self.pop_line(),
+            count => Some(format!(
+                "error {count} lines were dropped: a terminal keeps {} MiB of unread output",
+                MAX_UNREAD_BYTES >> 20
+            )),
+        }
+    }
+
+    fn pop_line(&mut self) -> Option<String> {
+        let line = self.lines.pop_front()?;
+        self.bytes -= size_of::<String>() + line.len();
+        Some(line)
+    }
+}
+
 /// An agent with a terminal, which shows what other agents send.
 ///
 /// Its terminal is a client, and sends `type LINE`, which is answered with `ok`, and `show`, which
 /// is answered with `shown LINE` once there is a line.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Terminal<T> {
-    unread: VecDeque<String>,
+    unread: Unread,
     readers: VecDeque<Address>,
     typed: PhantomData<T>,
 }
@@ -75,21 +112,19 @@ impl<T: Typed> Agent for Terminal<T> {
                 turn.reply(outcome.map_or_else(error, |()| "ok".into()));
             }
         } else if !is_client {
-            self.unread.push_back(message.into_owned());
+            self.unread.push(message.into_owned());
         } else if message == "show" {
             self.readers.push_back(turn.sender().clone());
         } else {
             turn.reply("error expected type LINE or show");
         }
-        while !self.unread.is_empty()
+        while !self.readers.is_empty()
+            && let Some(line) = self.unread.pop()
             && let Some(reader) = self.readers.pop_front()
-            && let Some(line) = self.unread.pop_front()
         {
             turn.answer(&reader, ["shown ", &*line].concat());
         }
-        let extra = self.unread.len().saturating_sub(KEPT);
-        self.unread.drain(..extra);
-        let extra = self.readers.len().saturating_sub(KEPT);
+        let extra = self.readers.len().saturating_sub(MAX_READERS);
         self.readers.drain(..extra);
     }
 
@@ -326,12 +361,30 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_nobody_reads_are_bounded() {
+    fn a_burst_of_lines_is_shown_whole() {
         let mut terminal = Alone::<Terminal<Chat>>::default();
-        for line in 0..=KEPT {
+        for line in 0..2_000 {
             terminal.tell("100", &line.to_string());
         }
-        assert_eq!(terminal.ask("show"), ["shown 1"]);
+        for line in 0..2_000 {
+            assert_eq!(terminal.ask("show"), [format!("shown {line}")]);
+        }
+    }
+
+    #[test]
+    fn lines_that_nobody_reads_are_bounded() {
+        let mut unread = Unread::default();
+        for letter in ["a", "b", "c"] {
+            unread.push(letter.repeat(MAX_UNREAD_BYTES / 2));
+        }
+        assert!(
+            unread
+                .pop()
+                .unwrap()
+                .starts_with("error 2 lines were dropped")
+        );
+        assert!(unread.pop().unwrap().starts_with('c'));
+        assert_eq!((unread.pop(), unread.bytes), (None, 0));
     }
 
     #[test]
