@@ -121,6 +121,7 @@ impl<P: Protocol> Typed<P> {
         event.expect("each placeholder is queued with its event")
     }
 
+    // Also in crates that are optimised for size: the call costs each broadcast about 1 %.
     #[inline(always)]
     fn parse<'action>(
         limits: &Limits,
