@@ -1,4 +1,4 @@
-//! The names of the properties, as violations carry them, numbered as in PROTOCOL.md.
+//! The names of the properties, as violations carry them, numbered as in GUARANTEES.md.
 
 /// Property: every entry of a log is an earlier broadcast, byte for byte.
 pub const NO_CREATION: &str = "1-no-creation";
