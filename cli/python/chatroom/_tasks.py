@@ -81,4 +81,6 @@ class TaskDriver:
 
     def _resume(self) -> None:
         if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
+            # The SIGINT handler of `asyncio.run` may cancel the waiter even after that check.
+            with contextlib.suppress(asyncio.InvalidStateError):
+                self._waiter.set_result(None)

@@ -1,5 +1,6 @@
-"""Signal handlers that raise, close or make calls, at each point of a blocking call."""
+"""Signal handlers that raise, close or make calls, at each point of a call."""
 
+import asyncio
 import contextlib
 import faulthandler
 import itertools
@@ -169,3 +170,23 @@ class TestSignals(support.Blocking):
     def test_timeout_of_a_handler_is_not_taken_for_that_of_a_socket(self):
         chat = self.client("Chat", self.signal_on_connection(raising(TimeoutError)))
         self.assertRaises(TimeoutError, chat.log)
+
+
+class TestSignalsInLoops(support.Asyncio):
+    def test_handler_may_cancel_a_call(self):
+        """From Python 3.11 on, `asyncio.run` does so on SIGINT."""
+        store = self.client("Store", Service(self, KV, count=1).addresses)
+        errors = []
+        self.loop.set_exception_handler(lambda _, context: errors.append(context))
+
+        def cancel():
+            task.cancel()
+            self.loop.call_soon_threadsafe(lambda: None)
+
+        for point, strike in strikes(cancel):
+            store.put("a", "A")
+            task = self.loop.create_task(store.inner.put("b", "B"))
+            with contextlib.suppress(asyncio.CancelledError):
+                strike.during(self.loop.run_until_complete, task)
+            self.assertEqual(errors, [], point)
+            self.assertEqual(store.get("a"), b"A", point)
