@@ -182,7 +182,7 @@ class Case(object):
                 while master.poll() is None:
                     if stopping.is_set() or now() > until:
                         self.end(master)
-                        self.faults.append("master.py did not finish and was terminated")
+                        self.faults.append(installed.reworded("master.py did not finish and was terminated"))
                     trim(err.fileno())
                     time.sleep(pause)
                     pause = min(2 * pause, 0.02)
@@ -231,11 +231,11 @@ class Case(object):
             if len(wanted) != len(reported) or not all(map(bytes.startswith, reported, wanted)):
                 self.faults.extend(difference(wanted, reported, "errors expected", "errors reported"))
             if status == 0:
-                self.faults.append("master.py reported errors but ended with status 0")
+                self.faults.append(installed.reworded("master.py reported errors but ended with status 0"))
         elif status == DISOBEYED:
             self.faults.append("a server did not crash when it was told to")
         elif status != 0:
-            self.note = "master.py ended with status %d" % status
+            self.note = installed.reworded("master.py ended with status %d" % status)
             if self.options.strict:
                 self.faults.append(self.note)
         if self.faults or self.note:
@@ -420,7 +420,8 @@ def arguments(argv):
     marking.add_argument("--submission", action="append", metavar="DIR|ARCHIVE|LIST",
                          help="a folder with ./build, ./process and ./stopall, a ZIP or tar file of one, or a text"
                               " file that lists them, one a line; may be given several times")
-    marking.add_argument("--reference", action="store_true", help="also mark the lab's own servers")
+    marking.add_argument("--reference", action="store_true",
+                         help="also mark the lab's own servers; the exit status is 1 if they fail a case")
     marking.add_argument("--fail-fast", action="store_true",
                          help="skip the other cases of a submission after its first wrong one")
     marking.add_argument("--connect-after", type=seconds, metavar="SECONDS",

@@ -399,6 +399,15 @@ class Replies(Lines):
         rest, self.frame = self.frame, b""
         return Lines.take_partial(self) + rest
 
+    def partial_hint(self, sender):
+        """Returns the end of a hint that shows an incomplete reply, or "" if there is none."""
+        partial = self.frame or b"".join(self.pieces)
+        if not partial:
+            return ""
+        what = "an incomplete frame" if self.frame else "no newline after"
+        hint = u"; %s sent %s `%s`" % (sender, what, texts.cut(texts.label(partial), 0))
+        return hint.encode("utf-8") if PY2 else hint
+
 
 def kind_of(reply):
     """Returns the first word of a reply."""
@@ -538,6 +547,7 @@ class Server(object):
         self.paused = False
         self.command = None
         self.probe = None
+        self.replies = Replies()    # those of the latest `command`, even after it was dropped
         self.armed = False      # a command told it to end at a later moment
 
     def connection(self, kind, until):
@@ -547,6 +557,8 @@ class Server(object):
             with self.network:
                 held = Connection(self.address[0], self.address[1], until)
             setattr(self, kind, held)
+            if kind == "command":
+                self.replies = held.lines
         return held
 
     def drop(self, kind):
@@ -767,6 +779,11 @@ class Master(object):
             self.journal.record(journal.ERROR, line)
         self.print_stderr(*lines)
 
+    def partial_replies(self, pids):
+        """Returns the end of a hint that shows the incomplete replies of these servers."""
+        return "".join(server.replies.partial_hint(names([pid]))
+                       for pid, server in sorted(self.servers.items()) if pid in pids)
+
     def debug(self, message):
         if self.options.debug:
             self.print_stderr(("[%9.3f] " % (now() - self.began)).encode("ascii") + message)
@@ -782,13 +799,14 @@ class Master(object):
                 self.execute_all(lines)
                 forced = False
             except TimedOut:
-                self.fail("Timeout!", "the run took more than %g s" % self.options.timeout)
+                self.fail("Timeout!", "the run took more than %g s%s"
+                          % (self.options.timeout, self.partial_replies(self.servers)))
             self.signals.ignore()
             self.journal.record(journal.STATUS, str(self.status))
         except Signalled as signalled:
             forced, self.status = True, 128 + signalled.number
         except (Exception, SystemExit) as error:
-            self.journal.record(journal.FAILURE, "master.py failed: %r" % error)
+            self.journal.record(journal.FAILURE, installed.reworded("master.py failed: %r" % error))
             raise
         finally:
             try:
@@ -889,7 +907,7 @@ class Master(object):
         except TimedOut:
             if not self.interactive:
                 raise
-            self.fail("Timeout!", "no answer within %g s" % self.options.timeout)
+            self.fail("Timeout!", "no answer within %g s%s" % (self.options.timeout, self.partial_replies(self.servers)))
         return True
 
     def advice(self, line, error):
@@ -1032,7 +1050,7 @@ class Master(object):
         else:
             why = "not listed by %s" % names(unconfirmed - set([pid]))
         self.fail("server %d is not operational after %g s: %s"
-                  % (pid, self.connect_after + self.options.start_limit, why))
+                  % (pid, self.connect_after + self.options.start_limit, why + self.partial_replies(unconfirmed)))
 
     def launch(self, command):
         """Runs ./process, and returns its server when it is time to connect. Servers that others wrote
@@ -1136,8 +1154,8 @@ class Master(object):
                     if now() >= self.deadline:
                         raise
                     self.aborted = True
-                    raise LabError(b"Timeout!", "server %d has not answered `%s` within %g s"
-                                   % (pid, request.decode("ascii"), REPLY_LIMIT))
+                    raise LabError(b"Timeout!", "server %d has not answered `%s` within %g s%s"
+                                   % (pid, request.decode("ascii"), REPLY_LIMIT, self.partial_replies([pid])))
                 if connection.probed and kind_of(line) == b"alive":
                     connection.probed = False
                     continue
@@ -1285,6 +1303,8 @@ def why_not_run(program, error):
         with open(program, "rb") as source:
             first = source.readline(256)
     except (IOError, OSError):
+        if os.path.islink(program):
+            return "it is a symbolic link to %s: %s" % (texts.label(os.readlink(program)), error.strerror)
         return error.strerror
     if first.startswith(b"#!") and first.endswith(b"\r\n"):
         return "its lines end as on Windows (CR LF): save it with the line ends of Linux"

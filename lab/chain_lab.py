@@ -128,8 +128,8 @@ class Chain(Master):
         if not has_replied():
             self.server(server.pid)     # raises an error if it has ended
             self.aborted = self.options.fail_fast
-            raise LabError(b"Timeout!", "server %d has sent no `%s` within %g s"
-                           % (server.pid, kind.decode("ascii"), REPLY_LIMIT))
+            raise LabError(b"Timeout!", "server %d has sent no `%s` within %g s%s"
+                           % (server.pid, kind.decode("ascii"), REPLY_LIMIT, self.partial_replies([server.pid])))
         return self.replies.get((server.pid, kind))
 
     # The chain

@@ -35,8 +35,8 @@ def await_views(master, seconds, after):
             raise TimedOut()
         for pid, view in sorted(wrong.items()):
             lists = "does not answer" if view is None else "lists %s" % names(view)
-            master.fail("server %d %s %g s after `%s`: expected %s"
-                        % (pid, lists, seconds, after, names(master.connected(pid))))
+            master.fail("server %d %s %g s after `%s`: expected %s%s"
+                        % (pid, lists, seconds, after, names(master.connected(pid)), master.partial_replies([pid])))
 
 
 def pause(master, command):

@@ -94,7 +94,8 @@ def copy(path, folder):     # type: (str, str) -> str
 
 def has_programs(folder):   # type: (str) -> bool
     """Whether a folder has ./process, or a ./build that may make it."""
-    return any(os.path.isfile(os.path.join(folder, name)) for name in ("build", "process"))
+    build, process = [os.path.join(folder, name) for name in ("build", "process")]
+    return os.path.isfile(build) or os.path.isfile(process) or os.path.islink(process)
 
 
 def unwrap(folder):     # type: (str) -> str | None

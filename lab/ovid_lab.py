@@ -115,7 +115,8 @@ class Ovid(Master):
         except TimedOut:
             if now() >= self.deadline:
                 raise
-            raise LabError(b"Timeout!", "%s has not answered within %g s" % (where, REPLY_LIMIT))
+            raise LabError(b"Timeout!", "%s has not answered within %g s%s"
+                           % (where, REPLY_LIMIT, connection.lines.partial_hint("it")))
         except (Disconnected, socket.error) as error:
             raise LabError(b"Master or testcase error!", "%s: %s" % (where, error))
         if answer.startswith(b"error "):

@@ -24,7 +24,10 @@ import sys
 
 import fcntl
 
+import installed
 from texts import raw
+
+NAME = "sandbox" if installed.PROGRAM else "sandbox.py"     # begins each error message
 
 # From the system headers sched.h, sys/mount.h, sys/prctl.h and net/if.h.
 NEW_MOUNTS, NEW_IPC, NEW_USER = 0x00020000, 0x08000000, 0x10000000
@@ -88,6 +91,14 @@ def mount(source, target, kind=None, flags=0, data=None):
         raise OSError(error.errno, "%s on %s: %s" % (kind or "mount", target, os.strerror(error.errno)))
 
 
+def make_mount_point(path, is_file):
+    folder = os.path.dirname(path) if is_file else path
+    if not os.path.isdir(folder):
+        os.makedirs(folder)
+    if is_file:
+        open(path, "w").close()
+
+
 class Files(object):
     """The part of the machine's files that the program sees."""
 
@@ -95,7 +106,8 @@ class Files(object):
         # What each folder becomes: "empty", "read" (only), "write", or "copy", which writes to a
         # separate layer that is removed with the sandbox.
         self.folders = {"/tmp": "empty", os.path.dirname(os.path.dirname(os.path.realpath(__file__))): "read"}
-        for kind, paths in (("copy", options.copy), ("write", options.write), ("empty", options.hide)):
+        for kind, paths in (("read", options.read), ("copy", options.copy), ("write", options.write),
+                            ("empty", options.hide)):
             self.folders.update((os.path.realpath(path), kind) for path in paths if os.path.exists(path))
         self.folders.update({"/tmp": "empty"})      # also if it is the home directory
         self.folders.pop("/", None)
@@ -123,9 +135,10 @@ class Files(object):
         # Outer folders first, since each may hide or show part of the one around it. /tmp is the
         # very first, since it holds the layers of copies.
         for path in sorted(self.folders, key=lambda path: (path != "/tmp", path)):
+            original = "/proc/self/fd/%d" % opened.get(path, -1)
             if not os.path.exists(path):
-                os.makedirs(path)
-            self.arrange_one(path, self.folders[path], "/proc/self/fd/%d" % opened.get(path, -1))
+                make_mount_point(path, os.path.isfile(original))
+            self.arrange_one(path, self.folders[path], original)
         for descriptor in opened.values():
             os.close(descriptor)
         self.make_devices()
@@ -287,7 +300,7 @@ def wait(child, options=None):
 
 
 def print_error(text):
-    os.write(2, ("sandbox.py: %s\n" % text).encode("utf-8", "replace"))
+    os.write(2, ("%s: %s\n" % (NAME, text)).encode("utf-8", "replace"))
 
 
 def execute(command):
@@ -357,6 +370,8 @@ def arguments(argv):
     parser = argparse.ArgumentParser(
         prog="sandbox.py", description="Runs a command in separate Linux namespaces, with limits.")
     parser.add_argument("--hide", action="append", default=[], metavar="DIR", help="a folder that appears empty")
+    parser.add_argument("--read", action="append", default=[], metavar="PATH",
+                        help="a file or folder that may be read even if the folder around it is hidden")
     parser.add_argument("--write", action="append", default=[], metavar="DIR", help="a folder that may be written to")
     parser.add_argument("--copy", action="append", default=[], metavar="DIR",
                         help="a writable folder whose changes are discarded when the command ends")

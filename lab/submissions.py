@@ -22,7 +22,8 @@ from expected_logs import ExpectedLogs
 from grading import (HERE, SPAWNING, Addresses, Case, all_cases, make_folder, now, print_text, run_all, run_folder,
                      say_where, show_faults, shown)
 from handed_in import lines_of, names
-from master import STOPALL_LIMIT
+from installed import reworded
+from master import BINARY, SERVER_ONLY, STOPALL_LIMIT
 from texts import command_line, file_name, label, raw
 
 BUILD_SECONDS = 600
@@ -45,6 +46,13 @@ def last_line(output):
     return shown(output.strip().rpartition(b"\n")[2])
 
 
+def own_program():
+    """Returns the real path of the program that the lab's own ./process runs, or None if it is not built."""
+    named = os.environ.get("LAB_BINARY")
+    paths = [named] if named else [BINARY, SERVER_ONLY]
+    return next((os.path.realpath(path) for path in paths if os.path.isfile(path)), None)
+
+
 class Submission(object):
     """A folder or an archive that was handed in."""
 
@@ -54,6 +62,7 @@ class Submission(object):
         self.work = path        # where it is built and run
         self.scratch = None     # a hidden folder that is removed after marking
         self.hidden = []
+        self.program = own_program() if path == HERE else None      # it may be in a hidden folder, such as /tmp
         self.broken = None      # why it cannot be run
         self.unmarked = None    # why we could not run it
         self.failed = False     # a case was wrong
@@ -69,9 +78,11 @@ class Submission(object):
             self.copy()
             if not self.broken and self.has("build"):
                 self.build()
+            self.broken = self.broken or self.dangling_link("process")
             if not self.broken and not self.has("process"):
                 inside = [label(name) for name in sorted(os.listdir(self.work))[:SHOWN_FILES]]
-                self.broken = ["./process is missing", u"there is: " + u", ".join(inside or ["nothing"])]
+                self.broken = self.dangling_link("build") + [
+                    "./process is missing", u"there is: " + u", ".join(inside or ["nothing"])]
             if not self.broken and self.has("stopall"):
                 self.execute("stopall", STOPALL_LIMIT)      # state that was handed in would be in every case
         except shutil.Error as error:
@@ -81,6 +92,16 @@ class Submission(object):
 
     def has(self, program):
         return os.path.isfile(os.path.join(self.work, program))
+
+    def dangling_link(self, program):
+        """Returns the lines of an error if a program is a symbolic link to nothing in the sandbox, or no lines."""
+        path = os.path.join(self.work, program)
+        if not os.path.islink(path) or self.probe("test", "-e", path)[0] == 0:
+            return []
+        self.check_sandbox()
+        state = "the sandbox hides" if os.path.exists(path) else "is not in the submission"
+        return [u"./%s is a symbolic link to %s, which %s: hand in the file itself"
+                % (program, label(os.readlink(path)), state)]
 
     def copy(self):
         try:
@@ -95,7 +116,8 @@ class Submission(object):
             return
         self.check_sandbox()
         verdict = "did not end within %d s" % BUILD_SECONDS if status is None else "failed with status %d" % status
-        self.broken = ["./build " + verdict] + [shown(line) for line in said.split(b"\n") if line][-BUILD_LINES:]
+        last_lines = [shown(line) for line in said.split(b"\n") if line][-BUILD_LINES:]
+        self.broken = self.dangling_link("build") or ["./build " + verdict] + last_lines
 
     def execute(self, program, seconds, *more):
         """Runs a program that may change the copy. Returns its status, or None after so many seconds, and its
@@ -118,11 +140,16 @@ class Submission(object):
 
     def check_sandbox(self):
         """Raises NotRun if the sandbox fails: a build may have ended with the same status."""
-        command = self.sandboxed(["true"], "--write", self.work, memory=BUILD_MEMORY, processes=BUILD_PROCESSES)
+        status, said = self.probe("true")
+        if status:
+            raise NotRun(last_line(said) or u"the sandbox ended with status %d" % status)
+
+    def probe(self, *words):
+        """Runs a quick command of ours in the sandbox. Returns its status and its output."""
+        command = self.sandboxed(list(words), "--write", self.work, memory=BUILD_MEMORY, processes=BUILD_PROCESSES)
         probe = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         said = probe.communicate()[0]
-        if probe.returncode:
-            raise NotRun(last_line(said) or u"the sandbox ended with status %d" % probe.returncode)
+        return probe.returncode, said
 
     def sandboxed(self, command, *more, **limits):
         """Returns a command line that runs `command` in a sandbox."""
@@ -133,6 +160,8 @@ class Submission(object):
             line.append("--no-namespaces")
         for folder in self.hidden:
             line.extend(["--hide", folder])
+        if self.program:
+            line.extend(["--read", self.program])
         home = os.path.expanduser("~")
         if os.path.isdir(home) and os.path.realpath(home) != "/":
             line.extend(["--copy", home])
@@ -172,6 +201,10 @@ class SubmissionCase(Case):
         # another.
         environment = Case.environment(self, host)
         del environment["CHATROOM_HOST"]
+        if self.submission.program:
+            environment["LAB_BINARY"] = self.submission.program     # a link on the way to it may be hidden
+            if self.options.namespaces:     # the default is beside the program, where it may be read-only
+                environment["CHATROOM_STATE"] = "/tmp/.state"
         return environment
 
     def attempt(self, addresses, stopping):
@@ -199,7 +232,7 @@ class SubmissionCase(Case):
         if failure:
             raise NotRun(failure)
         if status == sandbox.EXCEEDED:
-            said = re.findall(b"sandbox.py: killed: .*", err)
+            said = re.findall(raw(re.escape(sandbox.NAME)) + b": killed: .*", err)
             self.faults.append(shown(said[-1]) if said else u"the case used too much memory or too many processes")
         elif status > 128 and told.status is not None:
             status = told.status    # ./stopall has killed the master, whose work was done
@@ -219,12 +252,12 @@ class SubmissionCase(Case):
 def fault_of_master(status, err, told):
     """Returns why master.py did not give the servers their chance, or None. A mark needs its word that it did."""
     if not told.started:
-        return last_line(err) or u"master.py did not start: status %d" % status
+        return last_line(err) or reworded(u"master.py did not start: status %d" % status)
     if status == sandbox.EXCEEDED:
         return None
     if told.failures:
         return shown(told.failures[0])
-    return u"master.py was stopped during the script: status %d" % status if told.status is None else None
+    return reworded(u"master.py was stopped during the script: status %d" % status) if told.status is None else None
 
 
 class Result(object):
@@ -335,10 +368,15 @@ def mark(cases, kept, options):
     own = [result for result in results if not result.submission.is_reference]
     right = sum(result.verdict == "correct" for result in own)
     unmarked = sum(result.points is None for result in own)
+    reference_failed = sum(result.verdict != "correct" for result in results if result.submission.is_reference)
+    line = u"%d passed, %d failed" % (right, len(own) - right - unmarked)
+    if unmarked:
+        line += u", %d could not be run" % unmarked
+    if reference_failed:
+        line += u"; the reference failed %d of %d" % (reference_failed, len(cases))
     say_where(kept)
-    print_text(u"%d passed, %d failed%s" % (right, len(own) - right - unmarked,
-                                            ", %d could not be run" % unmarked if unmarked else ""))
-    return 0 if right == len(own) else 1
+    print_text(line)
+    return 0 if right == len(own) and not reference_failed else 1
 
 
 def check_namespaces(options):

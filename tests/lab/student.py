@@ -4,6 +4,7 @@ It accepts one connection, and prints every command. The habits:
 
 plain    none
 frames   sends each reply after its length, and a newline
+unended  sends no newline after a reply
 clock    prints when the master has connected
 lingers  closes its sockets on `crash`, but does not exit
 refuses  answers every broadcast with an error
@@ -47,6 +48,8 @@ def main():
         reply = REPLIES.get(command, "error no" if HABIT == "refuses" else "")
         if reply:
             unsent += "%d-%s\n" % (len(reply), reply) if HABIT == "frames" else reply + "\n"
+        if HABIT == "unended":
+            unsent = unsent.rstrip()
         if count or HABIT != "late":
             master.sendall(unsent.encode("ascii"))
             unsent = ""

@@ -3,11 +3,13 @@ import json
 import os
 import shutil
 import sys
+import tempfile
 
-from bench import LAB, Bench
+from bench import LAB, ROOT, Bench
 from test_submissions import needs_sandbox
 
 import grading
+import master
 
 SERVER = 'exec "%s" student.py plain "$@"\n' % sys.executable
 
@@ -33,11 +35,11 @@ class Verdicts(Bench):
         self.assertIn(old, text)
         self.write(name, text.replace(old, new))
 
-    def expect(self, points, reason="", options=()):
+    def expect(self, points, reason="", options=(), **variables):
         """Marks the submission, and returns what the grader printed."""
         _, out, err = self.run_tool("grading.py", [
             self.path("cases"), "--submission", self.path("ann"), "--connect-after", "0.01",
-            "--report", self.path("report.json")] + list(options))
+            "--report", self.path("report.json")] + list(options), **variables)
         with open(self.path("report.json")) as source:
             row, = json.load(source)
         self.assertEqual(row["points"], points, out + err)
@@ -124,3 +126,66 @@ class Verdicts(Bench):
         os.symlink(self.path("outside"), self.path("ann/one.json"))
         self.expect(1)
         self.assertFalse(os.path.exists(self.path("outside")))
+
+    def test_an_installed_grader_names_no_scripts(self):
+        def expect(points, reason, *options):
+            self.assertNotIn(b".py", self.expect(points, reason, options, LAB_PROGRAM="chatroom"))
+
+        self.case("0 alive\n", "")
+        expect(0, "chatroom master ended with status 1", "--strict")
+        expect(None, "chatroom master did not start", "--python", "true")
+        expect(None, "sandbox: ", "--python", self.path("missing"))
+
+    def test_a_link_to_a_hidden_or_missing_file_is_named(self):
+        os.rename(self.path("ann/process"), self.path("cases/run"))
+        for program in ("build", "process"):
+            for target, state in ((self.path("cases/run"), "the sandbox hides"), ("../cases/run", "is not in")):
+                os.symlink(target, self.path("ann", program))
+                self.expect(0, "./%s is a symbolic link to %s, which %s" % (program, target, state))
+                os.remove(self.path("ann", program))
+
+    def test_the_master_names_a_dangling_link(self):
+        os.symlink("gone", self.path("cases/process"))
+        _, _, err = self.master(b"0 start 1 10000\n", ["--servers", self.path("cases")])
+        self.assertIn(b"it is a symbolic link to gone", err)
+
+    def test_a_link_to_a_visible_file_runs(self):
+        os.rename(self.path("ann/process"), self.path("ann/run"))
+        os.symlink("run", self.path("ann/process"))
+        os.symlink("/bin/true", self.path("ann/build"))
+        self.expect(1)
+
+    def test_a_reply_without_a_newline_shows(self):
+        self.write("ann/process", "#!/bin/sh\n" + SERVER.replace("plain", "unended"))
+        self.change("master.py", "REPLY_LIMIT = 10.0", "REPLY_LIMIT = 3.0")
+        self.expect(0, "within 3 s; server 0 sent no newline after `alive 0`")
+
+    def test_an_incomplete_frame_shows_in_one_line(self):
+        replies = master.Replies()
+        replies.feed(b"3-ack\n")
+        self.assertEqual(replies.partial_hint("it"), "")
+        replies.feed(b"9-ack\xff\n")
+        self.assertEqual(replies.partial_hint("it"), r"; it sent an incomplete frame `9-ack\xff\x0a`")
+
+    def with_reference(self):
+        """Returns the grader's status and its last line."""
+        status, out, _ = self.run_tool("grading.py", [
+            self.path("cases"), "--submission", self.path("ann"), "--connect-after", "0.01", "--reference"],
+            LAB_BINARY="")
+        return status, out.splitlines()[-1]
+
+    def test_a_reference_that_fails_fails_the_run(self):
+        self.write("process", "#!/bin/sh\nexit 1\n", 0o755)
+        self.assertEqual(self.with_reference(), (1, b"1 passed, 0 failed; the reference failed 1 of 1"))
+
+    def test_the_program_of_the_reference_may_be_in_a_hidden_folder(self):
+        hidden = tempfile.mkdtemp(dir="/tmp")
+        self.addCleanup(shutil.rmtree, hidden)
+        shutil.copy(os.path.join(ROOT, "process"), self.folder)
+        shutil.copy(os.path.join(LAB, "student.py"), self.folder)
+        self.write(hidden + "/program", '#!/bin/sh\nshift\nmkdir "$CHATROOM_STATE" && exec "%s" "%s" plain "$@"\n'
+                   % (sys.executable, self.path("student.py")), 0o755)
+        os.makedirs(self.path("target/release"))
+        os.symlink("program", hidden + "/link")
+        os.symlink(hidden + "/link", self.path("target/release/chatroom"))
+        self.assertEqual(self.with_reference(), (0, b"1 passed, 0 failed"))
