@@ -4,8 +4,10 @@ tests/manual/docs.py checks the output of the simulator.
 """
 import os
 import re
+import shutil
 import subprocess
 import sys
+import tempfile
 import unittest
 
 from bench import ROOT
@@ -25,7 +27,9 @@ class Pages(unittest.TestCase):
     def test_scripts_print_what_is_shown(self):
         host, holder = grading.Addresses(3000).take()
         self.addCleanup(holder.close)
-        environment = dict(os.environ, CHATROOM_HOST=host)
+        state = tempfile.mkdtemp()      # a program outside target/ has no default
+        self.addCleanup(shutil.rmtree, state)
+        environment = dict(os.environ, CHATROOM_HOST=host, CHATROOM_STATE=state)
         scripts = re.findall(r"(?ms)^\$ python3 master\.py < (\S+)\n(.*?)^```$", read("exercises/SOLUTIONS.md"))
         self.assertTrue(scripts)
         for script, output in scripts:
