@@ -348,10 +348,7 @@ impl Services {
                 taken: 0,
             });
         }
-        if let Some(reason) = service.node.refusal() {
-            let reason = reason.to_string();
-            return self.stop_service(cx, index, reason, false);
-        }
+        // A node that refuses its files halts here, and is then handled like any other that halts.
         service.node.handle_start(now);
         self.drain_outputs(cx, index);
     }
