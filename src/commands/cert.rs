@@ -6,8 +6,6 @@ use chatroom_serve::input;
 use chatroom_serve::output;
 use chatroom_serve::parse_grid_name;
 use chatroom_tls::{Authority, AuthorityError, Holder, Identity, Issued, Role};
-use clap::builder::PossibleValuesParser;
-use clap::builder::TypedValueParser;
 use clap::{Args, Subcommand};
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -18,7 +16,7 @@ use std::process::ExitCode;
 /// The maximum size of a key, certificate or revocation list file, in bytes.
 const MAX_FILE: usize = 16 << 20;
 /// The roles that can be given on the command line. `speak` is the former name of `write`.
-const ROLES: [&str; 4] = ["read", "write", "admin", "speak"];
+pub(super) const ROLES: [&str; 4] = ["read", "write", "admin", "speak"];
 
 /// Create TLS certificates for a grid, if you have no certificate authority yet.
 ///
@@ -112,11 +110,7 @@ struct Issue {
     renew: bool,
 }
 
-pub(crate) fn role() -> impl TypedValueParser<Value = Role> {
-    PossibleValuesParser::new(ROLES).map(|name| known_role(&name))
-}
-
-fn known_role(name: &str) -> Role {
+pub(super) fn known_role(name: &str) -> Role {
     Role::from_name(name).expect("clap accepts only the names in ROLES")
 }
 

@@ -1,7 +1,7 @@
 //! `chatroom up`: a page that shows a grid, which it starts, which runs elsewhere, or which was
 //! recorded.
 
-use super::cert::role;
+use super::cert::{ROLES, known_role};
 use super::connection;
 use super::{programs, replay};
 use chatroom_agents::flaws::Flaw;
@@ -16,6 +16,7 @@ use chatroom_up::{
     Foreign, MAX_SERVERS, Networks, RecordedEvent, Settings, Source, Started, Watched,
 };
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use std::env;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -92,7 +93,8 @@ pub(crate) struct Up {
     /// servers and reconfigure agents).
     ///
     /// `speak` is another name for `write`. With TLS, the page's certificate may allow less.
-    #[arg(long, value_parser = role(), default_value = "speak", requires = "grid")]
+    #[arg(long, default_value = "write", requires = "grid")]
+    #[arg(value_parser = PossibleValuesParser::new(ROLES).map(|name| known_role(&name)))]
     role: Role,
     /// The page's certificate, instead of the one in the grid's file.
     #[arg(long, value_name = "FILE", requires_all = ["grid", "tls_key"])]
