@@ -406,7 +406,7 @@ pub trait Protocol: Sized {
         Vec::new()
     }
 
-    /// Handles a driver's call that concerns clients, if [`HOSTS`](Self::HOSTS) is set.
+    /// Handles an event on a client's connection, or a shutdown, if [`HOSTS`](Self::HOSTS) is set.
     #[doc(hidden)]
     fn client(
         &mut self,
@@ -431,7 +431,8 @@ pub trait Protocol: Sized {
     }
 }
 
-/// A driver's call that concerns clients.
+/// An event on a client's connection, or a shutdown. The node forwards it to a protocol that
+/// handles its clients itself: see [`Protocol::HOSTS`].
 #[doc(hidden)]
 #[derive(Debug)]
 pub enum ClientCall<'a> {

@@ -53,7 +53,7 @@ pub(crate) struct Hello<'a> {
     pub(crate) resume_at: Option<(u64, Position)>,
 }
 
-/// The limits of a server that concern its peers.
+/// The limits that a server announces to its peers in its `hello`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct PeerLimits {
     /// The largest message that the server accepts, in bytes.

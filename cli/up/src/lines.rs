@@ -3,7 +3,7 @@
 use smol::io::{AsyncBufReadExt, AsyncReadExt};
 use std::io;
 
-/// The maximum length of a line, in bytes. The rest is dropped.
+/// How many bytes at the start of each line are kept. The rest is dropped.
 pub(crate) const KEPT: usize = 240;
 /// The maximum length of a line, in bytes. Only the complete log of a replicated chat room is
 /// longer than a few messages.
