@@ -1,5 +1,5 @@
-//! Makes the machine's records durable on a separate thread, because the event loop must send
-//! heartbeats while a disk is slow.
+//! Makes the machine's records durable: on a thread of its own, unless that takes hardly longer than to
+//! wake it. The event loop must send heartbeats while a disk is slow.
 
 use chatroom_driver::{Driver, Error, Files, Observer};
 use chatroom_machine::Machine;
@@ -9,11 +9,28 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread;
+use std::time::{Duration, Instant};
 
-/// A batch of records, with the files to which it is written.
-struct Commit {
-    files: Files,
-    batch: Batch,
+/// A commit is expected to be quick if the last one took at most this long, and its batch is small.
+const QUICK: Duration = Duration::from_micros(500);
+
+fn is_quick(last: Duration) -> bool {
+    last <= QUICK
+}
+
+/// A batch, with the files to which it goes.
+pub(crate) struct Commit(Files, Batch);
+
+/// A commit that has ended, its result, and how long it took.
+pub(crate) struct Done(Commit, Result<(), Error>, Duration);
+
+impl Commit {
+    /// Blocks until the batch is durable.
+    pub(crate) fn run(mut self) -> Done {
+        let begin = Instant::now();
+        let result = self.0.commit(&self.1);
+        Done(self, result, begin.elapsed())
+    }
 }
 
 /// Runs at most one commit at a time. Records that are stored in the meantime wait for the next
@@ -24,9 +41,11 @@ struct Commit {
 pub(crate) struct Commits {
     /// `None` during a commit.
     files: Option<Files>,
-    /// The channels to and from the storage thread, which exits when they are dropped.
+    /// How long the last commit took.
+    took: Duration,
+    /// To and from the thread, which ends with this value.
     begin: Sender<Commit>,
-    done: Receiver<Result<Commit, Error>>,
+    done: Receiver<Done>,
     /// Becomes readable when a commit has ended. The poller waits for it like for any socket.
     ended: Arc<UnixStream>,
 }
@@ -54,11 +73,10 @@ impl Commits {
         let (sender, done) = channel();
         let wakes = Arc::new(wakes);
         let run = move || {
-            for mut commit in commits {
+            for commit in commits {
                 let wake = Wake(Arc::clone(&wakes));
-                let result = commit.files.commit(&commit.batch);
                 // Nobody receives this if the run was given up.
-                let _ = sender.send(result.map(|()| commit));
+                let _ = sender.send(commit.run());
                 drop(wake);
             }
         };
@@ -68,6 +86,7 @@ impl Commits {
             .map_err(Error::system("start the storage thread"))?;
         Ok(Self {
             files: Some(files),
+            took: Duration::ZERO,
             begin,
             done,
             ended: Arc::new(ended),
@@ -79,15 +98,24 @@ impl Commits {
         &self.ended
     }
 
-    /// Starts a commit on the storage thread, if there is something to store and none is in progress.
-    pub(crate) fn begin<M: Machine, O: Observer<M>>(&mut self, driver: &mut Driver<M, O>) {
-        if self.files.is_some()
-            && let Some(batch) = driver.take_batch()
-            && let Some(files) = self.files.take()
-        {
-            // If the thread has panicked, `report` does too.
-            let _ = self.begin.send(Commit { files, batch });
-        }
+    /// Returns the next commit, if there is something to store and none is in progress.
+    pub(crate) fn next<M: Machine, O: Observer<M>>(
+        &mut self,
+        driver: &mut Driver<M, O>,
+    ) -> Option<Commit> {
+        self.files.as_ref()?;
+        let batch = driver.take_batch()?;
+        Some(Commit(self.files.take()?, batch))
+    }
+
+    pub(crate) fn is_quick(&self, Commit(_, batch): &Commit) -> bool {
+        is_quick(self.took) && batch.is_small()
+    }
+
+    /// Starts a commit on the thread.
+    pub(crate) fn begin(&self, commit: Commit) {
+        // If the thread has panicked, `report` does too.
+        let _ = self.begin.send(commit);
     }
 
     /// Reports a commit to the machine if one has ended on the thread.
@@ -99,15 +127,22 @@ impl Commits {
         driver: &mut Driver<M, O>,
     ) -> Result<(), Error> {
         match self.done.try_recv() {
-            Ok(done) => {
-                let Commit { files, batch } = done?;
-                self.files = Some(files);
-                driver.stored(batch);
-                Ok(())
-            }
+            Ok(done) => self.finish(done, driver),
             Err(TryRecvError::Empty) => Ok(()),
             Err(TryRecvError::Disconnected) => panic!("a commit panicked"),
         }
+    }
+
+    /// Reports a commit to the machine.
+    pub(crate) fn finish<M: Machine, O: Observer<M>>(
+        &mut self,
+        Done(Commit(files, batch), result, took): Done,
+        driver: &mut Driver<M, O>,
+    ) -> Result<(), Error> {
+        result?;
+        (self.files, self.took) = (Some(files), took);
+        driver.stored(batch);
+        Ok(())
     }
 
     /// Waits for the commit in progress at the end of a run, whatever its result, so that it is
@@ -116,5 +151,16 @@ impl Commits {
         if self.files.is_none() {
             drop(self.done.recv());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_is_quick_up_to_the_bound() {
+        let step = Duration::from_micros(1);
+        assert!(is_quick(QUICK - step) && is_quick(QUICK) && !is_quick(QUICK + step));
     }
 }

@@ -38,6 +38,7 @@
 
 mod alarm;
 mod commits;
+mod deputy;
 mod reactor;
 // A task waits for the driver's poller in one of two ways; the second is for systems whose poller
 // has no descriptor.
@@ -61,13 +62,23 @@ use alarm::Alarm;
 use chatroom_driver::{Addresses, Driver, Error, Events, Observer, Outcome, ReadMode, Stop};
 use chatroom_machine::{Duration, Machine};
 use commits::Commits;
+use deputy::{Deputy, Dismissal};
 use reactor::{Load, Reactor, TURN};
 use smol::LocalExecutor;
 use smol::future;
+use std::thread;
 
 /// How long after the last input turns wait in the private poller. Longer than the default interval between
 /// heartbeats, so a server normally waits only there.
 const LINGER: Duration = Duration::from_millis(1000);
+/// How long a turn of the deputy waits at most, before it looks whether it is still needed.
+const GLANCE: Duration = Duration::from_millis(5);
+
+/// What the event loop works on.
+struct Server<'a, M, O> {
+    reactor: Reactor<'a>,
+    driver: &'a mut Driver<M, O>,
+}
 
 /// Runs `machine` until it halts. Blocks the calling thread, which does all the work except
 /// storing; async-io adds a thread, which waits when the machine is idle for long.
@@ -82,10 +93,11 @@ pub fn run<M: Machine, O: Observer<M>>(
     stop: &Stop,
 ) -> Result<Outcome, Error> {
     let mut driver = Driver::new(machine, addresses, observer, ReadMode::Ready)?;
-    block_on(serve(&mut driver, stop))
+    block_on(serve(&mut driver, stop, None))
 }
 
-/// Another name for [`run`], which released programs use.
+/// Like [`run`], but the calling thread also stores small batches while the disk is quick, which saves two
+/// thread switches for each. If one of them hangs, another thread runs the machine meanwhile.
 ///
 /// # Errors
 /// As [`run`].
@@ -95,7 +107,19 @@ pub fn run_with_deputy<M: Machine + Send, O: Observer<M> + Send>(
     observer: O,
     stop: &Stop,
 ) -> Result<Outcome, Error> {
-    run(machine, addresses, observer, stop)
+    let stores = !machine.volumes().is_empty();
+    let mut driver = Driver::new(machine, addresses, observer, ReadMode::Ready)?;
+    let deputy = Deputy::new();
+    thread::scope(|scope| {
+        let _dismissal = Dismissal(&deputy);
+        if stores {
+            thread::Builder::new()
+                .name("deputy".to_owned())
+                .spawn_scoped(scope, || deputy.watch(stand_in))
+                .map_err(Error::system("start the deputy's thread"))?;
+        }
+        block_on(serve(&mut driver, stop, Some(&deputy)))
+    })
 }
 
 /// `smol::block_on` would alternate with async-io's thread in waiting, and each handover costs more than
@@ -104,9 +128,20 @@ fn block_on<T>(task: impl Future<Output = T>) -> T {
     future::block_on(LocalExecutor::new().run(task))
 }
 
-async fn serve<M: Machine, O: Observer<M>>(
-    driver: &mut Driver<M, O>,
-    stop: &Stop,
+/// Takes a turn while the event loop's thread hangs in a commit. Returns whether there may be another one:
+/// the end of a run, and its errors, are left to that thread.
+fn stand_in<M: Machine, O: Observer<M>>(Server { reactor, driver }: &mut Server<'_, M, O>) -> bool {
+    let until = driver.deadline().min(driver.clock().now() + GLANCE);
+    let turn = reactor.turn(driver, &mut Events::with_capacity(TURN), Some(until));
+    driver.expire();
+    reactor.apply_changes(driver);
+    turn.is_ok() && driver.outcome().is_none()
+}
+
+async fn serve<'a, M: Machine, O: Observer<M>>(
+    mut driver: &'a mut Driver<M, O>,
+    stop: &'a Stop,
+    deputy: Option<&Deputy<Server<'a, M, O>>>,
 ) -> Result<Outcome, Error> {
     let mut reactor = Reactor::new(driver, stop)?;
     let mut alarm = Alarm::new(driver.clock());
@@ -135,8 +170,23 @@ async fn serve<M: Machine, O: Observer<M>>(
             let outcome = driver.finish();
             return driver.check_refusal().map(|()| outcome);
         }
-        if let Some(commits) = &mut commits {
-            commits.begin(driver);
+        if let Some(commits) = &mut commits
+            && let Some(commit) = commits.next(driver)
+        {
+            match deputy.filter(|_| load != Load::Busy && commits.is_quick(&commit)) {
+                None => commits.begin(commit),
+                Some(deputy) => {
+                    let done;
+                    (Server { reactor, driver }, done) =
+                        deputy.during(Server { reactor, driver }, || commit.run());
+                    commits.finish(done, driver)?;
+                    reactor.apply_changes(driver);
+                    // What follows from it goes to the storage thread, so that sockets get their turn.
+                    if let Some(commit) = commits.next(driver) {
+                        commits.begin(commit);
+                    }
+                }
+            }
         }
         let now = driver.clock().now();
         if load != Load::Idle {

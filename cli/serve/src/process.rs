@@ -54,7 +54,9 @@ impl Runtime {
     {
         match self {
             Self::Std => chatroom_runtime_std::run(machine, addresses, observer, stop),
-            Self::Smol => chatroom_runtime_smol::run(machine, addresses, observer, stop),
+            Self::Smol => {
+                chatroom_runtime_smol::run_with_deputy(machine, addresses, observer, stop)
+            }
         }
     }
 }
