@@ -130,8 +130,8 @@ fn copy(config: Config, command: &[&[u8]]) -> Result<Snapshot, Failure> {
     })
 }
 
-/// Returns the most up-to-date snapshot of all servers. The first reply would not do, because a
-/// server that lost its disk returns an empty one.
+/// Returns the most up-to-date snapshot among the servers that answer. The first reply would not
+/// do, because a server that lost its disk returns an empty one.
 fn download_newest(config: &Config) -> Result<Snapshot, Failure> {
     let mut best: Result<Snapshot, Failure> = Err(unexpected());
     for (server, config) in config.each_server() {

@@ -112,8 +112,9 @@ impl Chat {
     }
 }
 
-/// Says each line of the input, and prints the events. After each line, the reader of the input
-/// waits for `resume`, because the session refuses messages if too many wait for a server.
+/// Handles each input line as a message or a command, and prints the events. After each line, the
+/// input thread waits for `resume`, because the session refuses messages if too many are
+/// undelivered.
 fn plain(
     mut client: Client,
     receiver: &Receiver<Input>,

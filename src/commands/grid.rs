@@ -295,8 +295,9 @@ impl Operator {
         Ok(applied)
     }
 
-    /// Like [`apply`](Self::apply), but retries from newer versions as long as they need the same
-    /// steps. The version also advances without an operator, whenever a replica chain is repaired.
+    /// Like [`apply`](Self::apply), but retries from newer versions for up to `RETRY_TIMEOUT`, as
+    /// long as they need the same steps. The version also advances without an operator, whenever a
+    /// replica chain is repaired.
     fn apply_steps(&mut self, mut from: u64, steps: &[String]) -> Result<Option<u64>, Failure> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {

@@ -97,7 +97,7 @@ impl Group {
         Self { members, linked }
     }
 
-    /// Returns whether all servers answered and are ready, or were not asked, and see each other.
+    /// Returns whether each queried server answered, is ready, and has a link to all others.
     pub(crate) fn is_complete(&self) -> bool {
         (self.members.iter()).all(|member| self.problem(member).is_none())
     }

@@ -1,4 +1,4 @@
-//! The programs of servers that somebody else wrote: `build`, `process` and `stopall`.
+//! Runs and checks the scripts of third-party servers: `build`, `process` and `stopall`.
 
 use chatroom_cli::failure::Failure;
 use std::fs::{self, File};

@@ -222,7 +222,7 @@ fn unlinked(recordings: &[Recording], merged: &Merged) -> Vec<String> {
     lines.collect()
 }
 
-/// Returns the notes about the recordings for a page.
+/// Returns the notes on clocks, links and torn records that accompany the drawing.
 fn notes(recordings: &[Recording], merged: &Merged) -> Vec<(&'static str, String)> {
     let mut clocks = String::new();
     for (recording, aligned) in recordings.iter().zip(&merged.aligned) {

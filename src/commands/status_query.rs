@@ -180,8 +180,8 @@ fn resolve(at: &str) -> io::Result<SocketAddr> {
     address.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "no such host"))
 }
 
-/// Requests a server's status. Returns the reply without the word `status`, followed by the expiry
-/// of the server's certificate.
+/// Requests a server's status. Returns the reply without the word `status`. With TLS, checks the
+/// server's id against its certificate, and appends the certificate's expiry date.
 fn request(dialler: &Dialler, address: &str) -> io::Result<String> {
     let mut server = dialler.connect(resolve(address)?, TIMEOUT)?;
     server.write_all(b"status\n")?;

@@ -217,8 +217,9 @@ impl Say {
         Ok(ExitCode::from(u8::from(!is_complete)))
     }
 
-    /// Sends each line of `given` as a message, and waits until the server has accepted it. Returns
-    /// the error if the server refused one because of the message itself.
+    /// Sends each non-blank line of `given` as a message, and waits for the server's reply. Skips
+    /// messages that are refused as too long, and returns the first such refusal. Fails on any
+    /// other refusal.
     fn say(
         &self,
         server: &mut Client,

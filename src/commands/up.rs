@@ -1,4 +1,4 @@
-//! `chatroom up`: a page that shows a grid, which it starts, which runs elsewhere, or which was
+//! `chatroom up`: a web UI for a grid that this command starts, that runs elsewhere, or that was
 //! recorded.
 
 use super::cert::{ROLES, known_role};
@@ -303,7 +303,7 @@ fn injected_bug(name: &str) -> Result<Flaw, &'static str> {
     injected_bug.ok_or("expected a name that `chatroom sim broken --protocol agents` lists")
 }
 
-/// Checks that the page can show this number of servers.
+/// Checks that the web UI can show this number of servers.
 fn check_size(servers: usize) -> Result<u16, Failure> {
     let count = u16::try_from(servers).ok();
     count
@@ -316,7 +316,8 @@ fn check_size(servers: usize) -> Result<u16, Failure> {
         })
 }
 
-/// Reads the page's credentials. Returns them with the role that they allow.
+/// Reads the credentials with which the web UI connects to servers, and checks that they belong to
+/// this grid. Returns them with the role that they allow.
 fn credentials(files: &Files, nodes: NodeNames) -> Result<(Credentials, Role), Failure> {
     let grid = nodes.grid.clone();
     let (credentials, identity) = connection::read(files, nodes)?;

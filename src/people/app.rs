@@ -47,8 +47,8 @@ pub(crate) struct App {
     /// The state of the connection, as text.
     pub(crate) status: String,
     pub(crate) has_quit: bool,
-    /// Whether the input is a pipe. An unknown `/command`, such as a path, is then sent as a
-    /// message.
+    /// Whether standard input or output is not a terminal. An unknown `/command`, such as a path,
+    /// is then sent as a message.
     pub(crate) is_piped: bool,
     /// Whether a message was not sent, or refused by a server.
     pub(crate) has_lost: bool,
@@ -57,7 +57,7 @@ pub(crate) struct App {
     offset: UtcOffset,
 }
 
-/// Returns the time of day in UTC.
+/// Returns the wall-clock time, in milliseconds since the Unix epoch.
 pub(crate) fn now() -> Time {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let millis = since.map_or(0, |since| since.as_millis());
@@ -186,7 +186,7 @@ impl App {
         self.perform(now, Verb::Joins(room));
     }
 
-    /// Handles a typed line, which is a text or a command.
+    /// Handles a typed line, which is a message or a command.
     pub(crate) fn handle_input(&mut self, now: Time, line: &str) {
         let Some(command) = line.strip_prefix('/').filter(|rest| !rest.starts_with('/')) else {
             return self.send_text(now, line.strip_prefix('/').unwrap_or(line));
@@ -241,7 +241,7 @@ impl App {
         }
     }
 
-    /// Says each line of a text in the displayed room.
+    /// Sends each line of the input as a message to the displayed room.
     pub(crate) fn send_text(&mut self, now: Time, line: &str) {
         let Some(room) = self.room().cloned() else {
             return;

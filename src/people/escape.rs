@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-/// Returns `text` with all invisible characters, and those that act on a terminal, as escapes.
+/// Returns `text` with tabs as spaces, and the characters that `needs_escape` selects as escapes.
 pub(crate) fn escape_untrusted(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
@@ -17,7 +17,8 @@ pub(crate) fn escape_untrusted(text: &str) -> String {
     shown
 }
 
-/// Returns whether a character controls a terminal, changes the text direction, or is invisible.
+/// Returns whether a character controls a terminal, changes the text direction, or is one of the
+/// invisible ones listed here. Zero-width joiners and emoji variation selectors are allowed.
 fn needs_escape(character: char) -> bool {
     character.is_control()
         || matches!(character,

@@ -1,4 +1,4 @@
-//! Reads messages from standard input, when it is not a terminal.
+//! Reads messages from standard input line by line, for `say` and the plain chat.
 
 use std::io::{self, BufRead, stdin};
 

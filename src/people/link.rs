@@ -8,7 +8,7 @@ use std::sync::mpsc::SyncSender;
 use std::thread;
 use std::time::Duration;
 
-/// The maximum length of a line, in bytes. No message is longer.
+/// The maximum length of a line from the server, in bytes. Longer lines are truncated.
 const LINE: u64 = 64 << 10;
 /// The pause after no server has responded.
 const PAUSE: Duration = Duration::from_millis(200);

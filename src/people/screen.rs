@@ -321,8 +321,8 @@ fn line(app: &App, entry: &Entry) -> Line<'static> {
     }
 }
 
-/// Returns the colour of a name, which is the same on the live page and does not depend on the
-/// server. Each colour is readable on black and on white.
+/// Returns the colour of a name, which is the same in the web UI and does not depend on the server.
+/// Each colour is readable on black and on white.
 fn colour(name: &str) -> Color {
     const COLOURS: [Color; 5] = [
         Color::Blue,

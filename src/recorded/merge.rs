@@ -20,7 +20,8 @@ pub(crate) struct Merged {
     pub(crate) aligned: Vec<Aligned>,
     /// The number of links found at both ends.
     pub(crate) links: usize,
-    /// The number of links with a recorded server that were found at one end only.
+    /// The number of links between recorded servers that were found at one end only, and received
+    /// data there.
     pub(crate) single: usize,
     /// The maximum delay that was added to an event so that it follows its cause, in microseconds.
     pub(crate) moved: u64,
@@ -180,7 +181,8 @@ impl<'a> Merge<'a> {
         }
     }
 
-    /// Returns the recording with the next event: the earliest one whose cause was merged.
+    /// Returns the recording with the next event: the earliest one whose cause was merged, or else
+    /// the earliest of all.
     fn next_recording(&self) -> Option<usize> {
         let heads = self.recordings.iter().enumerate().filter_map(|(at, each)| {
             let event = each.events.get(self.merged_events[at])?;

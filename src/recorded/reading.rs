@@ -107,8 +107,8 @@ impl Connection {
         }
     }
 
-    /// Returns the server at the other end: the one that was dialled, or the one that the first
-    /// line of an accepted link names. `None` for a client or an unidentified peer.
+    /// Returns the server at the other end: the one that was dialled, or the one whose id the first
+    /// line of an accepted link claims. `None` for a client or an unidentified peer.
     pub(crate) fn peer(&self, own: u32, servers: u32) -> Option<u32> {
         let named = match self.side {
             Side::Dialled(peer) => Some(peer),

@@ -88,8 +88,8 @@ impl Unread {
 
 /// An agent with a terminal, which shows what other agents send.
 ///
-/// Its terminal is a client, and sends `type LINE`, which is answered with `ok`, and `show`, which
-/// is answered with `shown LINE` once there is a line.
+/// Its terminal is a client, and sends `type LINE`, which is answered with `ok` or an error, and
+/// `show`, which is answered with `shown LINE` once there is a line.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Terminal<T> {
     unread: Unread,

@@ -1,4 +1,4 @@
-//! Turns a configuration of GoOvid into the table of agents that our servers use.
+//! Validates a GoOvid configuration, and converts it to our servers' description of agents.
 
 use super::agents::{REPLICA_TYPES, types};
 use super::configuration::{AgentConfig, Configuration};

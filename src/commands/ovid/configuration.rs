@@ -40,7 +40,7 @@ pub(super) struct Attribute(pub(super) String);
 
 impl Configuration {
     /// # Errors
-    /// What was expected, with its line and column.
+    /// The text is malformed or exceeds a limit. The error says what was expected.
     pub(super) fn read(text: &str) -> Result<Self, String> {
         let agents = limits::check(text).and_then(|()| serde_json::from_str(text));
         let Members(agents) = agents.map_err(|error| abridge(&error.to_string()))?;

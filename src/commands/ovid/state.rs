@@ -87,7 +87,8 @@ impl Layout {
     /// Prepares the folder of the box `own` in `directory`, if the box stores anything.
     ///
     /// # Errors
-    /// A replica would start without its data, or the manifest cannot be read or written.
+    /// Stored data no longer fits the configuration, a replica would start without its data, or the
+    /// manifest cannot be read or written.
     pub(super) fn open(&self, directory: &Path, own: SocketAddr) -> Result<Option<State>, Failure> {
         if self.replicas(own).is_empty() {
             return Ok(None);

@@ -1,10 +1,10 @@
-//! Frames from a client of the key-value store, cut in several ways: every reply is a whole frame,
-//! and no reply depends on how the bytes are cut.
+//! Frames from a client of the key-value store, split into chunks in several ways. Every reply is a
+//! whole frame. If the connection stays open, only replies to `status` may depend on the split.
 
 use chatroom_machine::*;
 use chatroom_paxos::*;
 
-/// Sends `data` after a first frame: all at once, in pieces of a few bytes, and byte by byte.
+/// Sends `data` after a first frame: all at once, in chunks of a few bytes, and byte by byte.
 pub(crate) fn client_frames(data: &[u8]) {
     let stream = [b"6-status", data].concat();
     let whole = replies(&stream, stream.len());

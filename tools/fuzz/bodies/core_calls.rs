@@ -148,7 +148,7 @@ impl Caller<'_> {
                 let queued: usize = queued.map(<[u8]>::len).sum();
                 let count = match self.byte() {
                     few @ 0..128 => queued.min(few),
-                    // All of the first piece, and up to two bytes more.
+                    // All of the first chunk, and up to two bytes more.
                     some @ 128..192 => queued.min(first + some % 3),
                     some => queued + some % 3,
                 };
@@ -215,7 +215,7 @@ impl Caller<'_> {
         const BLOCK: u64 = 64 << 10;
         let (g, l) = (self.server.gauges(), &self.limits);
         let log = self.server.protocol();
-        // With a place, without one, and idle ones that are being closed.
+        // Clients with a connection slot, without one, and idle ones that are being closed.
         let masters = l.unidentified + 2 * l.masters;
         assert!(g.peers <= 3 && g.unidentified <= l.unidentified && g.masters <= masters);
         assert!(log.bytes() <= LOG && log.bytes() == log.log().len() as u64);

@@ -1,4 +1,4 @@
-//! One stream, cut in several ways: on a dialled link, an accepted link or a master's connection,
+//! One stream, cut in several ways: on a dialled link, an accepted link or a client's connection,
 //! its outcome does not depend on how the bytes are cut.
 
 use chatroom_chat::*;
@@ -9,7 +9,7 @@ use chatroom_machine::*;
 struct Outcome {
     log: Vec<u8>,
     alive: Vec<u32>,
-    /// The bytes sent on the two other connections and on the stream's own.
+    /// The bytes sent to the watching client, on the dialled link, and on the stream's connection.
     sent: [Vec<u8>; 3],
     /// The emitted events; cleared if the server ended, so that they are not compared then.
     events: Vec<NodeEvent>,

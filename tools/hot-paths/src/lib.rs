@@ -3,7 +3,8 @@
 use chatroom_chat::{ChatServer, Config, LINKS, MASTERS};
 use chatroom_machine::{Action, Conn, Duration, Incoming, Instant, Machine};
 
-/// Server 0 of a grid, linked to all its peers, with one master. Methods return the bytes sent.
+/// Server 0 of a grid, linked to all its peers, with one client. Methods that drive it return the
+/// number of bytes sent.
 #[derive(Debug)]
 pub struct Hub {
     server: ChatServer,
@@ -12,7 +13,7 @@ pub struct Hub {
     master: Conn,
 }
 
-/// The length of each text in bytes.
+/// The length of each message in bytes.
 pub const TEXT: usize = 64;
 
 impl Hub {
@@ -44,7 +45,8 @@ impl Hub {
             hub.receive(link, format!("ping {i}\n").as_bytes());
         }
         hub.perform_actions();
-        // The first command of a master gets it a place, and the first texts need memory.
+        // Warm up: a client's first command takes a connection slot, and the first messages
+        // allocate.
         hub.get();
         hub.deliver(&Self::messages(100));
         hub
@@ -84,7 +86,7 @@ impl Hub {
         line.repeat(count).into_bytes()
     }
 
-    /// Returns `count` broadcasts of a master, as sent on its connection.
+    /// Returns `count` broadcasts of a client, as sent on its connection.
     #[must_use]
     pub fn broadcasts(count: usize) -> Vec<u8> {
         let line = format!("broadcast {}\n", "x".repeat(TEXT));
@@ -97,7 +99,7 @@ impl Hub {
         self.perform_actions()
     }
 
-    /// Handles bytes of the master, in one read, and broadcasts to all peers.
+    /// Handles bytes of the client, in one read, and broadcasts to all peers.
     pub fn broadcast(&mut self, bytes: &[u8]) -> usize {
         self.receive(self.master, bytes);
         self.perform_actions()

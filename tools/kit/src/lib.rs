@@ -23,7 +23,8 @@ use std::{fs, io, thread};
 /// How long a test waits for something that must happen. It is generous enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns a loopback address that nobody else uses, so that all grids can have the same ports.
+/// Returns a loopback address derived from the process id and a counter, so that concurrent grids
+/// can use the same ports. Addresses repeat after 256 calls.
 pub fn host() -> Ipv4Addr {
     static USED: AtomicU8 = AtomicU8::new(1);
     let [.., a, b] = std::process::id().to_be_bytes();

@@ -10,7 +10,8 @@ use std::thread;
 pub struct Lines(Arc<Mutex<Vec<String>>>);
 
 impl Lines {
-    /// Begins to read `stream`, until it ends.
+    /// Reads `stream` in a background thread, until it ends, fails, or has a line that is not
+    /// UTF-8.
     pub fn new(stream: impl Read + Send + 'static) -> Self {
         let lines = Arc::default();
         let shared = Self(Arc::clone(&lines));
@@ -40,7 +41,7 @@ impl Lines {
         wait_for(|| self, |lines| !lines.with(parts).is_empty());
     }
 
-    /// Waits for a line that `is_last`, and removes and returns the lines up to it.
+    /// Waits for a line that `is_last`, and removes and returns the lines up to and including it.
     #[track_caller]
     pub fn take_until(&self, is_last: impl Fn(&str) -> bool) -> Vec<String> {
         let find = || self.all().iter().position(|line| is_last(line));

@@ -1,4 +1,4 @@
-//! Processes that don't outlive whoever started them.
+//! Child processes that are killed when their handle is dropped.
 
 use crate::retry;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
@@ -59,7 +59,7 @@ impl Process {
     }
 
     /// Sends SIGSTOP and waits until all threads have stopped. Until then a server could still
-    /// reply.
+    /// reply. Panics if the process has exited.
     pub fn stop(&self) {
         self.signal(Signal::STOP);
         let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;

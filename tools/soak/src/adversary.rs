@@ -1,5 +1,5 @@
-//! Hostile clients of a soak: connections that break every rule, and clients that do not read. None
-//! of them impersonates a peer: any process of the machine could, and the contract allows it.
+//! Hostile clients of a soak: connections that send malformed input, and clients that do not read.
+//! None of them impersonates a peer: any process of the machine could, and the contract allows it.
 
 use fastrand::Rng;
 use std::io::{Read, Write};

@@ -354,8 +354,8 @@ impl<'a> Soak<'a> {
         }
     }
 
-    /// Pauses all faults, and waits until the grid is fully connected and every message is on every
-    /// server.
+    /// Pauses all faults, waits until the grid is fully connected and every server has the latest
+    /// message of every server, and checks for leaks.
     fn checkpoint(&mut self) -> io::Result<()> {
         self.adversary.set_paused(true);
         for id in 0..self.n() {
@@ -393,7 +393,8 @@ impl<'a> Soak<'a> {
         }
     }
 
-    /// Waits until every server has the last message of every server, and every log was compared.
+    /// Has every server broadcast, then waits until each has the last message of every server, and
+    /// every log was compared.
     fn wait_until_delivered(&mut self) {
         let begin = Instant::now();
         let mut asked = vec![None; self.n()];

@@ -99,7 +99,7 @@ impl Incarnation {
         }
     }
 
-    /// Queues a request. Returns false if the queue is full.
+    /// Queues a request. Returns false if the queue is full or the sending thread has exited.
     pub(crate) fn request(&self, request: Request) -> bool {
         self.requests.try_send(request).is_ok()
     }

@@ -123,7 +123,8 @@ pub struct Ledger {
     unexplained: Vec<Instant>,
     /// When the machine stalled so that not even the harness ran, and for how long; bounded.
     pub stalls: Vec<(Instant, Duration)>,
-    /// Descriptions of the first sessions lost without a cause, and of the first late notices.
+    /// Descriptions of the first sessions lost without a cause, late detections and late
+    /// reconnections.
     pub notes: Vec<String>,
     /// The number of violations.
     pub violations: u64,
@@ -134,7 +135,8 @@ pub struct Ledger {
     pub unwatched_gaps: u64,
     /// The number of log entries that were checked.
     pub entries: u64,
-    /// Replies to `get` that were compared byte for byte.
+    /// Replies to `get` that were checked: an incarnation's first entry by entry, later ones by
+    /// their hash.
     pub replies: u64,
 }
 

@@ -8,9 +8,10 @@
 //! measured, and is a violation only with [`Settings::strict`]. The harness uses bounded memory: it
 //! checks logs while it reads them, and never keeps them.
 //!
-//! At checkpoints the faults pause. All servers must then connect, every message must be
-//! everywhere, and every `get` must equal what was watched. Servers that lived throughout must have
-//! released every descriptor, and have at most 32 MiB more memory than at first, besides their log.
+//! At checkpoints the faults pause. All servers must then connect, new messages must reach all of
+//! them, and every `get` must equal what was watched. Servers that lived throughout must have no
+//! more descriptors than at the first checkpoint, and at most 32 MiB more memory, besides their
+//! log.
 
 mod adversary;
 mod checker;
@@ -50,14 +51,15 @@ pub struct Settings {
     pub servers: usize,
     /// The duration, not counting the checks at the end.
     pub time: Duration,
-    /// The time between two checkpoints, at which the grid must become fully connected and every
-    /// log is compared byte for byte.
+    /// The time between two checkpoints, at which the grid must become fully connected and each
+    /// server's log is compared with the deliveries that it reported.
     pub checkpoint: Duration,
     /// The runtimes of the servers.
     pub runtimes: Runtimes,
     /// The seed of all random actions. It does not determine their outcome.
     pub seed: u64,
-    /// Whether it is a violation to exceed a time limit; meant for a machine without other load.
+    /// Whether failures detected after more than 1 s, and suspicions without a cause, are
+    /// violations. Meant for a machine without other load.
     pub strict: bool,
 }
 

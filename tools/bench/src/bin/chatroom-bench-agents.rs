@@ -1,4 +1,5 @@
-//! Measures agents without sockets or a disk: a message between two agents of one server, and the judge.
+//! Measures agents without sockets or a disk: the latency of a message between two agents of one
+//! server, and the checker's throughput.
 
 use chatroom_agents::{
     Agent, AgentSpec, AgentType, Agents, AgentsEvent, Composition, Reference, Turn, types,
@@ -11,10 +12,10 @@ use std::time;
 type Res<T> = Result<T, Box<dyn Error>>;
 
 const MESSAGES: u32 = 1_000_000;
-/// How many requests the judge's client sends at once.
+/// How many requests the client sends at once in the checker's benchmark.
 const BURST: u32 = 1_000;
 
-/// Passes a ball on, until it has had it often enough.
+/// Forwards each message to the other player, until it has handled half of `MESSAGES`.
 #[derive(Clone, Debug, Default, Hash)]
 struct Player(u32);
 
@@ -86,7 +87,7 @@ impl Server {
     }
 }
 
-/// Returns the µs of a message, of which one is under way at a time.
+/// Returns the mean time per message in µs, with one in flight at a time.
 fn message() -> Res<f64> {
     let player = |name: &str, other: &str| AgentSpec {
         routes: [("other".into(), vec![other.into()])].into(),
@@ -107,7 +108,7 @@ fn message() -> Res<f64> {
     }
 }
 
-/// Returns how many operations on a store the judge checks in a second.
+/// Returns how many operations on a store the checker verifies per second.
 fn judge() -> Res<f64> {
     let composition = Composition {
         types: types(),

@@ -1,5 +1,5 @@
-//! Measures what a protocol cannot do without: servers that exchange the messages of a transaction
-//! and write and sync its records, and do nothing else.
+//! The baseline for a commit protocol: servers that exchange the messages of a transaction, write
+//! and sync its records, and do nothing else.
 
 use clap::Parser;
 use std::fs::File;
@@ -103,7 +103,7 @@ impl Server {
         Ok(self.log.sync_data()?)
     }
 
-    /// Sends a message to every server from `first` on.
+    /// Sends a message to every peer whose id is at least `first`.
     fn send(&mut self, first: usize, kind: u8) -> Res<()> {
         for link in self.links[first..].iter_mut().flatten() {
             link.write_all(&[kind; SIZE])?;
@@ -111,7 +111,8 @@ impl Server {
         Ok(())
     }
 
-    /// Receives a message from every server from `first` on. Returns the first byte of the last.
+    /// Receives a message from every peer whose id is at least `first`. Returns the first byte of
+    /// the last.
     fn receive(&mut self, first: usize) -> Res<u8> {
         let mut message = [0; SIZE];
         for link in self.links[first..].iter_mut().flatten() {
@@ -120,7 +121,7 @@ impl Server {
         Ok(message[0])
     }
 
-    /// Answers the coordinator until it ends.
+    /// Answers the coordinator until it disconnects.
     fn participate(mut self) -> Res<()> {
         let mut request = [0; SIZE];
         loop {
@@ -143,7 +144,7 @@ impl Server {
         }
     }
 
-    /// Serves the client until it ends.
+    /// Serves the client until it disconnects.
     fn coordinate(mut self, mut client: TcpStream, steps: &str) -> Res<()> {
         let mut request = [0; SIZE];
         while client.read_exact(&mut request).is_ok() {
@@ -167,7 +168,7 @@ impl Server {
     }
 }
 
-/// Connects to a server, and says who it is.
+/// Connects to a server, and sends `from` to identify the caller.
 fn dial(port: u16, from: u8) -> Res<TcpStream> {
     let mut socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     socket.set_nodelay(true)?;

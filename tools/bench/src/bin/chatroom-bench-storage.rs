@@ -61,11 +61,11 @@ struct Measured {
 #[derive(Default)]
 struct Runtime {
     name: &'static str,
-    /// A request that needs no disk.
+    /// The latencies of requests that need no disk.
     asked: Vec<f64>,
-    /// An addition.
+    /// The latencies of durable additions.
     added: Vec<f64>,
-    /// Records a second.
+    /// The throughput of each round, in records per second.
     many: Vec<f64>,
 }
 

@@ -1,5 +1,4 @@
-//! Runs the servers under `chatroom up`, and injects faults through the HTTP interface of its live
-//! page.
+//! Runs the servers under `chatroom up`, and injects faults through its web UI's HTTP interface.
 
 use super::Settings;
 use chatroom_kit::{Process, Signal, TIMEOUT, command};
@@ -64,14 +63,14 @@ impl UpGrid {
         Ok(socket)
     }
 
-    /// Returns the frames of the page: recent ones, then each new one.
+    /// Returns the JSON updates that the web UI receives: recent ones, then each new one.
     pub(super) fn frames(&self) -> io::Result<impl Iterator<Item = serde_json::Value> + use<>> {
         let lines = BufReader::new(self.request("GET", "frames", "")?).lines();
         let lines = lines.map_while(Result::ok);
         Ok(lines.filter_map(|line| serde_json::from_str(line.strip_prefix("data: ")?).ok()))
     }
 
-    /// Performs an action of the page. Actions that are not possible now, such as stopping a dead
+    /// Performs an action of the web UI. Actions that are not possible now, such as stopping a dead
     /// server, are ignored.
     pub(super) fn perform(&self, words: &str) -> io::Result<()> {
         let mut answer = String::new();

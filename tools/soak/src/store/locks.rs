@@ -148,7 +148,7 @@ impl Contest<'_> {
         }
     }
 
-    /// Sends a request to any server. Returns the reply, or what is known without one.
+    /// Sends a request to a random server. Returns the reply, or what is known without one.
     fn ask(&mut self, request: &str) -> Result<String, Outcome> {
         let address = self.addresses[self.rng.usize(..self.addresses.len())];
         let mut connection = connect(address).ok_or(Outcome::NoEffect)?;

@@ -2,8 +2,8 @@
 //! clients record a history that is checked for linearizability, and watchers see each write once.
 //!
 //! The clients use the Rust, blocking Python and asyncio libraries, and raw TCP connections. No
-//! library call may outlast its timeout. Every ten seconds the faults pause, and every server must
-//! commit a request within 15 s.
+//! library call may outlast its timeout by more than 1 s. Every ten seconds the faults pause, and
+//! every server must commit a request within 15 s.
 
 mod agents;
 mod client;
@@ -56,7 +56,7 @@ pub struct Settings {
     pub pause: Duration,
     /// The program that runs the clients in Python.
     pub python: PathBuf,
-    /// The duration.
+    /// The duration, not counting rolling restarts and the checks at the end.
     pub time: Duration,
     /// The seed of all random actions. It does not determine their outcome.
     pub seed: u64,
@@ -87,11 +87,11 @@ pub struct Report {
     pub all_at_once: u64,
     /// How often all servers were restarted one after the other.
     pub rolling: u64,
-    /// Servers stopped.
+    /// Servers paused with SIGSTOP.
     pub stops: u64,
     /// Directions of links that were cut or slowed.
     pub cuts: u64,
-    /// Changes of running agents that were asked for.
+    /// Reconfigurations of agents that the grid accepted.
     pub changes: u64,
     /// Locks that passed to a second client after expiring neither early nor late.
     pub locks: u64,
@@ -161,7 +161,7 @@ const STORE_PROBES: &[Probe] = &[Probe {
     is_success: |reply| reply == "ok",
 }];
 
-/// A later repair: its time, and the page's command for it.
+/// A later repair: its time, and the web UI's command for it.
 type Repair = (Instant, String);
 
 /// Runs a store with its clients and faults.
@@ -244,8 +244,8 @@ fn with_clients<T>(
     result
 }
 
-/// Injects faults until the time is over. Calls `on_recovery` whenever the grid has recovered from
-/// them.
+/// Injects faults until the time is over. At each checkpoint, repairs all faults, checks for
+/// progress and, except at the first, calls `on_recovery`.
 fn inject_faults(
     settings: &Settings,
     grid: &UpGrid,
@@ -357,7 +357,8 @@ fn check_progress(addresses: &[SocketAddr], probes: &[Probe], report: &mut Repor
     }
 }
 
-/// Waits until every server has decided something, and returns how long that took.
+/// Waits until every probe has succeeded at every server, and returns how long that took. On a
+/// timeout, records a violation and returns `None`.
 fn wait_for_progress(
     addresses: &[SocketAddr],
     probes: &[Probe],

@@ -13,8 +13,8 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// Repeats the request until it succeeds. The error tells how the last attempt before
-    /// `deadline` ended.
+    /// Repeats the request until it succeeds. Fails with the outcome of the first attempt that ends
+    /// after `deadline`, even a successful one.
     fn repeat(self, address: SocketAddr, deadline: Instant) -> Result<(), String> {
         loop {
             let reply = ask_once(address, self.request);

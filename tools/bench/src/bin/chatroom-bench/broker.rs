@@ -1,4 +1,4 @@
-//! Brokers for comparison with the chat: one process that passes the texts of a publisher to a
+//! Brokers for comparison with the chat: one process that passes the messages of a publisher to a
 //! subscriber for each server of the grid. Subscribers are threads that keep what they receive.
 
 use crate::Res;
@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 const PORT: u16 = 14_200;
-/// A byte that is once in each text, and nowhere in what either broker puts around it.
+/// A byte that occurs once in each payload, and nowhere in either broker's framing.
 const MARK: u8 = b'#';
 
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ enum Kind {
 }
 
 impl Broker {
-    /// Returns those that are installed.
+    /// Returns the brokers that are installed.
     pub(crate) fn installed() -> Vec<Self> {
         let all = [
             ("NATS", "nats-server", Kind::Nats),
@@ -44,7 +44,8 @@ impl Broker {
         installed.collect()
     }
 
-    /// Starts it without a limit for subscribers that lag, which it would otherwise disconnect.
+    /// Starts the broker with its buffer limit raised or removed, so that it does not disconnect
+    /// subscribers that lag.
     fn start(&self, files: &Path) -> Res<Process> {
         let (program, option, settings) = match self.kind {
             Kind::Nats => (
@@ -69,7 +70,8 @@ impl Broker {
         Ok(Process::start(command.stderr(Stdio::null()))?)
     }
 
-    /// Returns a connection that receives only texts from now on if it subscribes, and else nothing.
+    /// Connects and completes the handshake. If `subscribes`, the connection then receives the
+    /// published messages.
     fn connect(&self, subscribes: bool) -> Res<TcpStream> {
         let socket = connect(([127, 0, 0, 1], PORT), TIMEOUT)?;
         let mut client = Master::new(socket, TIMEOUT)?;
@@ -87,7 +89,7 @@ impl Broker {
         Ok(client.reader.into_inner())
     }
 
-    /// Publishes `count` texts at once. The CPU time includes that of the subscribers.
+    /// Publishes `count` messages at once. The CPU time includes that of the subscribers.
     pub(crate) fn fan_out(&self, files: &Path, case: Case, count: usize) -> Res<FanOut> {
         let broker = self.start(files)?;
         let subscribers = (0..case.n).map(|_| self.connect(true));

@@ -11,17 +11,18 @@ use crate::text;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-/// How often a server is asked for its number of texts.
+/// How often a server is asked for its number of messages.
 const ASKING: Duration = Duration::from_millis(1);
-/// How often the CPU time of servers is checked that can't be asked.
+/// How often to sample the CPU time of servers that can't report their number of messages.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// These are done once they have used less than nine tenths of a processor for this long. This exceeds
-/// the first retransmission timeout (200 ms), and heartbeats use less CPU time.
+/// Such servers count as done once they have together used less than 90% of a processor for this
+/// long. This exceeds the first retransmission timeout (200 ms), and heartbeats use less CPU time.
 const QUIET: Duration = Duration::from_millis(300);
 /// The time limit for a run.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Returns how many broadcasts make a grid deliver `deliveries` texts, within half a GiB of logs.
+/// Returns how many broadcasts make a grid deliver `deliveries` messages, within half a GiB of
+/// logs.
 pub(crate) fn broadcasts(case: Case, deliveries: usize) -> usize {
     let most = (512 << 20) / (case.n * (case.bytes + 1));
     let count = (deliveries / case.n).min(most);
@@ -74,7 +75,8 @@ pub(crate) fn measure(
     Ok(())
 }
 
-/// Waits until every server has `count` texts. Returns the time, and the CPU time used until then.
+/// Waits until every server has `count` messages. Returns the time, and the CPU time used until
+/// then.
 fn until_delivered(grid: &mut MeasuredGrid, cpu: &Cpu, count: usize) -> Res<(Instant, Duration)> {
     let begin = Instant::now();
     for master in &mut grid.masters {
@@ -88,8 +90,8 @@ fn until_delivered(grid: &mut MeasuredGrid, cpu: &Cpu, count: usize) -> Res<(Ins
     Ok((Instant::now(), cpu.used()?))
 }
 
-/// Returns when the servers were last busy, and the CPU time used until then. On a busy machine this is
-/// too early.
+/// Returns when the servers were last busy, and the CPU time used until then. On a busy machine
+/// this is too early.
 fn until_idle(cpu: &Cpu, is_said: impl Fn() -> bool) -> Res<(Instant, Duration)> {
     let begin = (Instant::now(), cpu.used()?);
     let (mut last, mut busy) = (begin, begin);

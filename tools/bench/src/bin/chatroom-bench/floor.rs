@@ -1,4 +1,4 @@
-//! The cost of the machine itself: raw sockets, without a chat.
+//! Baselines: the cost of raw sockets on this machine, without a chat.
 
 use crate::Res;
 use crate::probe::Cpu;
@@ -72,8 +72,8 @@ pub(crate) fn fan_out(peers: usize, bytes: usize, count: usize) -> Res<FanOut> {
     })
 }
 
-/// Measures `deliveries`: from the start of `send` until every receiver has kept `count` texts, each of
-/// which has one `mark`.
+/// Measures `deliveries`: from the start of `send` until every receiver has kept `count` messages,
+/// each of which has one `mark`.
 pub(crate) fn deliver(
     cpu: &Cpu,
     receivers: Vec<TcpStream>,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// The time limit for a reply, which may be a long log.
 const REPLY_LIMIT: Duration = Duration::from_secs(60);
 
-/// Makes SIGINT and SIGTERM end the servers too.
+/// Makes SIGINT and SIGTERM kill the servers before this process exits.
 pub(crate) fn end_on_signals() -> Res<()> {
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGINT);
@@ -36,7 +36,7 @@ pub(crate) fn alive(master: &mut Master) -> Res<Vec<usize>> {
     Ok(ids(master.try_ask("alive")?.as_bytes())?)
 }
 
-/// Returns the number of texts in a server's log; `None` if it has no `status` that tells.
+/// Returns the number of messages in a server's log, or `None` if its `status` does not report it.
 pub(crate) fn count_texts(master: &mut Master) -> Res<Option<usize>> {
     // Every server answers the second command.
     master.write(b"status\nalive\n")?;
@@ -62,7 +62,7 @@ pub(crate) struct MeasuredGrid {
 }
 
 impl MeasuredGrid {
-    /// Starts all servers at once and connects a master to each.
+    /// Starts all servers at once and connects a client to each.
     pub(crate) fn start(
         subject: &Subject,
         n: usize,
@@ -84,7 +84,7 @@ impl MeasuredGrid {
         Ok(grid)
     }
 
-    /// Starts a grid, and waits until it is connected and idle.
+    /// Starts a grid, waits until it is fully connected, and lets it settle for 300 ms.
     pub(crate) fn start_idle(
         subject: &Subject,
         n: usize,
@@ -103,7 +103,7 @@ impl MeasuredGrid {
         Ok(())
     }
 
-    /// Connects another master to a server.
+    /// Connects another client to a server.
     pub(crate) fn connect(&mut self, id: usize) -> Res<Master> {
         let child = self.children[id].as_mut().ok_or("no such server")?;
         let connected = retry(TIMEOUT, || {
@@ -164,13 +164,13 @@ impl MeasuredGrid {
         Ok(())
     }
 
-    /// Checks that every log has exactly what each speaker sent.
+    /// Checks that every log has exactly what each sender sent.
     pub(crate) fn check_logs(&mut self, per: &[usize], bytes: usize) -> Res<()> {
         let mut checked = None;
         for (id, master) in self.masters.iter_mut().enumerate() {
             master.write(b"get\n")?;
             let reply = master.line()?;
-            // With one speaker all are equal, and comparing is much faster.
+            // With one sender all are equal, and comparing is much faster.
             if checked.as_ref() != Some(&reply) {
                 text::check(&reply, per, bytes).map_err(|e| format!("the log of {id}: {e}"))?;
                 checked = Some(reply);

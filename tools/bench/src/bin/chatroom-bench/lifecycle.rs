@@ -110,7 +110,7 @@ pub(crate) fn detection(
         let sender = scope.spawn(|| broadcast_until(speaker, &over));
         let mut all = || -> Res<()> {
             for round in 0..count {
-                // The speaker is spared, to keep up the load. The phase drifts through a heartbeat
+                // The sender is spared, to keep up the load. The phase drifts through a heartbeat
                 // interval.
                 let victim = 1 + round % (n - 1);
                 let phase = HEARTBEAT * u32::try_from(round * 7 % 10)? / 10;
@@ -128,7 +128,8 @@ pub(crate) fn detection(
     })
 }
 
-/// Broadcasts texts of 64 B as fast as the server reads them, with pauses that keep the log small.
+/// Broadcasts batches of 200 messages of about 64 B until `over` is set, with pauses that keep the
+/// log small.
 fn broadcast_until(mut socket: std::net::TcpStream, over: &AtomicBool) -> Res<()> {
     let lines = text::broadcasts(0, 0, 200, 64);
     while !over.load(Ordering::Relaxed) {

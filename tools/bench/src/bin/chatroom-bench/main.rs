@@ -201,7 +201,7 @@ impl Session<'_> {
             self.rest();
             self.log();
             self.replicated();
-            // What ran before can affect a figure, so each subject gets each place in turn.
+            // What ran before can affect a figure, so the order of the subjects rotates.
             let step = self.subjects.len().min(1);
             self.subjects.rotate_left(step);
         }
@@ -256,7 +256,7 @@ impl Session<'_> {
         }
     }
 
-    /// Measures how fast raw sockets and brokers deliver `count` texts of one speaker.
+    /// Measures how fast raw sockets and brokers deliver `count` messages of one sender.
     fn baselines(&mut self, name: &str, case: Case, count: usize) {
         self.attempt(name, |results| {
             floor::fan_out(case.n - 1, case.bytes, count)?.add_to(results, "floor", case);
@@ -265,7 +265,7 @@ impl Session<'_> {
         let disk = self.options.disk.clone();
         for broker in Broker::installed() {
             self.attempt(&format!("{}, {name}", broker.name), |results| {
-                // Fewer texts, so that the burst takes about as long as that of a grid.
+                // Fewer messages, so that the burst takes about as long as that of a grid.
                 let fan_out = broker.fan_out(&Folder::new(&disk)?, case, count / 4)?;
                 fan_out.add_to(results, &broker.name, case);
                 Ok(())

@@ -22,7 +22,7 @@ impl Cpu {
         Self(vec![ClockId::CLOCK_PROCESS_CPUTIME_ID])
     }
 
-    /// Returns the CPU time used so far. Fails if a process has ended.
+    /// Returns the CPU time used so far. Fails if a process no longer exists.
     pub(crate) fn used(&self) -> Res<Duration> {
         let mut sum = Duration::ZERO;
         for &clock in &self.0 {

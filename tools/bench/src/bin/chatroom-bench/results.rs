@@ -6,7 +6,7 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Case {
     pub(crate) n: usize,
-    /// Bytes of a text.
+    /// The mean message size in bytes.
     pub(crate) bytes: usize,
     /// Whether all servers broadcast, rather than one.
     pub(crate) all: bool,

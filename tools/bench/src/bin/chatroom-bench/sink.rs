@@ -1,4 +1,5 @@
-//! Keeps received bytes as cheaply as the system allows, so that baselines store what a server stores.
+//! Keeps received bytes as cheaply as the system allows, so that baselines store what a server
+//! stores.
 
 use crate::Res;
 use chatroom_driver::huge_pages;
@@ -37,7 +38,7 @@ impl Sink {
         }
     }
 
-    /// Keeps what arrives until there were `count` texts, each of which has one `mark`.
+    /// Keeps what arrives until there were `count` messages, each of which has one `mark`.
     pub(crate) fn receive(mut socket: TcpStream, mark: u8, count: usize) -> Res<Self> {
         socket.set_read_timeout(Some(crate::grid::TIMEOUT))?;
         let (mut sink, mut buffer, mut found) = (Self::default(), vec![0; BATCH], 0);
@@ -53,9 +54,9 @@ impl Sink {
     }
 }
 
-/// Writes to somewhat more than `bytes` of memory and frees them, for a burst that follows at once. A
-/// virtual machine returns memory that stays free to its host, and then pays many times as much for the
-/// first touch: a figure would depend on what ran before.
+/// Writes to somewhat more than `bytes` of memory and frees them, for a burst that follows at once.
+/// A virtual machine returns memory that stays free to its host, and then pays many times as much
+/// for the first touch: a figure would depend on what ran before.
 pub(crate) fn warm_memory(bytes: usize) {
     let (mut sink, batch) = (Sink::default(), vec![1; BATCH]);
     for _ in 0..(bytes + bytes / 4) / BATCH {

@@ -83,7 +83,7 @@ fn cell(figure: &Figure) -> String {
     )
 }
 
-/// Formats a value with three significant digits.
+/// Formats a value with about three significant digits.
 fn short(value: f64) -> String {
     match value.abs() {
         v if v >= 1e6 => format!("{:.2} M", value / 1e6),

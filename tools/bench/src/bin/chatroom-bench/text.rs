@@ -1,12 +1,12 @@
-//! Texts that contain their sender and number, and the check of a log of such texts.
+//! Messages that contain their sender and number, and the check of a log of such messages.
 
 use crate::Res;
 
-/// The minimum length of a text.
+/// The minimum length of a message.
 pub(crate) const SHORTEST: usize = 12;
 
-/// Returns the length of the message with this number. Lengths vary by up to half of their `mean`, as
-/// real ones do: equal lengths would make every branch in a server predictable.
+/// Returns the length of the message with this number. Lengths vary by up to half of their `mean`,
+/// as real ones do: equal lengths would make every branch in a server predictable.
 pub(crate) fn length(number: usize, mean: usize) -> usize {
     let spread = (mean / 2).min(mean - SHORTEST);
     fastrand::Rng::with_seed(number as u64).usize(mean - spread..=mean + spread)
@@ -25,7 +25,7 @@ pub(crate) fn broadcasts(speaker: usize, first: usize, count: usize, bytes: usiz
     lines
 }
 
-/// Counts the texts in a reply to `get`, without checking them.
+/// Counts the messages in a reply to `get`, without checking them.
 pub(crate) fn count(reply: &[u8]) -> usize {
     match reply.strip_prefix(b"messages ") {
         None | Some([]) => 0,
@@ -33,7 +33,7 @@ pub(crate) fn count(reply: &[u8]) -> usize {
     }
 }
 
-/// Checks that a reply to `get` has exactly `per[speaker]` texts of each speaker, whole and in
+/// Checks that a reply to `get` has exactly `per[speaker]` messages of each sender, whole and in
 /// order.
 pub(crate) fn check(reply: &[u8], per: &[usize], bytes: usize) -> Res<()> {
     let (mut next, padding) = (vec![0; per.len()], vec![b'x'; 2 * bytes]);

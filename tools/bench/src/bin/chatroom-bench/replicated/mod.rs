@@ -25,7 +25,7 @@ pub(crate) use store::Store;
 const BYTES: usize = 64;
 /// Records in flight, over all clients.
 const OPEN: usize = 1_000;
-/// Records one at a time, before the floor has its turn.
+/// How many sequential writes are measured before switching to the baseline.
 const TURN: usize = 200;
 /// How long to wait for a decision while a leader is gone, before another record is submitted: the
 /// previous one may be lost with the leader.
@@ -49,7 +49,7 @@ fn add_percentiles(results: &mut Results, subject: &str, how: &str, times: &Hist
     }
 }
 
-/// Measures a lower bound for so many replicas.
+/// Measures the baseline latency of a durable write to `writers` replicas.
 pub(crate) fn floor(results: &mut Results, disk: &Path, writers: usize, count: usize) -> Res<()> {
     let subject = match writers {
         1 => "fdatasync".to_owned(),
@@ -59,8 +59,9 @@ pub(crate) fn floor(results: &mut Results, disk: &Path, writers: usize, count: u
     Ok(())
 }
 
-/// Returns the times of a record that is appended and synced. With several `writers`, each appends to its own
-/// file at the same time, and the time until a majority has synced counts, and two round trips of a line.
+/// Returns the latencies of appending and syncing a record. Several `writers` append to their own
+/// files concurrently; a latency is then the time until a majority has synced, plus two TCP round
+/// trips.
 fn bare(disk: &Path, writers: usize, count: usize) -> Res<Histogram<u64>> {
     let trips = floor::round_trips(count)?;
     // A writer that fails before the first round would block the others.
@@ -119,7 +120,7 @@ pub(crate) fn measure(
     let mut times = Histogram::<u64>::new(3)?;
     let mut ratios = Vec::new();
     let until = Instant::now() + span / 2;
-    // By turns with the floor, since a shared disk changes its speed from one second to the next.
+    // Alternate with the baseline, since a shared disk's speed changes from second to second.
     while Instant::now() < until {
         let mut turn = Histogram::<u64>::new(3)?;
         for _ in 0..TURN {
@@ -162,8 +163,8 @@ pub(crate) fn measure(
     Ok(())
 }
 
-/// Returns the decisions per second of one client that keeps its share of [`OPEN`] in flight,
-/// without those of the first fifth of `span`.
+/// Returns the decisions per second of one client that keeps its share of [`OPEN`] in flight for
+/// `span`, after a warm-up of a fifth of that time.
 fn flood(mut client: Box<dyn client::Client>, span: Duration) -> Res<f64> {
     let mut begin = Instant::now();
     let (mut decided, mut warm) = (0, false);

@@ -108,7 +108,7 @@ impl Store {
         first + u16::try_from(id).expect("a small grid")
     }
 
-    /// Returns the address at which its servers connect to each other.
+    /// Returns the address at which server `id` accepts its peers.
     fn link(&self, id: usize) -> String {
         format!("127.0.0.1:{}", self.port(id) + 100)
     }
@@ -204,7 +204,8 @@ impl Store {
         Ok(command)
     }
 
-    /// Whether this server leads, and reports that all others are connected to it.
+    /// Returns whether this server leads and, except for etcd, reports all others as connected. For
+    /// NATS, first creates the stream if necessary.
     fn leads(&self, id: usize) -> Res<bool> {
         match self.kind {
             Kind::Ours { .. } => {
