@@ -414,7 +414,8 @@ impl Turn<'_> {
     }
 
     /// Sends a message to every agent that the grid's file connects to `route`. Each receiver gets
-    /// it exactly once, and gets the messages of one sender in order.
+    /// it exactly once, unless either agent loses its state or is removed. Messages from one bucket
+    /// to another arrive in order; an unsharded agent is one bucket.
     pub fn send(&mut self, route: &str, message: impl Into<Vec<u8>>) {
         self.push(message.into(), |message| {
             Output::Send(route.into(), message)
@@ -610,8 +611,9 @@ impl AgentType {
     /// Catches this type's panics with `guard`. Otherwise a message on which the agent panics
     /// crashes each replica's server, and does so again when the log is replayed after a restart.
     ///
-    /// After a caught panic, the outputs of that turn are dropped and the sender gets an error. The
-    /// state stays as the panic left it, which is the same on all replicas.
+    /// After a caught panic, the outputs of that turn are dropped and, if the message was a
+    /// request, its sender gets an error. The state stays as the panic left it, which is the same
+    /// on all replicas.
     #[must_use]
     pub const fn guarded(self, guard: Guard) -> Self {
         Self {
@@ -629,8 +631,8 @@ impl AgentType {
         }
     }
 
-    /// Runs `code`, which calls `function` of the agent named `agent`. Returns `None` if it
-    /// panicked.
+    /// Runs `code`, which calls `function` of the agent named `agent`. Returns `None` if a
+    /// supervisor or guard caught a panic. Without either, the panic propagates.
     pub(crate) fn call<T>(
         &self,
         agent: &str,

@@ -200,7 +200,7 @@ impl Backlog {
     }
 
     /// Records that the response to `request` was just sent or queued. Further catch-up requests
-    /// for the agent wait until it has left the backlog.
+    /// for the agent wait until a catch-up response has left the backlog.
     pub(crate) fn note_answer(&mut self, request: Request) {
         let lane = Lane::Replicas {
             agent: request.agent,

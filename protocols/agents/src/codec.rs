@@ -1,5 +1,5 @@
-//! The binary encoding of all that servers send and store: LEB128 varints, and length-prefixed byte
-//! strings.
+//! The binary encoding of what servers send to each other and store: LEB128 varints, and
+//! length-prefixed byte strings.
 
 use alloc::vec::Vec;
 

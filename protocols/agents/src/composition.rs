@@ -58,8 +58,8 @@ pub struct AgentSpec {
     /// Whether any replica may answer read-only messages from its own state. Such a read can be
     /// stale, but is never older than an earlier reply to the same client from the same server.
     pub local_reads: bool,
-    /// Whether the state is stored on disk. If not, it is lost when a majority of the replicas
-    /// exit.
+    /// Whether the state is stored on disk. If not, it is lost when so many replicas exit that no
+    /// majority has it.
     pub durable: bool,
     /// Whether to use chain replication instead of majority quorums. A chain stores each write on
     /// all its replicas. Failed replicas are removed from it, so it can continue with only one.

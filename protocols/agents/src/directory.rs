@@ -23,8 +23,8 @@ pub(crate) struct Agent {
     pub(crate) durable: bool,
     pub(crate) local_reads: bool,
     pub(crate) is_sharded: bool,
-    /// Whether the operator has suspended the agent on this server, so that its handler must not
-    /// run.
+    /// Whether the operator has disabled the agent on this server with `--suspend-agent`, so that
+    /// its handler must not run.
     pub(crate) is_suspended: bool,
     /// The index of the agent's first group in [`Directory::groups`].
     first: usize,

@@ -20,8 +20,8 @@ pub enum AgentsEvent {
         /// The number of the shard; 0 if there is only one.
         shard: u32,
     },
-    /// A non-durable agent has lost its state because most of its replicas exited. It restarts
-    /// empty.
+    /// A non-durable agent has lost its state because at least half of its replicas exited. It
+    /// restarts empty.
     Lost {
         /// The name of the agent.
         agent: Arc<str>,
@@ -41,8 +41,9 @@ pub enum AgentsEvent {
         /// The name of the agent.
         agent: Arc<str>,
     },
-    /// A peer's configuration file lists different agents, and no table is committed yet. The two
-    /// servers cooperate only on the agents that both files have.
+    /// A peer has a different table of agents with the same version, as when their configuration
+    /// files differ at the first start. The two servers cooperate only on the agents that both
+    /// files have.
     Differs {
         /// The peer.
         peer: u32,

@@ -46,11 +46,12 @@ pub(crate) enum Item<'a> {
 /// The handshake in which a server describes itself to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// The version of the sender's table of agents. `checksum` covers that table's contents.
+    /// The version of the sender's table of agents, the cluster metadata that places all replicas.
+    /// `checksum` covers that table's contents.
     pub(crate) version: u64,
     pub(crate) checksum: u64,
-    /// Whether the sender runs all replicas that the table assigns to it. If not, it runs at most a
-    /// replica of the metadata agent.
+    /// Whether the sender runs all replicas that the table of agents (the cluster metadata) assigns
+    /// to it. If not, it runs at most a replica of the metadata agent.
     pub(crate) runs_agents: bool,
     pub(crate) is_ephemeral: bool,
     /// The id of the sender's disk, or 0 until the id is durable.

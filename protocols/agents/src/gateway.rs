@@ -2,8 +2,8 @@
 //! request a sequence number, and retransmits it to the agent until it is applied or times out.
 //!
 //! Backpressure is per client. The server stops reading from a client that has too many open
-//! requests, or that adds to an agent's full backlog, until half of the limit is free again. Other
-//! clients are not affected.
+//! requests, or that adds to an agent's full backlog, until half of the limit is free again or, for
+//! a backlog, its own request has left it. Other clients are not affected.
 
 mod barrier;
 mod pipeline;
@@ -67,8 +67,8 @@ pub(crate) struct Gateway {
     requests: Window<(Option<Conn>, Option<BucketAddress>)>,
     /// The replies to the server's own requests.
     pub(crate) own: Vec<(u64, Reply)>,
-    /// Requests up to this number may never get their reply, because this server's replicas changed
-    /// while they were open. They get the short timeout.
+    /// Requests up to this number may never get their reply, because this server installed a table
+    /// of agents or a snapshot while they were open. They get the short timeout.
     maybe_missed: u64,
     pub(crate) streams: BTreeMap<BucketAddress, Stream>,
     /// How many streams have waiting requests.
@@ -661,6 +661,7 @@ impl Gateway {
 
     /// Fails the requests to a bucket up to position `at` as uncertain. They were applied, but the
     /// local replica installed a snapshot that covers them, and so never computed their replies.
+    /// Requests whose replies the leader relays stay open.
     pub(crate) fn skip(&mut self, address: BucketAddress, at: Position) -> Replies {
         let stream = self.streams.get(&address);
         let stream = stream.filter(|stream| stream.last.epoch == at.epoch);

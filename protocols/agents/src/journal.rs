@@ -277,7 +277,8 @@ impl Journal {
 
     /// Returns the groups that should write a checkpoint now, if too much of the log is obsolete:
     /// the group with the oldest records, and the next oldest ones if they are small enough to
-    /// share its sync.
+    /// share its sync. Returns none while that group is being deleted, or has a checkpoint that is
+    /// postponed or not yet durable.
     pub(crate) fn oldest(&self) -> Vec<Owner> {
         if self.size <= 2 * self.needed_size + self.slack {
             return Vec::new();

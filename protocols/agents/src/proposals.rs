@@ -58,12 +58,14 @@ pub(crate) struct Proposals {
     confirmed: u64,
     /// Whether to propose a value even if it only carries the time.
     pub(crate) wants_time: bool,
-    /// Whether the server is about to exit, so that the agent gets no more messages.
+    /// Whether the server is about to exit, so that the agent gets no more messages from this
+    /// leader.
     pub(crate) is_draining: bool,
 }
 
 impl Proposals {
-    /// Drops all queued entries. Called when this replica gains or loses leadership.
+    /// Drops all queued entries, and forgets what was proposed. Called when this replica gains or
+    /// loses leadership, or an earlier leader's value overtakes its own.
     pub(crate) fn reset(&mut self) {
         *self = Self {
             clock: self.clock,

@@ -348,7 +348,8 @@ impl Reference {
         self.directory.register.is_some() && self.is_kept(agent)
     }
 
-    /// Returns whether most voters of a group of an agent may have lost their disks.
+    /// Returns whether at least half of the voters of a group of an agent may have lost their
+    /// disks.
     fn is_fragile(&self, agent: u64) -> bool {
         let mut groups = self.groups.values().filter(|group| group.agent == agent);
         groups.any(|group| {
@@ -457,7 +458,7 @@ impl Reference {
         Ok(None)
     }
 
-    /// Returns the version of the table that a server has.
+    /// Returns the table of agents that a server last reported, or else the initial one.
     fn directory_of(&self, server: u32) -> Arc<Directory> {
         let first = self.versions.get(&0).map(|(_, directory)| directory);
         self.known

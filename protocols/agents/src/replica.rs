@@ -98,7 +98,8 @@ pub(crate) struct Replica {
     /// Set while the replica has stopped applying its log and waits for a repair.
     repair: Option<Repair>,
     stops: Stops,
-    /// The first slot that was not on the disk when the server started.
+    /// The first log slot that was not on the disk when the server started, or 0 once a peer's
+    /// snapshot is installed.
     recovered_end: u64,
     /// The first slot that the last complete checkpoint does not cover. `user_code_end` is the slot
     /// after the last value that ran user-defined code.
@@ -131,7 +132,7 @@ pub(crate) struct Outputs {
     /// Snapshot requests to handle again once the link has room, as (group, requesting server,
     /// request).
     pub(crate) retries: Vec<(GroupId, u32, Vec<u8>)>,
-    /// Non-durable groups that have lost most of their replicas, and must restart empty.
+    /// Non-durable groups that have lost at least half of their replicas, and must restart empty.
     pub(crate) lost: Vec<usize>,
     /// The buckets that have moved to groups which this server leads, as (bucket, move number) by
     /// group index. The server announces them to its peers.
@@ -317,8 +318,8 @@ impl Replica {
         }
     }
 
-    /// Gives up leading permanently, if the other replicas form a quorum without this one. Returns
-    /// whether a leadership handover results.
+    /// Gives up leading for a shutdown, if the other replicas form a quorum without this one.
+    /// Returns whether a leadership handover results.
     pub(crate) fn retire(&mut self) -> bool {
         let Some(consensus) = self.consensus() else {
             return false;
@@ -591,7 +592,8 @@ impl Replica {
         self.run(env, outputs);
     }
 
-    /// Writes the commit index to the journal, if it has advanced.
+    /// Writes the commit index to the journal, if it has advanced, the replica is durable, and no
+    /// snapshot for a repair is arriving.
     pub(crate) fn record(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         // A repair installs a snapshot of an earlier slot. The values after that slot are stored
         // again only at the end of its checkpoint, so the commit index must wait.

@@ -75,8 +75,8 @@ type Cx<'a> = Context<'a, AgentsEvent>;
 /// its clients' requests to any agent of the grid.
 ///
 /// Each line from a client is a request to the agent that it last selected with `agent NAME`, or
-/// else to the first agent. Replies come in request order. Lines that begin with `@grid` are
-/// [administrative commands](Order).
+/// else to the first agent. The agents' replies come in request order. Lines that begin with
+/// `@grid` are [administrative commands](Order).
 #[derive(Debug)]
 pub struct Agents {
     id: u32,

@@ -166,8 +166,8 @@ pub(crate) struct Stream {
 pub(crate) struct Effects {
     /// The server of the replica.
     pub(crate) server: u32,
-    /// Replies to this server's clients, as (server incarnation, request number, reply). Each
-    /// server with a replica computes these itself, so they don't go through the outbox.
+    /// Replies to this server's clients, as (server incarnation, request number, reply). The local
+    /// replica has computed these, so they don't go through the outbox.
     pub(crate) answers: Vec<(u64, u64, Reply)>,
     /// The streams from agents that need an acknowledgement, as (bucket, sender, sender's epoch).
     pub(crate) acks: BTreeSet<(u16, Endpoint, u64)>,

@@ -124,7 +124,7 @@ pub(crate) struct ReplicaHost {
 }
 
 /// Chooses the servers for a shard's replicas by rendezvous hashing, at most one per zone. So
-/// adding an agent moves no replicas, and adding a server moves few.
+/// adding an agent moves no other ordinary agent's replicas, and adding a server moves few.
 fn place_replicas(zones: &[String], spec: &AgentSpec, shard: usize) -> Vec<u32> {
     let score = |server: u32| {
         let mut bytes = spec.name.clone().into_bytes();
@@ -147,7 +147,8 @@ fn one_per_zone(zones: &[String], servers: impl Iterator<Item = u32>) -> impl It
 }
 
 /// Returns the configuration of the metadata agent. It prefers the lowest server ids that other
-/// agents may use, so when every agent is moved off a server, the metadata replica moves too.
+/// agents may use, so when every agent is moved off a server, the metadata replica moves too,
+/// provided that the servers in use span enough zones.
 fn own_spec(agents: &[AgentSpec], zones: &[String]) -> AgentSpec {
     let mut servers: Vec<_> = (0..zones.len() as u32).collect();
     servers.sort_by_cached_key(|id| !agents.iter().any(|agent| agent.may_use(*id)));
@@ -201,7 +202,7 @@ impl Group {
         replica_id.map(|replica_id| replica_id as u32)
     }
 
-    /// Returns the version since which a server has a replica, if it has one.
+    /// Returns the table version since which a server has a replica, if it has one.
     pub(crate) fn since(&self, server: u32) -> Option<u64> {
         self.replicas
             .iter()

@@ -20,10 +20,11 @@ const MIN_REQUESTS: usize = 4_096;
 pub(crate) struct Pipeline {
     /// The open requests, in ascending order of request number.
     slots: VecDeque<Slot>,
-    /// The total size of the slots in bytes. The pipeline is full when this exceeds `budget`.
+    /// The bytes reserved for the open requests and their replies. The pipeline is full when this
+    /// exceeds `budget`.
     bytes: usize,
     budget: usize,
-    /// How many slots are [`State::Ready`].
+    /// How many open requests are [`State::Ready`].
     ready: usize,
     /// A decaying maximum of the replies' sizes. Each request reserves that much, because a few
     /// bytes of requests can ask for gigabytes of replies.
@@ -31,8 +32,9 @@ pub(crate) struct Pipeline {
     /// The tick at which the oldest request last got its deferred answer. While that happens, the
     /// agent is working through a backlog.
     progressed_at: u64,
-    /// How many deferred requests before the first slot were evicted to make room. Their errors are
-    /// sent only when a later reply needs its turn: a client that is never answered may never read.
+    /// How many deferred requests older than those in `slots` were evicted to make room. Their
+    /// errors are sent only when a later reply needs its turn: a client that is never answered may
+    /// never read.
     evicted: u64,
 }
 
@@ -182,9 +184,10 @@ impl Pipeline {
         overdue.map(|slot| slot.request).collect()
     }
 
-    /// Evicts the oldest request and returns its number, if deferred requests fill the pipeline and
-    /// none was answered since the tick `deadline`. After one eviction the agent is assumed not to
-    /// answer, so further evictions ignore the deadline.
+    /// Evicts the oldest request and returns its number, if more than half of the allowed requests
+    /// are open, no reply is ready, and it has been deferred without progress since before the tick
+    /// `deadline`. After one eviction the agent is assumed not to answer, so further evictions
+    /// ignore the deadline.
     pub(super) fn evict(&mut self, deadline: u64) -> Option<u64> {
         if self.slots.len() <= self.max_requests() / 2 || self.is_blocked() {
             return None;

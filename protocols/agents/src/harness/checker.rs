@@ -87,7 +87,7 @@ struct Checker<A> {
     /// Gets the same input, but is restored from its snapshot now and then.
     restored: Alone<A>,
     /// For each key, a copy that gets only that key's messages, and its own timers. `None` once a
-    /// message for all keys has had an effect.
+    /// message for all keys has changed the state or set a timer.
     shards: Option<BTreeMap<Vec<u8>, Alone<A>>>,
     /// Whether any message has had an effect, or anything but an error as its reply.
     has_accepted: bool,

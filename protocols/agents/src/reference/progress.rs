@@ -25,8 +25,9 @@ pub struct Dependency {
     pub changed: Option<u64>,
     /// Whether the group has lost so many disks that it may never commit again.
     pub is_lost: bool,
-    /// Whether the group may have restarted empty: most replicas have lost their state, and either
-    /// the agent is not durable or no table of agents survives to detect the loss.
+    /// Whether the group may have restarted empty: at least half of its replicas have lost their
+    /// state, and either the agent is not durable or no table of agents survives to detect the
+    /// loss.
     pub may_forget: bool,
 }
 

@@ -51,7 +51,8 @@ impl Reconfiguration {
 }
 
 impl Replica {
-    /// Returns whether the voters in force are those that the group's assignment asks for.
+    /// Returns whether the voters in force are those that the group's assignment asks for. If it
+    /// drops replicas, a voter change must also have been committed after it.
     pub(super) fn has_its_voters(&self) -> bool {
         let (Log::Decided(consensus), assignment) = (&self.log, &self.state.assignment) else {
             return true;
@@ -149,8 +150,8 @@ impl Replica {
             && self.checkpointed >= self.checkpoint_due
     }
 
-    /// Proposes the assigned voters once the new ones have caught up, so that they don't slow
-    /// commits.
+    /// Proposes the assigned voters once all new ones, and a majority of the whole set, have caught
+    /// up, so that they don't slow commits.
     pub(super) fn change_voters(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if !self.leads() || self.has_its_voters() {
             return;
@@ -199,7 +200,8 @@ impl Replica {
         }
     }
 
-    /// Sends the next chunk of each outgoing bucket, unless one is already in flight.
+    /// Sends the next chunk of each outgoing bucket, unless one is already in flight. Sends nothing
+    /// while the start of a move awaits the leader's checksum.
     pub(super) fn send_buckets(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         self.claim_orphans(env, outputs);
         if self

@@ -53,7 +53,7 @@ impl Replica {
     }
 
     /// Returns whether so many voters known to this replica have lost their disks that the rest are
-    /// not a quorum.
+    /// not a quorum. Always `false` for a chain, a non-durable group, or while a leader is known.
     pub(crate) fn is_stranded(&self) -> bool {
         let Log::Decided(consensus) = &self.log else {
             return false;
@@ -71,7 +71,8 @@ impl Replica {
     }
 
     /// Returns why this replica is not ready, or `None` if the group can rely on it while another
-    /// replica restarts.
+    /// replica restarts. Also `None` if it is joining or leaving the voters, or its group is only
+    /// being prepared.
     pub(crate) fn unready_reason(&self, scope: Scope<'_>, server: u32) -> Option<&'static str> {
         let has_diverged = self.awaits_deploy(scope.group);
         if self.stopped().is_some() && !has_diverged {

@@ -156,7 +156,8 @@ impl Replica {
         }
     }
 
-    /// Trims the committed values in memory to `kept` bytes, once there are at least twice as many.
+    /// Trims the committed values in memory to `kept` bytes, once there are at least twice as many
+    /// plus the size of the snapshot for peers, which is then dropped.
     pub(super) fn shorten(&mut self, kept: usize) {
         // Keep more during a transfer: the peer needs the values committed meanwhile, or it would
         // need a second snapshot.
@@ -247,7 +248,8 @@ impl Replica {
     }
 
     /// Starts a checkpoint: a snapshot and the consensus records after it, which let the journal
-    /// discard this replica's earlier records.
+    /// discard this replica's earlier records. Starts none while the replica is stopped, installs a
+    /// peer's snapshot, or has yet to verify its replay.
     pub(crate) fn checkpoint(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if self.snapshots.is_installing() {
             return;

@@ -12,7 +12,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 
-/// A replica that was not started, because its agent is suspended or panicked during recovery.
+/// A replica that was not started, because its agent was disabled with `--suspend-agent`, or
+/// panicked during recovery.
 #[derive(Debug)]
 pub(super) struct Parked {
     agent: Arc<str>,
@@ -69,7 +70,8 @@ impl Agents {
         }
     }
 
-    /// Forgets the parked replicas that the table has deleted, and returns them.
+    /// Forgets the parked replicas that the table of agents has deleted, and returns their journal
+    /// ids.
     pub(super) fn delete_parked(&mut self) -> Vec<Owner> {
         let mut deleted = core::mem::take(&mut self.parked);
         let groups = 0..self.directory.groups.len();
@@ -81,7 +83,7 @@ impl Agents {
     }
 
     /// Returns the agents whose local replica failed to start, excluding those that the operator
-    /// suspended.
+    /// disabled with `--suspend-agent`.
     pub(super) fn parked_by_fault(&self) -> impl Iterator<Item = &str> {
         let faulty = self
             .parked

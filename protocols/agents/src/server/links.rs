@@ -28,7 +28,8 @@ impl Agents {
         }
     }
 
-    /// Adds an item to the next frame for a peer, or to its backlog.
+    /// Adds an item to the next frame for a peer, or to its backlog. Drops it if the peer has sent
+    /// no hello yet.
     pub(super) fn push(&mut self, cx: &mut Cx<'_>, peer: u32, item: &Item<'_>) {
         let staged = self.peers[peer as usize].frame.len();
         let room = self.room(cx, peer, staged);

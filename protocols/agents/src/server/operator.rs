@@ -21,7 +21,8 @@ const MAX_NAMED: usize = 20;
 /// The prefix of the `@grid want` item that restarts an agent's lost groups with an empty state.
 const RESET: &str = "reset ";
 
-/// An administrative command. Its reply is one line, whose parts are separated by tabs.
+/// An administrative command. Except for `want` and `trace`, its reply is one line, whose parts are
+/// separated by tabs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order<'a> {
     /// `@grid want WHAT`: adds `agent SETTINGS`, `zone SERVER NAME` or `reset AGENT` to this

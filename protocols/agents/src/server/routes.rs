@@ -13,8 +13,8 @@ use alloc::vec::Vec;
 use chatroom_machine::Instant;
 
 impl Agents {
-    /// Returns the server believed to lead a group. Without a local replica or a known leader,
-    /// returns any connected server with a replica, which can forward.
+    /// Returns the server believed to lead a group. With neither a local replica nor a known
+    /// leader, returns any connected server with a replica, which can forward.
     pub(super) fn leader(&self, group: usize) -> Option<u32> {
         let placed = self.directory.group(group);
         match &self.replicas[group] {

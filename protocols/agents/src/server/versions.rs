@@ -144,7 +144,8 @@ impl Agents {
     }
 
     /// Creates the replicas that the table assigns to this server and that don't exist yet, from
-    /// their `recovered` records if there are any.
+    /// their `recovered` records if there are any. Until the server may run agents, creates at most
+    /// the metadata agent's.
     fn create_replicas(&mut self, cx: &mut Cx<'_>, recovered: &mut BTreeMap<Owner, Recovered>) {
         let directory = Arc::clone(&self.directory);
         for group in 0..directory.groups.len() {
@@ -413,7 +414,8 @@ impl Agents {
     }
 
     /// Starts or ends the local replica's session with a peer. They have a session exactly when
-    /// both servers' tables contain both replicas.
+    /// both servers' tables of agents contain both replicas (and a chain's current members), and
+    /// the peer has said in a hello that it runs its replica.
     pub(super) fn pair(&mut self, group: usize, peer: u32) {
         let placed = self.directory.group(group);
         let (Some(replica), Some(replica_id)) =

@@ -169,7 +169,8 @@ impl State {
         !self.mailboxes.0.is_empty()
     }
 
-    /// Fires the timers that are due. The loop ends because any timer that they set is due later.
+    /// Fires the timers that are due, as far as backpressure allows. The loop ends because any
+    /// timer that they set is due later.
     pub(super) fn fire_timers(
         &mut self,
         scope: Scope<'_>,
@@ -192,7 +193,8 @@ impl State {
         Ok(())
     }
 
-    /// Handles a newly committed batch of messages, and postpones those for which there is no room.
+    /// Handles a newly committed batch of messages, and postpones those for which there is no room,
+    /// or whose mailbox has earlier messages.
     pub(super) fn deliver(
         &mut self,
         scope: Scope<'_>,
@@ -210,7 +212,8 @@ impl State {
         Ok(())
     }
 
-    /// Handles postponed messages, as far as there is room.
+    /// Handles postponed messages, as far as there is room. Drops client requests that have timed
+    /// out.
     pub(super) fn drain_mailboxes(
         &mut self,
         scope: Scope<'_>,

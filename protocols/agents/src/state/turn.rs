@@ -210,7 +210,8 @@ impl State {
     }
 
     /// Runs a read-only request without the log. Returns the reply and a description of the state
-    /// that was read, or `None` if this replica lacks the bucket or has unconfirmed outputs.
+    /// that was read, or `None` if this replica lacks the bucket or has unconfirmed outputs, the
+    /// key may be migrating, or the agent panics or gives no reply.
     pub(crate) fn peek(
         &mut self,
         scope: Scope<'_>,

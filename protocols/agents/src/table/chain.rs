@@ -2,9 +2,9 @@
 //! replicates the table, as the configuration manager.
 //!
 //! The head of a chain proposes values, each replica passes them on to the next, and a value is
-//! decided once all members have stored it. So any one member has everything, and the table may
-//! drop all others when they fail: f + 1 replicas survive f failures, as long as a majority of the
-//! metadata replicas do.
+//! decided once all members have stored it. So any one complete member (see below) has every
+//! decided value, and the table may drop all others when they fail: f + 1 replicas survive f
+//! failures, as long as a majority of the metadata replicas do.
 //!
 //! Replicas only talk to those that know the same members, and a new head first gets a promise from
 //! each. At least one of them belonged to the previous chain. Its promise stops that chain, and
@@ -38,7 +38,8 @@ pub(crate) struct Member {
 
 /// What the metadata agent's leader must know about the servers to repair chains.
 pub(crate) trait Servers {
-    /// Returns the identity of a server's disk, if it is up.
+    /// Returns the identity of a server's disk, if the server is up, runs its agents, and has
+    /// stored that identity.
     fn disk(&self, server: u32) -> Option<u64>;
 
     /// Returns whether a server's replica has reported that it is up to date with the group's

@@ -8,7 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-/// The first word of the answer to a server that has registered another disk before.
+/// The first word of the answer to a server whose disk differs from the first that it registered.
 pub(crate) const REPLACEMENT: &str = "replacement";
 /// The total length that marks a message as a disk registration. No upload reaches it, so the data
 /// is never taken for a table.

@@ -8,8 +8,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// Locks with leases: `lock NAME MILLISECONDS` is answered with `token N`, or `held` while somebody
-/// else has the lock; `unlock NAME N` with `ok` or `stale`. Expired locks are freed.
+/// Locks with leases: `lock NAME MILLISECONDS` is answered with `token N`, or `held` while anyone,
+/// even the same client, has the lock; `unlock NAME N` with `ok` or `stale`. Expired locks are
+/// freed.
 ///
 /// `N` is a fencing token, which increases each time the lock is acquired. The holder passes it to
 /// the protected resource, which can then refuse an earlier holder whose lease has expired. Tokens

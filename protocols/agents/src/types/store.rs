@@ -11,7 +11,8 @@ use core::fmt;
 /// The maximum length of a command in bytes.
 const MAX_COMMAND: usize = 64 << 10;
 
-/// Runs a [`StateMachine`] as an agent, with the same commands and replies.
+/// Runs a [`StateMachine`] as an agent, with the same commands. Replies go only to the sender, and
+/// a command without a reply gets `ok`.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Machine<S>(pub S);
 
