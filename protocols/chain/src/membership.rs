@@ -334,9 +334,9 @@ impl Membership {
         Some((id, status.generation))
     }
 
-    /// Asks a tail for admission. A server asks only one tail per generation, so that two chains
-    /// never both count on it. It asks none while it sees two tails, since one of them is dead or
-    /// about to yield.
+    /// Asks a tail for admission, once this server is connected to all members of its view. A
+    /// server asks only one tail per generation, so that two chains never both count on it. It asks
+    /// none while it sees two tails, since one of them is dead or about to yield.
     fn request_join(&mut self) {
         let asked = self.asked.map(|(tail, _)| tail);
         if asked.is_some() && self.tails().all(|(id, ..)| Some(id) != asked) {
@@ -353,8 +353,8 @@ impl Membership {
         }
     }
 
-    /// Starts a new chain if there has been none for the grace period, and no peer has higher
-    /// precedence.
+    /// Starts a new chain if there has been none for the grace period, and every connected peer has
+    /// sent a status with lower precedence.
     fn bootstrap(&mut self, now: Instant) -> Option<Change> {
         if self
             .statuses()

@@ -80,8 +80,8 @@
 //! # Ok::<(), ConfigError>(())
 //! ```
 //!
-//! [`Config`] holds all names, times and limits, and documents what happens at each limit;
-//! [`Options`] holds those of the chat. The items of `chatroom-core` are re-exported.
+//! [`Config`] holds a server's id, timeouts and limits, and documents what happens at each limit;
+//! [`Options`] holds the chat's own limit. The items of `chatroom-core` are re-exported.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 
@@ -108,7 +108,7 @@ use chatroom_machine::{Conn, Duration, Instant, Memory, Role};
 
 /// One server of a chat grid.
 pub type ChatServer = Node<Chat>;
-/// The identity, times and limits of a server.
+/// The configuration of a server: its id, timeouts, limits and chat options.
 pub type Config = chatroom_core::Config<Options>;
 /// An event for logs, metrics and checkers.
 pub type NodeEvent = chatroom_core::NodeEvent<ChatEvent>;

@@ -1,4 +1,4 @@
-//! The in-memory log: every message received since the server started, in order. It is stored in
+//! The in-memory log: every message delivered since the server started, in order. It is stored in
 //! the format of a `get` reply, so that a reply is a range of the log and needs no copy.
 //!
 //! Beyond the first 2 MiB, the log uses huge pages, because page faults on small pages would take a

@@ -60,7 +60,7 @@ impl Announcer {
         self.send_due(cx, true);
     }
 
-    /// Returns whether this server has yet to announce itself.
+    /// Returns whether an announcement to all clients is scheduled and not sent yet.
     pub(crate) const fn is_pending(&self) -> bool {
         self.due.is_some()
     }

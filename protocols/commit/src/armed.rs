@@ -5,8 +5,8 @@ use crate::command::CrashPoint;
 use crate::servers::Servers;
 use core::mem::take;
 
-/// A coordinator's crash partway through a broadcast: the first slot to which it applies, and the
-/// servers that still receive the message.
+/// A coordinator's crash partway through a broadcast: the first slot (position in the order of
+/// transactions) to which it applies, and the servers that still receive the message.
 type Partial = Option<(u64, Servers)>;
 
 /// The armed crash points. A participant's crash point applies to the next transaction on which

@@ -59,7 +59,7 @@ impl Journal {
         self.durable == self.next
     }
 
-    /// Returns the number of the last stored record.
+    /// Returns the number of the last written record, which need not be durable yet.
     pub(crate) const fn last_record(&self) -> u64 {
         self.next.saturating_sub(1)
     }
@@ -117,7 +117,7 @@ impl Journal {
     }
 
     /// Returns whether the log has grown enough to justify a snapshot of a playlist of `cost`
-    /// bytes.
+    /// bytes, and no earlier snapshot is still being stored.
     pub(crate) const fn needs_snapshot(&self, cost: usize) -> bool {
         self.snapshot.is_none() && self.bytes_since_snapshot > SNAPSHOT_THRESHOLD + 2 * cost
     }

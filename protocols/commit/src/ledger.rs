@@ -128,7 +128,8 @@ impl Ledger {
         self.journal.store_snapshot(cx, &records);
     }
 
-    /// Stores a snapshot of the playlist if the log has grown large and nothing is pending.
+    /// Stores a snapshot of the playlist if the log has grown large, no round is undecided, and all
+    /// written records are durable.
     pub(crate) fn compact(&mut self, cx: &mut Context<'_, CommitEvent>) {
         let idle = self.report.pending.is_none() && self.journal.is_durable();
         if idle && self.journal.needs_snapshot(self.playlist.cost()) {

@@ -158,7 +158,7 @@ use core::fmt::{Display, Write};
 
 /// A server that replicates a playlist with three-phase commit.
 pub type CommitServer = Node<Commit>;
-/// The identity, times and limits of a server.
+/// The configuration of a server: its id, timeouts, limits and commit options.
 pub type Config = chatroom_core::Config<Options>;
 /// An event for logs, metrics and checkers.
 pub type NodeEvent = chatroom_core::NodeEvent<CommitEvent>;
@@ -169,7 +169,7 @@ pub type NodeEvent = chatroom_core::NodeEvent<CommitEvent>;
 /// if that is longer.
 pub const GRACE: Duration = Duration::from_millis(500);
 /// The maximum time for which a decision's log record is buffered in order to share a sync with the
-/// next record.
+/// next record. Paxos Commit waits longer while its disk is overloaded.
 pub const HOLD: Duration = Duration::from_millis(10);
 /// The longest song and the longest URL, in bytes.
 pub const WORD_MAX: usize = 1024;
@@ -217,7 +217,8 @@ const DT_LOG: VolumeId = VolumeId(0);
 /// The rule by which a server votes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Vote {
-    /// Vote YES, unless a client has sent `vote NO` since the last vote.
+    /// Vote YES, unless a client has sent `vote NO` since the last vote, or an `add` does not fit
+    /// into the playlist.
     #[default]
     Command,
     /// Like `Command`, but also vote NO on an `add` whose URL has more bytes than the server's id

@@ -383,9 +383,10 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Stores the membership in a peer's status if it is newer than this server's. If those members
-    /// all crash before this server has joined, it then waits for them instead of continuing
-    /// without their decisions.
+    /// Stores the membership in a peer's status if it is newer than this server's, or if the peer
+    /// is from another group and only the peer may have decided something. If those members all
+    /// crash before this server has joined, it then waits for them instead of continuing without
+    /// their decisions.
     pub(crate) fn adopt_members(&mut self, cx: &mut Cx<'_>, status: &Status) {
         // Ranks of different groups are not comparable; prefer the group that has decided
         // something.
@@ -516,8 +517,9 @@ impl<R: Rules> Commit<R> {
         }
     }
 
-    /// Admits the servers that came back and are linked with all members. Returns whether there are
-    /// any.
+    /// Admits the servers that came back and are linked with all members. Returns `true` if it has
+    /// started on that, or has instead left a group that has decided nothing in favour of an
+    /// earlier one.
     pub(crate) fn admit(&mut self, cx: &mut Cx<'_>) -> bool {
         // A new group that has decided nothing must not replace the playlist of an earlier one: it
         // dissolves, and the rules for a total failure apply.

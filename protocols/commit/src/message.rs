@@ -31,7 +31,8 @@ impl Mode {
     }
 }
 
-/// A server's status, sent to each newly connected peer, and to all peers when it changes.
+/// A server's status, sent to each newly connected peer, and to the peers concerned when its role
+/// or the membership changes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Status {
     pub(crate) mode: Mode,

@@ -141,8 +141,8 @@ impl<R: Rules> Commit<R> {
     }
 
     /// Applies the termination rules to the undecided round, if any, once all servers have the same
-    /// playlist. The round commits if every participant has voted and some server has the
-    /// pre-commit, and aborts otherwise.
+    /// playlist. The round commits if every participant that reported has a record of it and some
+    /// server has the pre-commit, and aborts otherwise.
     pub(crate) fn resolve(&mut self, cx: &mut Cx<'_>) {
         let Some(work) = &mut self.work else {
             return;

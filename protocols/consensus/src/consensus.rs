@@ -484,7 +484,7 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         self.election.supports_another(now, server, time)
     }
 
-    /// Returns whether a peer with a lower id should lead instead.
+    /// Returns whether a connected peer with a lower id is eligible to lead and knows no leader.
     #[cold]
     fn should_defer(&self) -> bool {
         let mut lower = self.group.up().take_while(|(id, _)| *id < self.group.id);
@@ -758,7 +758,8 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         }
     }
 
-    /// Requests decided slots from a peer, unless an earlier request is still unanswered.
+    /// Requests decided slots from a peer, unless an earlier request is still unanswered or the
+    /// disk's write backlog is at its limit.
     #[cold]
     fn request_slots(&mut self, now: Instant, peer: u32) {
         if !self.learner.is_waiting() && !self.disk.is_full {

@@ -96,7 +96,7 @@ impl<Q: Quorums> Group<Q> {
         leaders.max().map(|(_, id)| id)
     }
 
-    /// Returns the peer that is up and knows more than `frontier` decided slots.
+    /// Returns the first peer that is up and knows more than `frontier` decided slots.
     pub(crate) fn ahead(&self, frontier: u64) -> Option<u32> {
         let mut ahead = self
             .up()

@@ -100,8 +100,8 @@ impl<V: Value> Role<V> {
     }
 
     /// Returns whether stepping down now counts as a failed ballot for the backoff: the server has
-    /// not won, or none of its proposals was decided. The latter happens when promises are so slow
-    /// that the next candidate has already started.
+    /// not won, or it has proposals in flight and its frontier has not advanced since it won. The
+    /// latter happens when promises are so slow that the next candidate has already started.
     pub(crate) fn has_failed(&self, frontier: u64) -> bool {
         match self {
             Self::Follower | Self::PreVoting { .. } => false,

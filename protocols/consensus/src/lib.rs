@@ -26,10 +26,11 @@
 //! leader. A leader steps down, and announces that, if it loses its majority or if its disk hangs
 //! while others decide.
 //!
-//! A server becomes a candidate if it is connected to a majority and knows no leader, unless a peer
-//! with a lower id is in the same state. It starts with a pre-vote, which servers connected to a
-//! leader do not grant. So a server that cannot reach the leader does not depose one that works for
-//! others, as Ng et al. (2023) require, and candidates do not preempt each other.
+//! A server becomes a candidate if it is connected to a majority and knows no leader. If a peer
+//! with a lower id is in the same state, the server first waits a while for that peer to win. A
+//! candidate starts with a pre-vote, which servers connected to a leader do not grant. So a server
+//! that cannot reach the leader does not depose one that works for others, as Ng et al. (2023)
+//! require, and candidates do not preempt each other.
 //!
 //! Elections do not time out: pre-votes and promises count however late they arrive, so slow links
 //! and disks only delay the result. A candidate gives up if a higher ballot is promised, if it

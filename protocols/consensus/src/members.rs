@@ -228,7 +228,8 @@ impl Memberships {
     }
 
     /// Applies the change in `slot`, which is in force `window` slots later: [`Quorums::window`].
-    /// Ignores it while the previous change is not in force yet.
+    /// Ignores it if the previous change is not in force yet, if it is not based on the latest
+    /// membership, or if it has no members.
     pub fn apply(&mut self, window: u64, slot: u64, change: Change) {
         if change.after != self.since || slot < self.since || change.members.is_empty() {
             return;

@@ -56,7 +56,8 @@ pub struct Status {
     pub frontier: u64,
 }
 
-/// A record that must survive a restart. Later records never contradict earlier ones.
+/// A record that must survive a restart. A later record may replace a slot's accepted value, but
+/// never lowers a promise or changes a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Record<V> {
     /// A promised ballot: nothing below it is promised or accepted any more.

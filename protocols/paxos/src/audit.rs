@@ -156,7 +156,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Records whether a follower's checksums matched this leader's. Once one side has a majority,
-    /// or all connected members have answered, the servers in the minority exit.
+    /// or all connected members have answered, the servers in the minority exit. The leader's side
+    /// wins a tie.
     #[cold]
     pub(crate) fn handle_compared(&mut self, cx: &mut Cx<'_>, peer: u32, slot: u64, same: bool) {
         if self.consensus.leads().is_none() {

@@ -16,7 +16,8 @@ use alloc::vec::Vec;
 use chatroom_consensus::{Change, Members};
 use chatroom_machine::{Conn, Duration, Instant};
 
-/// How long a change may take before its client is told that there is no quorum.
+/// How long a change may take before its client is told that there is no quorum, before
+/// `client_timeout` extends the limit.
 const TIMEOUT: Duration = Duration::from_millis(2_000);
 
 /// How long a lack of voters must last before [`PaxosEvent::VotesLost`] is emitted.
@@ -251,7 +252,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         cx.emit(PaxosEvent::Members { since, members });
     }
 
-    /// Reports once that this server has no vote, if it has learned all changes of the members.
+    /// Reports once that this server has no vote, if it knows a leader, has caught up, and will not
+    /// request its vote back by itself.
     pub(crate) fn report_vote(&mut self, cx: &mut Cx<'_>) {
         let members = self.state.memberships.latest();
         // A server that requests its vote back by itself needs no operator.

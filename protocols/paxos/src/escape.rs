@@ -28,9 +28,9 @@ pub(crate) fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// A literal hyphen as a length-prefixed word. A bare `-` means "no value" in `cas`.
 pub(crate) const HYPHEN: &[u8] = b"\n1 -";
 
-/// Words of up to this many bytes get a length prefix only if they would need escaping. This keeps
-/// every word at most 25 % larger than its escaped form, so that the snapshot of a full store fits
-/// into one storage record.
+/// Words of up to this many bytes get a length prefix only if they would need escaping; longer ones
+/// also if they are not ASCII. This keeps every word at most 25 % larger than its escaped form, so
+/// that the snapshot of a full store fits into one storage record.
 const SHORT: usize = 16;
 
 /// Appends a word either verbatim or length-prefixed, never with `%XX` escapes.

@@ -29,7 +29,7 @@ pub enum PaxosEvent {
         /// The decided value.
         value: Value,
     },
-    /// This server stores a snapshot of its state.
+    /// This server has a new snapshot of its state, which need not be durable yet.
     Snapshot {
         /// The first slot that the snapshot does not cover.
         slot: u64,

@@ -566,8 +566,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.run_held(cx, client, blocked.held);
     }
 
-    /// Runs a client's held commands until one blocks again. Commands that timed out while held are
-    /// rejected: if each got a fresh timeout, a client's wait without a quorum would have no bound.
+    /// Runs a client's held commands until one blocks again. Commands that need a quorum and timed
+    /// out while held are rejected: if each got a fresh timeout, a client's wait without a quorum
+    /// would have no bound.
     fn run_held(&mut self, cx: &mut Cx<'_>, client: Conn, mut held: VecDeque<Held>) {
         while let Some(Held(command, arrived)) = held.pop_front() {
             if let Some(blocked) = self.reads.blocked.get_mut(&client)

@@ -6,7 +6,8 @@ use crate::value::Value;
 use alloc::vec::Vec;
 use core::str::FromStr;
 
-/// A record of the log. Later records never contradict earlier ones.
+/// A record of the log. A later record may replace a slot's accepted value, but never lowers a
+/// promise or changes a decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Record {
     /// The identity of this disk, assigned when it was first used.

@@ -1,10 +1,10 @@
 //! Pending commands of this server's clients. They are sent to the leader in order, with retries,
-//! until they are applied here.
+//! until they are applied here or time out.
 //!
-//! A server numbers its commands, and sends with each the number of the previous one. A command
-//! takes effect only if the previous one has, and no later one has: so once and in order, with one
-//! entry of state for each server. A restarted server first stores a higher epoch, which voids the
-//! commands of earlier ones.
+//! A server numbers its commands, and sends with each the number of the previous one that is still
+//! pending. A command takes effect only if that one has, and no later one has: so at most once and
+//! in order, with one entry of state for each server. A restarted server first stores a higher
+//! epoch, whose first applied command voids the remaining commands of earlier epochs.
 //!
 //! Commands are sent again when the leader changes, and after 300 ms, or up to 1.5 s if many wait;
 //! then the pauses double. If the leader is out of reach, a peer forwards them.
@@ -293,8 +293,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         to.map(|to| (to, 1))
     }
 
-    /// Sends the leader the commands that it has not been sent yet. They wait if there is no
-    /// leader.
+    /// Sends the leader the commands that it has not been sent yet. They wait while there is no
+    /// route to a leader, or the epoch is not durable.
     pub(crate) fn send_new(&mut self, cx: &mut Cx<'_>) {
         if self.requests.last_sent == self.requests.last || self.must_lead_to_crash() {
             return;

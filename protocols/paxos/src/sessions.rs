@@ -22,7 +22,8 @@ const NO_SESSION: &str = "no session ";
 ///
 /// `session` opens one, and the reply is `session ID`. `@ID NUMBER COMMAND` is a command in that
 /// session. Numbers increase; a command that repeats the last number gets the same reply again.
-/// Commands without a session are applied every time they are sent.
+/// Commands without a session are applied every time they are sent, as are those whose reply is an
+/// `Unavailable` error or not a `Reply::Client`.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Sessions<S> {
     sessions: BTreeMap<u64, Session>,

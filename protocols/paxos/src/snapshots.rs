@@ -4,7 +4,7 @@
 //! A snapshot is due once the log bytes applied since the last one reach that snapshot's size, and
 //! at least 4 MiB by default. The promise, the epoch and the accepted values of undecided slots are
 //! then appended to the log again. Once they and the snapshot are durable, older records are
-//! discarded. A server cannot lead while it lacks slots that a peer has compacted.
+//! discarded. A peer promises nothing to a candidate that lacks slots which the peer has compacted.
 
 use crate::escape::to_text;
 use crate::event::PaxosEvent;
@@ -126,7 +126,8 @@ impl<S> Snapshots<S> {
         self.newest.is_some()
     }
 
-    /// Returns whether the newest snapshot is durable, and none is about to replace it.
+    /// Returns whether no compaction is in progress on disk: the last snapshot that was begun and
+    /// the log records rewritten for it are all durable.
     pub(crate) const fn are_durable(&self) -> bool {
         self.saving.is_none()
     }
@@ -332,7 +333,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Drops what snapshots cover: slots in memory, and records below `first` on disk.
+    /// Drops the slots in memory that the previous snapshot covers, and the records below `first`
+    /// on disk.
     pub(crate) fn truncate(&mut self, cx: &mut Cx<'_>, first: u64) {
         if let Some(through) = first.checked_sub(1) {
             cx.discard(LOG, through);

@@ -71,7 +71,7 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     const INITIAL_QUORUM: InitialQuorum = InitialQuorum::All;
 
     /// How long a command may wait for its decision before its client is told that there is no
-    /// quorum. `None` means no limit.
+    /// quorum. The limit is 16 times as long while a leader is known. `None` means no limit.
     const COMMAND_TIMEOUT: Option<Duration> = Some(Duration::from_millis(2_000));
 
     /// Whether the leader replies to a lone command before it announces the decision to its peers.
@@ -144,7 +144,9 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         line.as_bytes().into()
     }
 
-    /// Parses a client's line. The resulting command may have at most `max_len` bytes.
+    /// Parses a client's line. The resulting command may have at most `max_len` bytes. The server's
+    /// own commands, such as `add`, `remove`, `replace`, `alive` and `crash`, never reach this
+    /// method.
     ///
     /// # Errors
     /// What is wrong with the line and what was expected: one line.
@@ -211,7 +213,8 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     }
 
     /// Returns whether `command` would be the first in the log that earlier releases cannot apply.
-    /// The server rejects such a command until all members have been upgraded.
+    /// The server rejects such a command until all members and connected servers are known to be
+    /// upgraded. It asks only about commands that contain a newline.
     fn needs_upgrade(&self, command: &[u8]) -> bool {
         let _ = command;
         false
@@ -347,7 +350,8 @@ impl<'a> From<Request<'a>> for Request<'a, [u8]> {
 /// What the state must include before a query is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Consistency {
-    /// Whatever the server has applied. The answer is immediate.
+    /// Whatever the server has applied. The answer is immediate, unless an earlier query of the
+    /// same client is unanswered.
     Local,
     /// Whatever the server has applied once all earlier commands of the same client have completed.
     ReadYourWrites,

@@ -14,8 +14,9 @@ use alloc::format;
 use alloc::vec::Vec;
 
 /// The maximum number of buffered [`Unrecorded`] entries. They are written with the next accepted
-/// value, so under load they need no sync of their own. They wait at most [`HOLD`], because a
-/// server that restarts without them serves stale reads until it has caught up.
+/// value, so under load they need no sync of their own. Unless the disk is overloaded, they wait at
+/// most [`HOLD`], because a server that restarts without them serves stale reads until it has
+/// caught up.
 const UNRECORDED_MAX: usize = 256;
 /// The disk counts as overloaded once its write backlog exceeds this many bytes plus twice the
 /// playlist's size.
@@ -36,7 +37,7 @@ impl Votes {
         self.pending.as_ref().map(|pending| pending.op.clone())
     }
 
-    /// Returns whether the vote of a participant is missing.
+    /// Returns whether `server` is a participant whose vote is missing, and nobody has voted NO.
     pub(crate) fn is_vote_missing(&self, server: u32) -> bool {
         let pending = self.pending.as_ref();
         pending.is_some_and(|pending| pending.participants.contains(server))

@@ -41,9 +41,9 @@ impl<R: Rules> PaxosCommit<R> {
         self.ballot_owner().is_some_and(|status| status.leads)
     }
 
-    /// Returns why this server is not ready, or `None` if it is. A ready server has a quorum, knows
-    /// a leader, and has applied all decisions that it knows to exist. A leader must also have
-    /// completed the transactions that it inherited.
+    /// Returns why this server is not ready, or `None` if it is. A ready server does not abstain
+    /// after a lost disk, has a quorum, knows a leader, and has applied all decisions that it knows
+    /// to exist. A leader must also have completed the transactions that it inherited.
     pub(super) fn unready_reason(&self) -> Option<String> {
         if self.abstains {
             return Some(
@@ -101,7 +101,7 @@ impl<R: Rules> PaxosCommit<R> {
         others.fold(self.first_free(), u64::max)
     }
 
-    /// Gives up the lead if `ballot` is higher than this server's.
+    /// Adopts `ballot` and becomes a follower if it is higher than this server's.
     pub(super) fn observe_ballot(&mut self, ballot: u64) {
         if ballot > self.ballot {
             self.ballot = ballot;
@@ -257,7 +257,8 @@ impl<R: Rules> PaxosCommit<R> {
         }
     }
 
-    /// Returns whether no reachable server follows a ballot at least as high as this server's.
+    /// Returns whether every connected peer has sent its status, and none follows a ballot at least
+    /// as high as this server's.
     fn is_unopposed(&self) -> bool {
         let others = self.linked.iter().filter(|&id| id != self.id);
         let status = |id| self.statuses.get(&id);

@@ -401,8 +401,9 @@ impl<R: Rules> PaxosCommit<R> {
         self.answer_applied(cx);
     }
 
-    /// Answers the clients whose transactions are decided and applied by all reachable servers. If
-    /// this server skipped a transaction by copying a playlist, its outcome is reported as unknown.
+    /// Answers the clients whose transactions are aborted, or committed and applied by all
+    /// reachable servers, in slot order. If this server skipped a transaction by copying a
+    /// playlist, its outcome is reported as unknown.
     pub(super) fn answer_applied(&mut self, cx: &mut Cx<'_>) {
         while let Some(first) = self.unanswered.first_entry()
             && *first.key() < self.next

@@ -177,7 +177,8 @@ pub struct PaxosCommit<R = Sound> {
 }
 
 impl<R: Rules> PaxosCommit<R> {
-    /// Returns the leader, if this server knows it and can reach it.
+    /// Returns the server that leads or campaigns with the highest known ballot, if that is this
+    /// server or a connected one.
     #[must_use]
     pub fn leader(&self) -> Option<u32> {
         self.last_status

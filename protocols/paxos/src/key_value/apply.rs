@@ -116,8 +116,9 @@ impl KeyValue {
         Ok(())
     }
 
-    /// Starts restoring a backup, and discards any unfinished restore. The store rejects all other
-    /// requests until the restore is complete, so no client sees partial data.
+    /// Starts restoring a backup, and discards any unfinished restore. Fails if the store has other
+    /// keys or leases. The store rejects all other requests until the restore is complete, so no
+    /// client sees partial data.
     fn begin_restoration(&mut self, number: u64) -> Outcome {
         let (keys, leases) = (self.pairs.len(), self.leases.all.len());
         if self.restoration.is_none() && keys + leases > 0 {

@@ -16,7 +16,8 @@ fn read_table(rest: &mut &[u8], mut add: impl FnMut(&[u8], &[u8]) -> bool) -> Op
 
 impl KeyValue {
     /// Appends the next chunk of a snapshot until `out` has about `end` bytes, and returns whether
-    /// the snapshot is complete. The cursor `from` holds a table's index and the next key in it.
+    /// the snapshot is complete. The cursor `from` holds the section (0 for pairs, 1 for leased
+    /// keys, 2 for changes) and the next key in it.
     pub(super) fn write_chunk(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
         let tables = [&self.pairs, &self.leases.holders, &self.history.changes];
         let tables = &tables[..if self.is_upgraded { 3 } else { 1 }];
