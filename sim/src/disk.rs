@@ -23,8 +23,8 @@ const COMMIT_CALLS: u64 = 13;
 ///
 /// - After a power cut, any subset of the unsynced blocks survives. A file that unsynced writes
 ///   extended has any length between the old and the new one, with zeros in place of lost blocks.
-/// - The same holds for unsynced creations, renames and removals, independently of the files'
-///   contents.
+/// - Of the unsynced creations, renames and removals, a prefix survives, independently of the
+///   files' contents. Removals within that prefix may be lost too.
 /// - When a process dies, everything that it wrote remains, but it may die in the middle of a
 ///   write.
 /// - After a failed sync the bytes remain visible, but no later sync writes them; only a new write
@@ -268,7 +268,7 @@ impl SimDisk {
         self.0.borrow().hangs
     }
 
-    /// Deletes everything.
+    /// Deletes all files. An earlier copy of the disk is kept.
     pub fn clear(&self) {
         let image = &mut *self.0.borrow_mut();
         image.files.clear();

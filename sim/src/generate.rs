@@ -24,8 +24,9 @@ const REVIVAL: u64 = 200 * MS;
 /// liveness properties.
 pub const END: u64 = 4_500 * MS;
 
-/// What the clients of a protocol do in a plan. Client 0 of a host connects whenever the host
-/// starts.
+/// What the clients of a protocol do in a plan. Client 0 of a host connects after the host's first
+/// start, and after restarts in the `crash` and `stop` families, but not after those for disk
+/// faults or the heal.
 pub trait Commands {
     /// A label mixed into the seed, so that each workload gets different plans for the same seed.
     const NAME: &'static str;
@@ -315,7 +316,8 @@ impl<C: Commands> PlanBuilder<'_, C> {
         self.push(at, Change::Say(Client { host, number }, bytes));
     }
 
-    /// Starts the dead hosts after the heal, and adds the final requests.
+    /// Starts the host after the heal in 94% of the cases, and adds its final requests unless bytes
+    /// are damaged.
     fn add_end(&mut self, host: Host) {
         let choice = self.choice.on("end").at(host.0.into());
         if !choice.on("stays").chance(60) {

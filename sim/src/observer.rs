@@ -10,7 +10,8 @@ use std::fmt;
 ///
 /// Observers compose: a pair of observers is an observer, and the first violation wins.
 pub trait Observer<M: Machine> {
-    /// Handles an event. An observer sees what a machine is told right before the machine does.
+    /// Handles an event. An observer sees what a machine is told right before the machine does,
+    /// except that it sees an incoming connection once the machine has accepted or refused it.
     ///
     /// # Errors
     /// A [`Violation`] ends the run.

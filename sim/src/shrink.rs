@@ -85,7 +85,8 @@ impl Shrinker<'_> {
         self.runs >= self.budget.runs || self.begin.elapsed() >= self.budget.time
     }
 
-    /// Keeps a plan if it still fails, and returns whether it does.
+    /// Keeps a changed, valid plan if the budget allows a run and it still fails. Returns whether
+    /// the plan was kept.
     fn try_plan(&mut self, plan: Plan) -> bool {
         if plan == self.best || plan.check().is_err() || self.is_spent() {
             return false;

@@ -66,7 +66,7 @@ fn servers(path: &Path, agents: Composition, servers: u32) -> Result<AgentServer
 /// diagram in `sim-failures`.
 ///
 /// # Errors
-/// The grid is too large, or the result can't be written.
+/// The grid is too large or has no agents, or the result can't be written.
 pub fn simulate(
     path: &Path,
     (agents, size): (Composition, u32),
@@ -108,7 +108,7 @@ fn sweep(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes the page of a plan beside it.
+/// Writes an HTML diagram of a plan's run beside the plan.
 fn draw(subject: &dyn AnySubject, path: &Path) -> Result<(), Failure> {
     let plan = read_plan(subject, path, program())?;
     let (recorder, violation) = subject.record(&plan).expect("the plan has run before");

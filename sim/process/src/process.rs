@@ -317,7 +317,7 @@ impl<M: Machine, const INJECTED_BUG: u8> Process<M, INJECTED_BUG> {
         self.shared.push(Action::Halt(halt));
     }
 
-    /// Ends the process if its machine has ended, and returns whether it has.
+    /// Begins the process's exit if its machine has halted, and returns whether the machine has.
     fn exit_if_ended(&mut self, now: Instant) -> bool {
         let Some(outcome) = self.driver.outcome() else {
             return false;

@@ -371,7 +371,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Ends all disk faults that last: slowness, lack of space, and a sync that is about to fail.
+    /// Ends all disk faults that last: slowness, hanging, lack of space, and a sync that is about
+    /// to fail.
     pub(super) fn heal_disk(&mut self, host: usize) -> Flow {
         if let Some(disk) = &mut self.hosts[host].disk {
             disk.disk.set_slow(Duration::ZERO);

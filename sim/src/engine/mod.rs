@@ -134,8 +134,9 @@ pub struct Outcome<O> {
 /// The engine itself checks the contract between a machine and its driver, with a quick
 /// [`Checked`]. It reports these properties: `panic` (a machine or an observer panicked), `misuse`
 /// (a valid call returned an [`ApiMisuse`](chatroom_machine::ApiMisuse)), `bad-handle` (an action
-/// or an accepted connection names an impossible handle, volume or record), and otherwise the name
-/// of the [`Rule`](chatroom_machine::Rule), such as `timeout-not-ahead`, `livelock` or
+/// or an accepted connection names an impossible handle, volume or record), `refused` (a machine
+/// refuses its own files, and no fault explains it), and otherwise the name of the
+/// [`Rule`](chatroom_machine::Rule), such as `timeout-not-ahead`, `livelock` or
 /// `accept-not-paused`.
 pub struct Engine<'a, O> {
     run: Run<'a>,

@@ -332,8 +332,8 @@ impl Run<'_> {
         }
     }
 
-    /// Resets a link because a side closes it with bytes unread. Part of what that side sent is
-    /// lost.
+    /// Resets a link because a side closes it with bytes unread. What that side has in flight may
+    /// be lost.
     fn reset_side(&mut self, link: usize, side: usize) {
         let pipe = &mut self.links[link].pipes[side];
         let choice = pipe.draw();

@@ -179,7 +179,8 @@ pub struct Report {
     pub transitions: u64,
     /// The greatest distance of a state from the initial one, in steps.
     pub depth: u64,
-    /// States with nothing in flight, in which everything that must arrive has arrived.
+    /// States in which no delivery, dial, timer or disk write is enabled: at most commands, starts,
+    /// crashes and breaks of links.
     pub quiescent: u64,
     /// States in which no step is possible.
     pub finals: u64,

@@ -56,10 +56,11 @@ pub enum Step {
     /// The next item in flight to a side arrives: the connection itself, a line, or the end of the
     /// stream.
     Deliver(Wire, u8),
-    /// The other side is gone. Everything still in flight from it is lost, and a reset arrives.
+    /// The other side is gone, or the link broke. Everything still in flight from it is lost, and a
+    /// reset arrives.
     Cut(Wire, u8),
-    /// The other side is gone. Only the beginning of the next line in flight from it arrives, then
-    /// the end of the stream.
+    /// The other side is gone, or the link broke. Only the beginning of the next line in flight
+    /// from it arrives, then the end of the stream.
     Tear(Wire, u8),
     /// A server's clock advances to its next deadline.
     Tick(u8),

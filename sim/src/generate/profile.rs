@@ -9,8 +9,8 @@ use std::str::FromStr;
 pub enum Profile {
     /// Nothing goes wrong.
     Calm,
-    /// Servers die and restart, and nothing else goes wrong: the strict forms of the properties
-    /// hold.
+    /// Servers die, also by power cuts, and restart. Some protocols add lost or rolled-back disks,
+    /// but nothing else goes wrong: the strict forms of the properties hold.
     Crash,
     /// As with [`Crash`](Self::Crash), and servers leave the grid and join it again.
     Members,
@@ -18,7 +18,7 @@ pub enum Profile {
     Chaos,
     /// Bytes are damaged, split and held back: only robustness is checked.
     Bytes,
-    /// The seed switches each family of faults on or off.
+    /// The seed switches each family of faults that `Chaos` has on or off.
     Swarm,
 }
 

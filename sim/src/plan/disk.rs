@@ -13,7 +13,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
     /// A power cut: the host dies as with [`CrashMode::Silence`], and only a part of the unsynced
-    /// data survives. If the host is down, unsynced data of its last incarnation is lost.
+    /// data survives. If the host is down, unsynced data of its last incarnation may still be lost.
     PowerCut,
     /// The host dies as with [`CrashMode::Silence`], and its next incarnation finds an empty disk.
     Lose,

@@ -21,8 +21,9 @@ use std::collections::BTreeMap;
 /// The complete input of one simulated run: a seed, the network's settings, and a schedule of
 /// faults and client actions, called changes.
 ///
-/// Any list of changes is a valid plan: a change that is impossible when its time comes (a second
-/// start, the death of a dead host) does nothing. A shrinker can therefore remove any of them.
+/// Any list of changes within the bounds is a valid plan: a change that is impossible when its time
+/// comes (a second start, the death of a dead host) does nothing. A shrinker can therefore remove
+/// any of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The seed of all choices that the plan leaves open.
@@ -34,7 +35,8 @@ pub struct Plan {
     /// The behaviour of the network without faults.
     pub net: Net,
     /// Settings of the protocol's part of the simulator, such as a profile or a variant, which the
-    /// engine ignores. Keys are words, values are the rest of a line.
+    /// engine ignores, except for `recall` (replies whose ids clients send back). Keys are words,
+    /// values are the rest of a line.
     pub notes: BTreeMap<String, String>,
     /// The changes. Those of one moment happen in the order of the list.
     pub events: Vec<ScheduledChange>,
@@ -48,8 +50,8 @@ pub struct Phases {
     pub warm_up: Instant,
     /// The end of the period in which faults are injected.
     pub trouble: Instant,
-    /// When the engine ends every fault of the network and resumes paused hosts, as
-    /// [`Change::Heal`] does. Dead hosts stay dead: the plan must start them.
+    /// When the engine ends every fault of the network, the clocks and the disks, and resumes
+    /// paused hosts, as [`Change::Heal`] does. Dead hosts stay dead: the plan must start them.
     pub heal: Instant,
     /// The end of the run, and the deadline for liveness properties.
     pub end: Instant,
@@ -149,7 +151,8 @@ pub enum Change {
     /// Connects a client to a listener of its host. A connected client first closes the connection
     /// it has.
     Open(Client, ListenerId),
-    /// Sends bytes from a client. Does nothing if the client is not connected.
+    /// Sends bytes from a client. Does nothing if the client is neither connected nor connecting,
+    /// or has ended its stream.
     Say(Client, Vec<u8>),
     /// Ends a client's stream (FIN). The client reads until the host closes.
     Finish(Client),

@@ -23,7 +23,8 @@ use std::process::ExitCode;
 /// reasons.
 ///
 /// # Errors
-/// The grid is too large, a file is no recording of a server with agents, or nothing can be
+/// The grid is too large or has no agents, the recordings are unusable (such as those of a server
+/// without agents, or without an answered request), the simulated grid fails, or nothing can be
 /// printed.
 pub fn what_if(given: &WhatIf, (agents, size): (Composition, u32)) -> Result<ExitCode, Failure> {
     let hosts = hosts(&given.file, &agents, size)?;
