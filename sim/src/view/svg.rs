@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::ops::Range;
 
-/// The maximum number of records in a picture. For a longer run it shows those before the violation
-/// and a few after it, or the first ones if there is no violation, and says so.
+/// The maximum number of records in a picture. A picture ends a few records after the violation, or
+/// shows the first ones if there is no violation. It says so if it omits any.
 pub const MAX_ROWS: usize = 2000;
 
 /// How many records after the last violating one are shown.

@@ -19,7 +19,8 @@ pub(crate) fn without_timeouts() -> Times {
     }
 }
 
-/// Creates a server for the explorer, with [`without_timeouts`] times and all events enabled.
+/// Creates a server for the explorer, with the timeouts of [`without_timeouts`], all events
+/// enabled, and no rollback detection.
 pub(crate) fn server<P: Protocol>(mut config: Config<P::Options>) -> Node<P> {
     (config.observe, config.times) = (true, without_timeouts());
     match Node::new(config) {

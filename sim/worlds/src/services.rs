@@ -21,8 +21,8 @@ use std::marker::PhantomData;
 
 /// Property: every entry of a chat's log is a message that a client broadcast.
 pub const INVENTED: &str = "invented";
-/// Property: the messages of one client are in each log at most once and in the order in which it
-/// sent them.
+/// Property: the messages of one client connection are in each log at most once and in the order in
+/// which they were sent.
 pub const ORDER: &str = "order";
 /// Property: what is broadcast after the faults have ended is in the logs of all servers that are
 /// up.

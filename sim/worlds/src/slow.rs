@@ -13,7 +13,8 @@ const TIMES: (&str, &str) = ("times", "wan");
 /// The highest latency of plans without slow links, in microseconds.
 const ORDINARY: u64 = 5 * MS;
 
-/// In one plan in four, makes the links, the disks or both slow for the whole run.
+/// In one plan in four, makes the links, the disks or both slow for the whole run, and extends the
+/// run. Does nothing with the profile `bytes`.
 pub(crate) fn draw(plan: &mut Plan, profile: Profile, choice: Choice) {
     let choice = choice.on("slow");
     let what = choice.on("what").below(16);

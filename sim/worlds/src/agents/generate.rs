@@ -64,7 +64,7 @@ pub(super) fn with_error_codes(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Loses the disk of one server in one plan in eight.
+/// Loses the disk of one server in one in eight of the plans with crashes.
 fn add_loss(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     let choice = builder.choice.on("loss");
     let hosts = u64::from(builder.plan.hosts);

@@ -4,8 +4,8 @@ use super::clients::Exchange;
 use chatroom_sim::observer::Violation;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Property: the wallet and the bank list the same payments in the same order, each once: all that
-/// were acknowledged, and none that was refused.
+/// Property: the wallet and the bank list the same payments in the same order, each once: none that
+/// was refused and, at the wallet, all that were acknowledged. The bank may lag behind.
 const HISTORY: &str = "history";
 
 #[derive(Debug, Default)]

@@ -9,7 +9,8 @@ use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
 
 /// Property: a lock never expires early. At least its TTL passes between the holder's request and
-/// the grant to the next holder, less what fast or jumping clocks gained.
+/// the grant to the next holder, less what fast or jumping clocks gained, unless the lock was
+/// released or lost with its agent's state.
 const LOCK_LASTS: &str = "lock-lasts";
 /// Property: a lock has expired for good once its group has been available for the TTL plus
 /// [`GRACE`].

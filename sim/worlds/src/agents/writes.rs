@@ -7,7 +7,8 @@ use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
 use std::collections::BTreeMap;
 
-/// Property: a value that a client has written or read is never lost.
+/// Property: a value that a client has written or read is never lost, unless its group may forget
+/// its state.
 const NO_LOSS: &str = "no-loss";
 
 /// The value of each key of each agent, with the event that first showed it to a client.

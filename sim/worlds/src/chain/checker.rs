@@ -21,8 +21,8 @@ pub const ACKNOWLEDGED: &str = "acknowledged";
 pub const LINEARIZABLE: &str = "linearizable";
 /// Property: no new, empty chain is started while a replica that has caught up is alive.
 pub const ONE_CHAIN: &str = "one-chain";
-/// Property: once faults are over, all servers form one chain with one stable history, and requests
-/// are answered.
+/// Property: once faults are over, all running servers form one chain with one stable history, and
+/// requests are answered.
 pub const PROGRESS: &str = "progress";
 
 /// How long after the last fault the chain must be repaired: the time to notice a silent death, to
@@ -74,7 +74,8 @@ fn is_beyond_crashes(change: &Change) -> bool {
 #[derive(Debug)]
 pub struct Judge {
     crashes_only: bool,
-    /// Whether bytes are damaged, or faults begin after the plan's heal and so may never end.
+    /// Whether bytes are damaged, or cuts, clogs or pauses begin at or after the plan's heal and so
+    /// may never end.
     may_stay_broken: bool,
     replicas: BTreeMap<Host, Replica>,
     /// The longest history that was stable since the chain was started.

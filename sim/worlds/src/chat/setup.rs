@@ -50,7 +50,8 @@ pub(super) fn drifts() -> RangeInclusive<i64> {
 
 /// Checks that the network is fast when it has no faults, as in generated plans: the time limits
 /// that a grid must keep, such as a second to detect a death, depend on it. Also checks that every
-/// client connects to its server's listener for clients.
+/// client connects to one of its server's two listeners, and that buffers and clock drifts are
+/// within bounds.
 fn check_bounds(plan: &Plan) -> Result<(), PlanError> {
     let net = &plan.net;
     for (name, span, most) in [
@@ -134,9 +135,9 @@ impl Setup {
     /// Reads the setup from a plan's notes; missing notes mean the defaults.
     ///
     /// # Errors
-    /// If a note is invalid, a limit is out of bounds, or the plan cannot be checked: its
-    /// network is too slow even without faults such as [`Lag`](Change::Lag), or a client connects
-    /// to a listener that servers do not have.
+    /// If a note is invalid, a limit is out of bounds, or the plan cannot be checked: its network
+    /// is too slow even without faults such as [`Lag`](Change::Lag), its buffers are too small, a
+    /// clock drifts too much, or a client connects to a listener that servers do not have.
     pub fn of(plan: &Plan) -> Result<Self, PlanError> {
         check_bounds(plan)?;
         let mut setup = Self::default();
@@ -161,7 +162,8 @@ impl Setup {
         }
     }
 
-    /// Writes the setup into a plan's notes, except for default values.
+    /// Writes the setup into a plan's notes, except for default values. The profile is always
+    /// written.
     pub fn write(&self, plan: &mut Plan) {
         let usual = Limits::default();
         let mut note = |key: &str, value: u64, usual: u64| {

@@ -42,7 +42,8 @@ pub const ANSWERED: &str = "answered";
 /// cluster, and both clusters decided transactions.
 pub const SPLIT: &str = "two grids decided";
 
-/// The time after the end of all faults by which a server must be back to count as up.
+/// The time after the end of all faults within which servers may still start or exit. A later start
+/// or exit waives all checks at the end of the run.
 const RESTART_LIMIT: Duration = Duration::from_millis(400);
 
 /// How long a server must be the only one up in order to know, after a restart, that it was the
@@ -54,7 +55,7 @@ const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
 /// The state of a server that the checker inspects.
 pub trait Replica: Protocol<Event = CommitEvent> + 'static {
-    /// Whether the protocol decides by majority and keeps its promises whatever the network does.
+    /// Whether the protocol decides by majority and keeps its guarantees whatever the network does.
     /// Otherwise it keeps them only if servers do no more than crash.
     const BY_MAJORITY: bool;
 
@@ -177,7 +178,8 @@ pub struct Judge {
     /// Whether anything happened that may cause an abort.
     may_abort: bool,
     /// Whether the end of the run is not quiet: a server started or ended after the time by which
-    /// it should have been back.
+    /// it should have been back, a decision or the last request is too recent, or a server that is
+    /// exempt from the checks still runs.
     unsettled: bool,
     /// The time of the last decision.
     last_decision: Instant,
@@ -401,7 +403,7 @@ impl Judge {
         Violation::unless(same, property, events, || text + self.crash_only_note())
     }
 
-    /// Checks everything that must hold at the end.
+    /// Checks everything that must hold at the end, unless the run is still unsettled.
     fn check_end<P: Replica>(&mut self, context: &Context<'_, Node<P>>) -> Result<(), Violation> {
         // A transaction may wait for four syncs in a row.
         let quiet = QUIET_PERIOD + Duration::from_micros(self.slow.as_micros() * 2 / 5);

@@ -67,7 +67,7 @@ impl Taint {
         self.reasons.values().any(|reason| *reason == DAMAGED)
     }
 
-    /// Returns the name of the exemption, if the event taints another server.
+    /// Returns the name of the exemption, if the event taints a server that was not tainted yet.
     pub(super) fn observe<N>(&mut self, event: &Event<'_, N>) -> Option<&'static str> {
         if !self.is_possible {
             return None;

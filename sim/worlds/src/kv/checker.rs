@@ -32,7 +32,8 @@ pub(super) struct Exchange<'a> {
     pub(super) reply: &'a str,
     pub(super) sent: Instant,
     pub(super) received: Instant,
-    /// The index of the history that replied.
+    /// The index of the history in which the request was sent. A new history begins whenever all
+    /// servers have lost their state.
     pub(super) history: usize,
 }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// Property: a lease never expires early, and never comes back. At least its TTL passes from when
 /// its request or last renewal was sent until a reply shows its expiry, less the drift of the
-/// plan's fastest clock.
+/// plan's fastest clock and any clock jumps meanwhile. A revoked lease may end at any time.
 pub const LEASE: &str = "lease";
 /// Property: once the faults are over and a majority is up, a lease expires within half a second
 /// after its TTL. Plans with permanently slow links or disks get more time.

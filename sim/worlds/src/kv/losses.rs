@@ -94,7 +94,8 @@ impl Losses {
     }
 
     /// Begins a new history. Returns the fault, if any, that waives checks of the previous history,
-    /// whose replies may still arrive.
+    /// whose replies may still arrive. `Damaged` is not returned: it stays in force for all
+    /// histories.
     pub(super) fn start_anew(&mut self) -> Option<Doubt> {
         self.lost_disks.clear();
         self.doubt.take_if(|doubt| *doubt != Doubt::Damaged)

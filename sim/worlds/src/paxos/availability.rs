@@ -8,11 +8,12 @@ use chatroom_sim::observer::{Context, Ending, Event, Violation};
 use chatroom_sim::plan::{Change, DiskFault, Plan};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The time after the end of all faults by which a server must be back to count as up.
+/// The time after the end of all faults within which servers may still start or exit. After a later
+/// start or exit, the group as a whole is not expected to make progress.
 const BACK: Duration = Duration::from_millis(400);
 
-/// Property: a memory-only server exits on its own only if its group lost its log and began a new
-/// one.
+/// Property: a memory-only server exits with a failure only if its group lost its log and began a
+/// new one.
 const REFUSED: &str = "refused";
 
 /// Returns whether nothing can be checked except that servers keep running: bytes are damaged, or
@@ -28,8 +29,9 @@ pub(crate) fn is_uncheckable(plan: &Plan) -> bool {
     damaged || lost.len() == usize::from(plan.hosts)
 }
 
-/// Returns whether the plan has link or disk faults besides restoring an old disk image. They can
-/// defeat rollback detection, which needs a peer to have stored that the server had a later state.
+/// Returns whether the plan has pauses, or link or disk faults besides restoring an old disk image.
+/// They can defeat rollback detection, which needs a peer to have stored that the server had a
+/// later state.
 fn has_other_faults(plan: &Plan) -> bool {
     plan.events.iter().any(|event| {
         matches!(event.change, Change::Disk(_, fault) if !matches!(fault, DiskFault::Copy | DiskFault::Restore))
@@ -188,8 +190,9 @@ impl Availability {
         })
     }
 
-    /// Returns whether the same majority has been up since the end of all faults, and has
-    /// everything that was decided.
+    /// Returns whether progress is expected: a majority of the members is up and may vote, and no
+    /// server started or exited late. After one loss of state, or after removals of members, all
+    /// servers must be up. After both, or several losses, this is false.
     pub(crate) fn has_majority(&self) -> bool {
         let count = match &self.members {
             None => self.hosts,

@@ -21,8 +21,9 @@ const LEADING_CRASHES: [&str; 3] = ["crashP1a", "crashP2a", "crashDecision"];
 pub const AGREEMENT: &str = "agreement";
 /// Property: every decided value was sent by a client, or is a no-op.
 pub const VALIDITY: &str = "validity";
-/// Property: every log that a client reads or watches has the messages in slot order, each once and
-/// without gaps.
+/// Property: every log that a client reads or watches has the messages in slot order, without gaps.
+/// The chat room shows a repeated message once, and a watcher may skip messages that it is told it
+/// missed.
 pub const ORDER: &str = "order";
 /// Property: every acknowledged message was decided, and is at the acknowledged position in the
 /// log.

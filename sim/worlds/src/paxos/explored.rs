@@ -116,8 +116,8 @@ impl Model for Explored {
         }
     }
 
-    /// Checks that, while a majority is up, there is a leader, all servers know everything that was
-    /// decided, and their clients' messages are decided.
+    /// Checks that, while a majority is up, there is a leader, all running servers know everything
+    /// that was decided, and their clients' messages are decided.
     fn check_quiescent(&self, state: &State<Self>) -> Result<(), Violation> {
         let live =
             (0..state.servers()).filter_map(|host| Some((host, state.server(host)?.protocol())));

@@ -82,8 +82,9 @@ pub(crate) fn add_power_cuts<C: Commands>(builder: &mut PlanBuilder<'_, C>, host
     }
 }
 
-/// Damages the stored data of one server in one plan in eight, besides its other faults. The server
-/// may not start again, so there must be a majority without it.
+/// Damages the stored data of one server in one in eight of the plans with crashes and at least
+/// three servers, besides its other faults. The server may not start again, so there must be a
+/// majority without it.
 pub(crate) fn add_damage<C: Commands>(builder: &mut PlanBuilder<'_, C>, host: Host) {
     let choice = builder.choice.on("flip");
     let hosts = u64::from(builder.plan.hosts);
@@ -102,8 +103,8 @@ pub(crate) fn add_damage<C: Commands>(builder: &mut PlanBuilder<'_, C>, host: Ho
     builder.push(again, Change::Start(victim));
 }
 
-/// Adds lost disks to one plan in eight, changes of the members by operators to another, and both
-/// to a third.
+/// Among plans with crashes, adds lost disks to one in eight, changes of the members by operators
+/// to another, and both to a third.
 fn add_operator_commands<C: Commands>(builder: &mut PlanBuilder<'_, C>, host: Host) {
     if host.0 > 0 || !builder.families.crash {
         return;

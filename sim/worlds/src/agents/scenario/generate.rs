@@ -89,7 +89,8 @@ impl Script {
         Host(choice.on("host").below(self.plan.hosts.into()) as u16)
     }
 
-    /// Draws the time of a request: up to when the grid must have recovered.
+    /// Draws the time of a request: from the middle of the warm-up to the middle of the quiet
+    /// period after the heal.
     fn moment(&self, choice: Choice) -> u64 {
         choice
             .on("at")

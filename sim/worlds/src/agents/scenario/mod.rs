@@ -48,7 +48,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the scenario of a seed. Three seeds in eight have one.
+    /// Returns the scenario of a seed. Three seeds in eight have one, but none with the profile
+    /// `bytes`.
     pub(super) fn draw(seed: u64, profile: Profile) -> Option<Self> {
         match Choice::seed(seed).on(SCENARIO).below(16) {
             _ if profile == Profile::Bytes => None,

@@ -192,7 +192,8 @@ impl Faults {
         self.hosts[host.index()].paused.is_some()
     }
 
-    /// Returns whether all faults ended more than a second ago.
+    /// Returns whether all link faults and pauses ended, and hosts' other faults last changed, more
+    /// than a second ago.
     pub(super) fn is_over(&self, now: Instant) -> bool {
         let directions = self
             .directions

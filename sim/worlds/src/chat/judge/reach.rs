@@ -104,8 +104,8 @@ impl Judge {
             )
     }
 
-    /// Returns whether the only recent fault of two servers is that both were paused from one
-    /// moment to another, so that neither was absent for the other.
+    /// Returns whether the only recent fault of two servers is that both were paused over exactly
+    /// the same interval, so that neither was absent for the other.
     fn only_paused_together(&self, now: Instant, who: Incarnation, other: Incarnation) -> bool {
         let states = [who, other].map(|who| self.state(who));
         let any_ended = states

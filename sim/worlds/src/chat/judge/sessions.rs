@@ -368,7 +368,8 @@ impl Judge {
         }
     }
 
-    /// Checks that everything broadcast on sessions that still stand has arrived.
+    /// Checks that everything broadcast on sessions that still stand has arrived, unless it is
+    /// recent, still in flight, or excused by a recent fault.
     pub(super) fn check_validity(&mut self, now: Instant, step: u64) -> CheckResult {
         if self.damaged {
             return Ok(());
