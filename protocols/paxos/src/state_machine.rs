@@ -26,13 +26,13 @@ use core::hash::Hash;
 ///
 ///     fn parse(line: &str, _max_len: usize) -> Result<Request<'_>, String> {
 ///         match line.split_once(' ') {
-///             Some(("add", number)) if number.parse::<u64>().is_ok() => {
+///             Some(("plus", number)) if number.parse::<u64>().is_ok() => {
 ///                 Ok(Request::Command(number.into()))
 ///             }
 ///             None if line == "get" => {
 ///                 Ok(Request::Read(Consistency::Linearizable, String::new()))
 ///             }
-///             _ => Err(format!("unknown command {line:?}: expected add NUMBER or get")),
+///             _ => Err(format!("unknown command {line:?}: expected plus NUMBER or get")),
 ///         }
 ///     }
 ///
