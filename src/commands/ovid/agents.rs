@@ -43,6 +43,9 @@ fn ids(turn: &Turn<'_>, attribute: &str) -> Vec<String> {
 pub(super) trait Typed: Clone + Debug + Default + Hash + Send + Sync + 'static {
     const ROUTES: &'static [&'static str];
     const ATTRIBUTES: &'static [&'static str];
+    /// Whether a [`Controller`] may type at this terminal. Other terminals show every message from
+    /// an agent, even one that begins with `type`.
+    const IS_CONTROLLED: bool = false;
 
     /// Handles a typed line.
     ///
@@ -105,7 +108,9 @@ impl<T: Typed> Agent for Terminal<T> {
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
         let message = String::from_utf8_lossy(message);
         let is_client = turn.port().is_empty();
-        if let Some(line) = message.strip_prefix("type ") {
+        if let Some(line) = message.strip_prefix("type ")
+            && (is_client || T::IS_CONTROLLED)
+        {
             let outcome = T::handle(turn, line);
             if is_client {
                 let error = |expected| ["error expected ", expected].concat();
@@ -187,6 +192,7 @@ pub(super) struct PaxosClient;
 impl Typed for PaxosClient {
     const ROUTES: &'static [&'static str] = &["*"];
     const ATTRIBUTES: &'static [&'static str] = &["myid", "replicas", "mode", "log"];
+    const IS_CONTROLLED: bool = true;
 
     fn handle(turn: &mut Turn<'_>, line: &str) -> Result<(), &'static str> {
         let id = turn.attribute("myid").unwrap_or_default();
@@ -358,6 +364,14 @@ mod tests {
         assert_eq!(terminal.tell("1", "three"), ["shown three"]);
         assert_eq!(terminal.ask("type get a"), ["ok"]);
         assert_eq!(terminal.sent, [("1".into(), b"get a".to_vec())]);
+    }
+
+    #[test]
+    fn a_stored_value_is_never_run_as_a_command() {
+        let mut terminal = Alone::<Terminal<StoreTerminal>>::default();
+        terminal.tell("1", "type put a 1");
+        assert_eq!(terminal.ask("show"), ["shown type put a 1"]);
+        assert!(terminal.sent.is_empty());
     }
 
     #[test]

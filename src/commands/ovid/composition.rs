@@ -218,6 +218,12 @@ fn merge_replicas(agents: &mut Vec<AgentSpec>) -> Vec<Mistake> {
             merged.insert(name, (agent.name.clone(), servers.clone()));
         }
     }
+    // A group stores its state if any of its replicas has the attribute `log`.
+    let durable = agents.iter().filter(|agent| agent.durable);
+    let durable: BTreeSet<_> = durable
+        .filter_map(|agent| merged.get(&agent.name))
+        .map(|(first, _)| first)
+        .collect();
     agents.retain(|agent| {
         merged
             .get(&agent.name)
@@ -225,6 +231,7 @@ fn merge_replicas(agents: &mut Vec<AgentSpec>) -> Vec<Mistake> {
     });
     for agent in agents {
         if let Some((_, servers)) = merged.get(&agent.name) {
+            agent.durable = durable.contains(&agent.name);
             agent.voters = servers.len() as u32;
             agent.servers.clone_from(servers);
         }
@@ -344,6 +351,17 @@ mod tests {
                 ["2.5", "3.6"]
             );
         }
+    }
+
+    #[test]
+    fn the_log_of_any_replica_makes_its_group_durable() {
+        let (replica, routes) = (r#""replicas": [1, 2]"#, r#""1": {"1": 0}, "2": {"2": 0}"#);
+        let logged = format!(r#"{replica}, "log": "tmp/log""#);
+        let agents = [
+            ("1", "paxos_replica", 1, replica, routes),
+            ("2", "paxos_replica", 2, &logged, routes),
+        ];
+        assert!(composed(&configuration(&agents)).unwrap().agents[0].durable);
     }
 
     #[test]
