@@ -200,8 +200,13 @@ impl Restore {
             let words = [b"restore", number].into_iter();
             let words: Vec<_> = words.chain(step.iter().map(Vec::as_slice)).collect();
             client.command(&words).map_err(|error| {
+                let step = if error.code == ErrorCode::TooLong {
+                    "restart the servers with a higher --max-message, and run this again"
+                } else {
+                    "run this again"
+                };
                 let hint =
-                    "run this again: the store serves no client until a restore has completed";
+                    format!("{step}: the store serves no client until a restore has completed");
                 Failure::denied(error, hint)
             })?;
         }

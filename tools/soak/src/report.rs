@@ -158,7 +158,7 @@ impl fmt::Display for Report {
         writeln!(
             f,
             "\n## Checks\n\n{} log entries were checked for properties 1 to 8, and {} replies to `get` \
-             byte for byte; {} gaps from before a watcher had connected were not judged. At each \
+             against the logs; {} gaps from before a watcher had connected were not judged. At each \
              checkpoint all servers connected, and every text reached every server.\n",
             ledger.entries, ledger.replies, ledger.unwatched_gaps
         )?;
