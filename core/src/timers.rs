@@ -17,7 +17,7 @@ pub(crate) enum Timer {
     Stall,
     /// An unidentified connection may be closed to make room for the next.
     Evict,
-    /// A link that names a peer which is already up is to be accepted or closed.
+    /// A link that claims the id of a peer which is already up is to be accepted or closed.
     DuplicateLink,
     /// A client that waits for a connection slot, or that is being closed, has run out of time.
     ConnectionSlot,

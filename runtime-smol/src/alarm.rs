@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 /// A timer that may fire too early, but never too late. Setting it wakes async-io's thread, so it
-/// is only moved to an earlier time.
+/// is moved to a later time only once its deadline has passed.
 pub(crate) struct Alarm {
     clock: Clock,
     timer: Timer,
