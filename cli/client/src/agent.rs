@@ -42,7 +42,7 @@ impl Agent {
     /// # Errors
     /// Agents do not deduplicate client requests, so a message is never retried: if no reply
     /// arrives, the code is [`ErrorCode::Uncertain`]. A reply that begins with `error` is
-    /// [`ErrorCode::Rejected`].
+    /// [`ErrorCode::Rejected`]. A server command (`codes`, `status`, `agent NAME`) is `Invalid`.
     pub fn ask(&mut self, message: &str) -> Result<String, Error> {
         let message = one_line(message)?.trim_matches([' ', '\t', '\r', '\x0b', '\x0c']);
         if message.starts_with("agent ") || ["codes", "status"].contains(&message) {

@@ -21,7 +21,7 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Returns a transaction without steps.
+    /// Returns a transaction without conditions or writes.
     pub fn new() -> Self {
         Self::default()
     }

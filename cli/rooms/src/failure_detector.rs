@@ -30,7 +30,7 @@ impl Default for FailureDetector {
 }
 
 impl FailureDetector {
-    /// Handles a new connection, on which requests were sent at once.
+    /// Handles a new connection. The requests sent on connecting count as its first probe.
     pub(crate) const fn handle_connected(&mut self, now: Time) {
         (self.last, self.probed_at) = (now, Some(now));
     }

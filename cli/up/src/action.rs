@@ -1,4 +1,4 @@
-//! The actions that the user can request on the page, each encoded as one line.
+//! The actions that the user can request in the web UI, each encoded as one line.
 
 use crate::agents::proposal::Reconfiguration;
 use std::time::Duration;

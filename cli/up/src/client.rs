@@ -1,4 +1,4 @@
-//! The page's client connection to each server, which sends commands and handles the replies.
+//! The web UI's client connection to each server, which sends commands and handles the replies.
 
 use crate::connection::Connection;
 use crate::grid::Grid;
@@ -26,7 +26,7 @@ const WATCHED_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before a server is dialled again.
 const WATCHED_REDIAL_PAUSE: Duration = Duration::from_millis(500);
 
-/// Runs the page's client for a server that was started here. Reconnects if the server closes the
+/// Runs the web UI's client for a server that was started here. Reconnects if the server closes the
 /// connection, as it does if this program falls too far behind.
 pub(crate) async fn run_client(
     grid: Rc<Grid>,
@@ -137,7 +137,7 @@ pub(crate) async fn exchange(
 }
 
 impl Grid {
-    /// Records that the page's client has connected to a server.
+    /// Records that the web UI's client has connected to a server.
     pub(crate) fn handle_client_connected(&self, id: usize, incarnation: u32) {
         let server = &mut self.servers.borrow_mut()[id];
         // A request over an earlier connection gets no reply.
@@ -147,7 +147,7 @@ impl Grid {
         }
     }
 
-    /// Handles a line that a server sent to the page's client.
+    /// Handles a line that a server sent to the web UI's client.
     pub(crate) fn handle_line(&self, id: usize, line: &str) {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         if self.is_watched() && self.handle_status_reply(id, word, rest) {

@@ -1,6 +1,6 @@
 //! Third-party servers, such as students' solutions of a lab, in any language.
 //!
-//! They support only their lab's client commands, and use any format between peers. So the page
+//! They support only their lab's client commands, and use any format between peers. So the web UI
 //! polls them for their state, and searches their peer traffic for the messages that the user sent.
 
 use crate::grid::Grid;

@@ -1,4 +1,4 @@
-//! The state that all of the page's tasks share: servers, links and recent events.
+//! The state that all of the web UI's tasks share: servers, links and recent events.
 
 use crate::agents::shop_server::ShopServers;
 use crate::agents::state::AgentsState;
@@ -36,7 +36,7 @@ const DRAWN_EVENTS: [&str; 7] = [
     "connection closed",
     "no authentication",
 ];
-/// What the page may do to servers that are started here.
+/// What the web UI may do to servers that are started here.
 const ALL: &[&str] = &[
     "say", "kill", "stop", "continue", "restart", "cut", "heal", "plan",
 ];
@@ -111,7 +111,7 @@ impl Grid {
         &self.directions[from * self.n() + to]
     }
 
-    /// Returns the time that the page shows.
+    /// Returns the time that the web UI shows.
     pub(crate) fn now(&self) -> Instant {
         self.replayed_at
             .get()
@@ -122,7 +122,7 @@ impl Grid {
         self.now() - self.began
     }
 
-    /// Returns what the page may do, by the names in `Action::what`, and `plan` if it may save a
+    /// Returns what the web UI may do, by the names in `Action::what`, and `plan` if it may save a
     /// plan.
     pub(crate) fn may(&self) -> &'static [&'static str] {
         match &self.settings.source {
@@ -139,7 +139,7 @@ impl Grid {
         }
     }
 
-    /// Queues an event for the page, about one server or the grid.
+    /// Queues an event for the web UI, about one server or the grid.
     pub(crate) fn report(&self, server: Option<usize>, level: &str, text: &str) {
         let mut recent = self.recent.borrow_mut();
         if recent.events.len() >= MAX_EVENTS {
@@ -212,7 +212,7 @@ impl Grid {
         self.servers.borrow()[id].status
     }
 
-    /// Queues a line for the page's client to send to a server.
+    /// Queues a line for the web UI's client to send to a server.
     pub(crate) fn send_command(&self, id: usize, line: String) -> Result<(), String> {
         let servers = self.servers.borrow();
         let commands = servers[id].commands.as_ref();
@@ -237,7 +237,7 @@ impl Grid {
         matches!(self.settings.source, Source::Watched(_))
     }
 
-    /// Returns the microseconds since the page's start.
+    /// Returns the microseconds since the web UI's start.
     pub(crate) fn micros(&self) -> i64 {
         self.elapsed().as_micros() as i64
     }
@@ -253,7 +253,7 @@ pub(crate) type Link = (usize, usize, u16);
 #[derive(Debug, Default)]
 pub(crate) struct ForeignLinks {
     pub(crate) relays: RefCell<BTreeMap<Link, Task<()>>>,
-    /// The last messages that the user sent from the page, each with the server that it was sent
+    /// The last messages that the user sent from the web UI, each with the server that it was sent
     /// to.
     pub(crate) said: RefCell<VecDeque<(usize, String)>>,
 }

@@ -3,7 +3,7 @@
 //! elsewhere; or it can be a past run, from recordings or the trace of a simulation.
 //!
 //! Everything runs on one thread: the relays between the servers, the connections to the servers,
-//! and the web server. The page gets a frame with all changes (`history`) ten times a second, so
+//! and the web server. The web UI gets a frame with all changes (`history`) ten times a second, so
 //! its cost does not depend on the rate of messages.
 #![cfg(unix)]
 #![forbid(unsafe_code)]
@@ -50,12 +50,12 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::rc::Rc;
 
-/// The maximum number of servers that the page shows, which is also the simulator's limit.
+/// The maximum number of servers that the web UI shows, which is also the simulator's limit.
 pub const MAX_SERVERS: u16 = 64;
 
-/// Serves the page until `stop` becomes readable, then stops the servers that were started for it.
+/// Serves the UI until `stop` becomes readable, then stops the servers that were started for it.
 ///
-/// Calls `ready` with the page's address and the ports at which the servers that were started
+/// Calls `ready` with the web UI's address and the ports at which the servers that were started
 /// accept clients.
 ///
 /// # Errors

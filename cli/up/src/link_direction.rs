@@ -1,4 +1,4 @@
-//! One direction of a link, as the relay and the page see it.
+//! One direction of a link, as the relay and the web UI see it.
 
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 /// The number of message kinds that a frame distinguishes per direction. Further kinds count as the
 /// last one.
 const KINDS: usize = 4;
-/// The maximum length of a message's text on the page, in bytes.
+/// The maximum length of a message's text in the web UI, in bytes.
 const MAX_TEXT: usize = 120;
 
 /// The traffic from one server to another.

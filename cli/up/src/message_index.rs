@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 /// The number of remembered messages per sender. If a server is further behind, its messages are
 /// shown as new ones.
 const REMEMBERED: usize = 2048;
-/// The maximum length of a message on the page, in bytes.
+/// The maximum length of a message in the web UI, in bytes.
 const MAX_TEXT: usize = 200;
 
 #[derive(Clone, Debug)]

@@ -30,7 +30,7 @@ impl ActionLog {
         room
     }
 
-    /// Returns the plan for `hosts` servers. Each has a simulated client that repeats what the page
+    /// Returns the plan for `hosts` servers. Each has a simulated client that repeats what the UI
     /// sent.
     pub(crate) fn plan(&self, hosts: u16) -> Plan {
         let moment = |micros| Instant::ZERO + Duration::from_micros(micros);

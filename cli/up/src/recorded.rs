@@ -1,4 +1,4 @@
-//! Replays a past run of a grid for the page, from recordings or from the trace of a simulation.
+//! Replays a past run of a grid for the web UI, from recordings or from the trace of a simulation.
 
 use crate::decisions::{Decisions, LogEntry};
 use crate::grid::Grid;

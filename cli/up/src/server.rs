@@ -1,4 +1,4 @@
-//! What the page knows about one server: its process, its status and the tail of its log.
+//! What the web UI knows about one server: its process, its status and the tail of its log.
 
 use crate::message_index::LoggedMessage;
 use smol::channel::Sender;
@@ -8,7 +8,7 @@ use std::process::Child;
 /// The number of entries of each log in a key frame.
 pub(crate) const TAIL: usize = 60;
 
-/// The state of a server. The page uses the same numbers.
+/// The state of a server. The web UI uses the same numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Status {
     /// The server is not running.
@@ -29,11 +29,11 @@ pub(crate) struct Server {
     /// The number of times it was started.
     pub(crate) incarnation: u32,
     pub(crate) child: Option<Child>,
-    /// Whether the page killed it.
+    /// Whether the web UI killed it.
     pub(crate) is_killed: bool,
     /// Whether to start it again once it has ended.
     pub(crate) restarts: bool,
-    /// The queue of lines that the page's client will send to the server.
+    /// The queue of lines that the web UI's client will send to the server.
     pub(crate) commands: Option<Sender<String>>,
     /// Its ballot, or `coordinator`, if it is the leader.
     pub(crate) leads: Option<String>,
@@ -93,7 +93,7 @@ impl Server {
         }
     }
 
-    /// Empties the page's copy of the server's log.
+    /// Empties the web UI's copy of the server's log.
     pub(crate) fn clear_log(&mut self) {
         self.tail.clear();
         (self.logged, self.new_entries) = (0, 0);

@@ -1,4 +1,4 @@
-//! Reconfigures running agents from the page. The steps are previewed first, as by
+//! Reconfigures running agents from the web UI. The steps are previewed first, as by
 //! `chatroom grid plan`.
 
 use super::proposal::{Proposal, Reconfiguration, Stage};

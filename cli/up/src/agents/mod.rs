@@ -1,4 +1,4 @@
-//! The page's support for agents (replicated services): placement, request tracing and
+//! The web UI's support for agents (replicated services): placement, request tracing and
 //! reconfiguration.
 
 mod change;

@@ -1,6 +1,6 @@
 //! Reconstructs the path of each request from agent to agent, from the traces of all servers.
 //!
-//! All times are microseconds on the page's clock. A *mark* is the fingerprint by which traces
+//! All times are microseconds on the web UI's clock. A *mark* is the fingerprint by which traces
 //! match the sending of a message (its *cause*) with its handling.
 
 use crate::lines::excerpt;
@@ -24,7 +24,7 @@ const MAX_REQUESTS: usize = 10_000;
 /// How many hops of a request are kept, and how many bytes of a message.
 const MAX_HOPS: usize = 32;
 const MAX_TEXT: usize = 120;
-/// How many requests the page lists, and how many of those that wait.
+/// How many requests the web UI lists, and how many of those that wait.
 const LISTED: usize = 30;
 const LISTED_WAITING: usize = 5;
 /// Once the request list is full, it gains one entry per this many microseconds, to stay readable.
@@ -37,7 +37,7 @@ pub(super) struct Request {
     server: usize,
     agent: Arc<str>,
     message: String,
-    /// Whether it was sent from the page.
+    /// Whether it was sent from the web UI.
     is_own: bool,
     /// `[FROM, AGENT, SHARD, SERVER, MESSAGE, SENT, HANDLED]`, with times since the request.
     hops: Vec<Value>,
@@ -74,7 +74,7 @@ pub(super) struct Requests {
     requests: BTreeMap<u64, Request>,
     /// The ids of unanswered requests, by fingerprint.
     open: HashMap<u64, u64>,
-    /// The server and the payload of the last message that the user sent from the page.
+    /// The server and the payload of the last message that the user sent from the web UI.
     own: Option<(usize, String)>,
     listed: VecDeque<u64>,
     changed: BTreeSet<u64>,
@@ -108,7 +108,7 @@ impl Requests {
         }
     }
 
-    /// Notes a message that was sent from the page, so that it is listed.
+    /// Notes a message that was sent from the web UI, so that it is listed.
     pub(super) fn expect(&mut self, server: usize, message: &str) {
         self.own = Some((server, text(message.trim().as_bytes())));
     }
@@ -306,7 +306,7 @@ impl Requests {
         }
     }
 
-    /// Adds the slowest `answered` requests to the page's list. Returns the entries that have
+    /// Adds the slowest `answered` requests to the web UI's list. Returns the entries that have
     /// changed, or every entry if `all` is set.
     pub(super) fn take_updates(&mut self, mut answered: Vec<u64>, all: bool) -> Vec<Value> {
         self.changed.extend(&answered);

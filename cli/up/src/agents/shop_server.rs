@@ -1,4 +1,4 @@
-//! The server processes of the demo shop, which report each event to the page's checker.
+//! The server processes of the demo shop, which report each event to the web UI's checker.
 
 use chatroom_agents::flaws::{Flaw, Flawed, Options};
 use chatroom_agents::{Agents, AgentsEvent, Composition};
@@ -15,7 +15,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// The hidden subcommand with which the page runs its own executable as a server of the demo shop.
+/// The hidden subcommand with which the UI runs its own executable as a server of the demo shop.
 pub const SERVE_SHOP: &str = "serve-shop";
 /// The maximum size of an event in bytes. The largest contain a client's line or the placement
 /// table.

@@ -1,4 +1,4 @@
-//! What the page knows about a grid's agents: their placement, requests and reconfiguration.
+//! What the web UI knows about a grid's agents: their placement, requests and reconfiguration.
 
 use super::checker::Checker;
 use super::proposal::Proposal;
@@ -9,13 +9,13 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The maximum number of replication groups and agents on the page. A server's status has the same
+/// The maximum number of replication groups and agents in the UI. A server's status has the same
 /// limit.
 const MAX_SHOWN: usize = 200;
 /// Clocks are assumed to drift apart by less than one microsecond in this many (100 ppm).
 const DRIFT: i64 = 10_000;
 
-/// What the page knows of a grid's agents, besides the status of each server.
+/// What the web UI knows of a grid's agents, besides the status of each server.
 #[derive(Debug, Default)]
 pub(crate) struct AgentsState {
     /// The placement table that each traced server last reported.
@@ -31,10 +31,10 @@ pub(crate) struct AgentsState {
     pub(super) shown: Map<String, Value>,
 }
 
-/// How a server's clock relates to that of the page (Cristian 1989). All times are microseconds.
+/// How a server's clock relates to that of the web UI (Cristian 1989). All times are microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
-    /// Add this to a server's time to get the page's time, which is accurate to within `error`.
+    /// Add this to a server's time to get the web UI's time, which is accurate to within `error`.
     pub(super) offset: i64,
     pub(super) error: i64,
     /// When this was measured.
@@ -53,7 +53,7 @@ impl AgentsState {
         tables.max_by_key(|table| table.version())
     }
 
-    /// Records that server `id`'s clock showed `read` between the page's times `asked` and `at`,
+    /// Records that server `id`'s clock showed `read` between the web UI's times `asked` and `at`,
     /// unless the previous estimate is more accurate.
     pub(super) fn read_clock(&mut self, id: usize, read: i64, asked: i64, at: i64) {
         let error = (at - asked) / 2;

@@ -68,7 +68,7 @@ impl Grid {
     }
 }
 
-/// Traces one server for as long as the program runs, unless the page's certificate does not allow
+/// Traces one server for as long as the program runs, unless the UI's certificate does not allow
 /// it.
 async fn trace(grid: Rc<Grid>, id: usize) {
     loop {
