@@ -1,4 +1,4 @@
-//! Which grid the page shows, and where its servers run.
+//! Which grid the web UI shows, and where its servers run.
 
 use crate::networks::Networks;
 use crate::recorded_event::RecordedEvent;
@@ -8,14 +8,14 @@ use std::process::Command;
 
 pub use chatroom_serve::Choice as Protocol;
 
-/// The grid to show, and the port of the page.
+/// The grid to show, and the port of the web UI.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The number of servers, from 1 to [`MAX_SERVERS`].
+    /// The number of servers, from 1 to [`MAX_SERVERS`](crate::MAX_SERVERS).
     pub servers: u16,
     /// The protocol of the servers.
     pub protocol: Protocol,
-    /// The port of the page, or 0 for any free one.
+    /// The port of the web UI, or 0 for any free one.
     pub port: u16,
     /// Where the servers run.
     pub source: Source,
@@ -24,11 +24,11 @@ pub struct Settings {
 /// Where the servers run.
 #[derive(Clone, Debug)]
 pub enum Source {
-    /// Chatroom's own servers, which are started on this machine and stopped when the page exits.
+    /// Chatroom's own servers, which are started on this machine and stopped when the web UI exits.
     Started(Started),
     /// Third-party servers, which are started on this machine.
     Foreign(Foreign),
-    /// Servers that are already running, to which the page connects as a client.
+    /// Servers that are already running, to which the web UI connects as a client.
     Watched(Watched),
     /// A past run, given as its events in order of time.
     Recorded(Vec<RecordedEvent>),
@@ -37,8 +37,8 @@ pub enum Source {
 /// Servers that are started on this machine.
 #[derive(Clone, Debug)]
 pub struct Started {
-    /// The program whose `serve` command runs a server. For agents, it must call [`serve_shop`] if
-    /// its first argument is [`SERVE_SHOP`].
+    /// The program whose `serve` command runs a server. For agents, it must call [`crate::serve_shop`] if
+    /// its first argument is [`crate::SERVE_SHOP`].
     pub binary: PathBuf,
     /// The runtime of the servers, a value of `serve --runtime`.
     pub runtime: &'static str,
@@ -53,7 +53,7 @@ pub struct Foreign {
     /// with the arguments `ID N PORT`.
     pub directory: PathBuf,
     /// A network namespace for each server. With `None`, the servers share the host's network, and
-    /// the page can neither show nor cut their links.
+    /// the web UI can neither show nor cut their links.
     pub networks: Option<Networks>,
 }
 
@@ -74,8 +74,8 @@ pub struct Watched {
     pub name: String,
     /// The address on which each server accepts clients, by id, as `HOST:PORT`.
     pub addresses: Vec<String>,
-    /// What the page may do.
+    /// What the web UI may do.
     pub role: Role,
-    /// The page's credentials, if the servers use TLS.
+    /// The web UI's credentials, if the servers use TLS.
     pub credentials: Option<Credentials>,
 }
