@@ -77,7 +77,7 @@ pub(crate) struct Client {
     /// Whether the client is paused because peers lag, the disk lags or the protocol's queue is
     /// full.
     pub(crate) blocked: bool,
-    /// Whether the protocol has suspended this client's commands with `Context::throttle`.
+    /// Whether the protocol holds back this client's commands with `Context::throttle`.
     throttled: bool,
     /// Input that was read but cannot be handled yet. Bounded by one line, plus [`CHUNK_SIZE`]
     /// bytes, plus one read of the driver.
@@ -183,7 +183,8 @@ pub(crate) struct Clients {
     pub(crate) frames_replies: bool,
     /// The code that an error reply carries if the protocol does not choose one.
     pub(crate) error_code: ErrorCode,
-    /// Indexed by slot; `None` if the slot does not hold a client.
+    /// Indexed by `Conn::slot`, which is unrelated to connection slots; `None` where there is no
+    /// client.
     clients: Vec<Option<Client>>,
     count: usize,
     /// The number of connection slots in use, at most `limits.masters`.
@@ -229,7 +230,7 @@ impl Clients {
         self.clients.get(slot)?.as_ref()
     }
 
-    /// Returns the client of a connection; `None` if it is gone, even if another has its slot.
+    /// Returns the client of a connection; `None` if it is gone, even if another has its index.
     #[inline]
     pub(crate) fn get_mut(&mut self, conn: Conn) -> Option<&mut Client> {
         let client = self.clients.get_mut(conn.slot())?.as_mut();
@@ -501,7 +502,7 @@ impl Clients {
         self.queue(out, conn, text);
     }
 
-    /// Sends a line to every client.
+    /// Sends a line to every client that is not about to be closed.
     pub(crate) fn announce(&mut self, out: &mut Outputs, bytes: &[u8]) {
         for slot in 0..self.clients.len() {
             if let Some(client) = self.at(slot).filter(|client| !client.is_dismissed()) {

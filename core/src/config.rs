@@ -23,7 +23,7 @@ pub const DIAL: Duration = Duration::from_millis(400);
 pub const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The default cap on the delay between attempts to connect to a peer.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(80);
-/// How long a peer must stay connected for its reconnect delay to be reset to [`BACKOFF_MIN`].
+/// How long a peer must stay connected for its reconnect delay to be reset to `Times::backoff_min`.
 pub const SETTLED: Duration = Duration::from_millis(250);
 /// The cap on the reconnect delay for a flapping peer, whose last session was shorter than
 /// [`SETTLED`].
@@ -45,7 +45,7 @@ pub const BACKOFF_MANY_MISSING: Duration = Duration::from_millis(2500);
 /// one that was never up.
 pub const BACKOFF_RETURNING_PEER: Duration = Duration::from_millis(900);
 /// Tolerance for late wake-ups. If the driver does not call the server for a heartbeat interval
-/// plus this time, the server concludes that its process was suspended.
+/// plus this time, the server concludes that its process was suspended (stopped, or not scheduled).
 pub const WAKEUP_SLACK: Duration = Duration::from_millis(50);
 /// How long broadcasting clients wait for a lagging peer that reads nothing. For a peer beyond
 /// three quarters of [`Limits::lag`], [`PROGRESS_TIMEOUT`] applies as well.
@@ -69,7 +69,8 @@ pub const OVERDUE: Duration = Duration::from_millis(600);
 /// How late a heartbeat may be before it is overdue.
 pub const HEARTBEAT_SLACK: Duration = Duration::from_millis(150);
 /// How long an unidentified connection must have been silent before it may be closed to make room
-/// for new ones: its first bytes arrive in a later packet than the connection itself.
+/// for new ones: its first bytes arrive in a later packet than the connection itself. After the
+/// handshake timeout it may be closed even if it is not silent.
 pub const GRACE: Duration = Duration::from_millis(10);
 /// How long a client must be inactive before it can be evicted to free its connection slot for a
 /// new client.
@@ -131,8 +132,8 @@ pub struct Config<O = ()> {
     pub id: u32,
     /// The number of servers in the grid: 1 to [`MAX_SERVERS`].
     pub servers: u32,
-    /// The grid's name: at most [`MAX_NAME`] bytes without white space. Servers that name different
-    /// grids refuse each other. An empty name, the default, matches every grid.
+    /// The grid's name: at most [`MAX_NAME`] bytes without white space. Servers with different grid
+    /// names refuse each other. An empty name, the default, matches every grid.
     pub grid: Box<str>,
     /// The client addresses of all servers in order of id, separated by commas, with `-` for an
     /// unknown one: `192.0.2.1:10000,-`. The `status` reply passes the list on to clients. Empty by
@@ -273,9 +274,10 @@ pub struct Limits {
     /// labs call a client a *master*.) Defaults to 32, and can be up to 65,536.
     ///
     /// A client takes a slot with its first valid command. If none is free, a client that has been
-    /// idle for [`IDLE`] is evicted. Failing that, the new client waits for up to [`PLACE_TIMEOUT`]
-    /// and is then rejected with an `error` line. Each client costs a descriptor, and the buffers
-    /// that `text`, `replies` and `watch` bound.
+    /// idle for [`IDLE`] is evicted (a subscriber only if it leaves its output unread). Failing
+    /// that, the new client waits for up to [`PLACE_TIMEOUT`] and is then rejected with an `error`
+    /// line. Each client costs a descriptor, and the buffers that `text`, `replies` and `watch`
+    /// bound.
     pub masters: usize,
     /// The maximum number of connections that each listener accepts per second, not counting those
     /// that identify themselves or that the other side closes. Defaults to 50,000, and can be up to

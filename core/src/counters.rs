@@ -49,7 +49,7 @@ pub struct Session {
     /// How long the peer took to answer this server's first line. `None` if it has not: a peer that
     /// dialled this server answers only if sessions resume.
     pub round_trip: Option<Duration>,
-    /// Bytes for the peer that are still unsent or unacknowledged.
+    /// Bytes for the peer that are still unsent or, if sessions resume, unacknowledged.
     pub lag: u64,
 }
 

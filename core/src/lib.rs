@@ -100,10 +100,10 @@
 //! # Connections
 //! A [`Conn`](chatroom_machine::Conn) names one connection while it is open and is never reused: a
 //! call with a dead one returns [`ApiMisuse::Stale`](chatroom_machine::ApiMisuse::Stale). There are
-//! three kinds of errors. A fault of the other side closes its connection, with a [`CloseReason`]
-//! that is reported as a [`NodeEvent`]; a driver's mistake returns an
-//! [`ApiMisuse`](chatroom_machine::ApiMisuse) and changes nothing; a bug in the server panics, and
-//! no input can trigger that.
+//! three kinds of errors. A client's invalid command is only answered with an error, but any other
+//! fault of the other side closes its connection, with a [`CloseReason`] that is reported as a
+//! [`NodeEvent`]; a driver's mistake returns an [`ApiMisuse`](chatroom_machine::ApiMisuse) and
+//! changes nothing; a bug in the server panics, and any input that causes a panic is such a bug.
 //!
 //! # Names, times, limits
 //! [`Config`] documents every setting, and what happens when a limit is reached. [`Node::counters`]

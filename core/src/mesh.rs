@@ -73,9 +73,10 @@ struct Peer {
     /// The number of the newest link that identified the peer. Links with lower numbers are
     /// outdated.
     latest: u64,
-    /// Newer links that name the peer while `link` is up, in the order in which they were made.
+    /// Newer links that claim the peer's id while `link` is up, in the order in which they were
+    /// made.
     contenders: VecDeque<Conn>,
-    /// Whether the peer sent a `hello` on its last link.
+    /// Whether the peer sent a `hello` on its last link, and both sides resume sessions.
     sends_hello: bool,
     /// The incarnation that sent a `hello` and then a `from`; 0 if none did. A `hello` alone may be
     /// from an earlier incarnation whose link is read late, and which no longer answers.
@@ -157,7 +158,7 @@ pub(crate) struct Mesh {
     /// The effective size limit for client messages, in bytes: the lowest of this server's limit
     /// and its peers' limits.
     pub(crate) max_client_message: usize,
-    /// Indexed by slot; `None` if the slot does not hold a link.
+    /// Indexed by `Conn::slot`; `None` where there is no link.
     links: Vec<Option<Link>>,
     /// The number of links made so far.
     links_created: u64,

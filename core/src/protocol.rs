@@ -62,8 +62,8 @@ pub trait Protocol: Sized {
     /// servers is fixed at the start.
     const RESIZES: bool = false;
 
-    /// Whether a server may start with files written in a smaller grid. If false, a server with a
-    /// non-zero [`Config::incarnation`] refuses to start when the grid's size has changed.
+    /// Whether a server may start with files written in a grid of another size. If false, a server
+    /// with a non-zero [`Config::incarnation`] refuses to start when the grid's size has changed.
     const GROWS: bool = true;
 
     /// The logs and snapshots that the protocol persists. If there are any, the driver needs a
@@ -100,7 +100,7 @@ pub trait Protocol: Sized {
     /// The protocol's events, for logs, metrics and checkers.
     type Event: Event + Clone + Eq + Hash;
 
-    /// The protocol's options, in addition to the node's times and limits.
+    /// The protocol's options, in addition to the node's timeouts and limits.
     type Options: Clone + fmt::Debug + Default + Eq + Hash;
 
     /// A parsed command of a client.
@@ -180,7 +180,7 @@ pub trait Protocol: Sized {
     }
 
     /// Handles a record that was recovered from `volume`: see [`Machine::handle_recovered`]. Called
-    /// before all other methods; nothing can be sent yet.
+    /// before `start`; nothing can be sent yet.
     ///
     /// [`Machine::handle_recovered`]: chatroom_machine::Machine::handle_recovered
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {
@@ -223,7 +223,8 @@ pub trait Protocol: Sized {
         let _ = (cx, peer, version);
     }
 
-    /// Handles the end of the session with `peer`: no more messages arrive from it.
+    /// Handles the end of the session with `peer`: no more messages arrive from it until the next
+    /// `peer_up`.
     fn peer_down(&mut self, cx: &mut Context<'_, Self::Event>, peer: u32) {
         let _ = (cx, peer);
     }
@@ -528,12 +529,12 @@ impl<E> Context<'_, E> {
         self.mesh.safe_message_size()
     }
 
-    /// Returns the status fields that every server has: `id=0 servers=3 version=0.1.0 up=[0,1,2]
-    /// linked-s=[-,12,5] round-trip-us=[-,213,41007] lag-bytes=[-,0,96]`, followed by
-    /// [`clients=[…]`](crate::Config::clients) if that is known. The lists have a value for each
-    /// server: for how many seconds it has been up, how many microseconds it took to answer at the
-    /// start of its session, and its [lag](crate::Session::lag). A hyphen stands for an unknown
-    /// value.
+    /// Returns the status fields that every server has:
+    /// `id=0 servers=3 version=0.1.0 up=[0,1,2] linked-s=[-,12,5] round-trip-us=[-,213,41007] lag-bytes=[-,0,96]`,
+    /// followed by [`clients=[…]`](crate::Config::clients) if that is known. The lists have a value
+    /// for each server: for how many seconds its session has lasted, how many microseconds it took
+    /// to answer at the start of its session, and its [lag](crate::Session::lag). A hyphen stands
+    /// for an unknown value.
     #[must_use]
     pub fn status(&self) -> String {
         status(self.mesh, self.now())
@@ -552,7 +553,8 @@ impl<E> Context<'_, E> {
         )
     }
 
-    /// Sends `body` to every peer that is up. It is encoded once.
+    /// Sends `body` to every peer that is up. It is encoded once. If the protocol resumes sessions,
+    /// a peer whose link broke gets it on reconnecting, as long as it is retained.
     ///
     /// A peer that then lags more than [`Limits::lag`] bytes is disconnected. A client that
     /// broadcasts is not read from while peers lag too far.
@@ -560,7 +562,8 @@ impl<E> Context<'_, E> {
     /// # Panics
     /// If `body` is empty, longer than [`Limits::message`], or contains a newline, after which the
     /// rest would be another message. With debug assertions, also if it is not UTF-8: the receiver
-    /// would close the link. Both are allowed if the protocol sends [any bytes](Protocol::BYTES).
+    /// would close the link. Newlines and invalid UTF-8 are allowed if the protocol sends [any
+    /// bytes](Protocol::BYTES).
     pub fn broadcast(&mut self, body: &[u8]) {
         let frame;
         let body = if self.mesh.is_line(body) {
@@ -574,7 +577,7 @@ impl<E> Context<'_, E> {
     }
 
     /// Sends `body` to one peer, in order with the broadcasts. Does nothing if the peer is down,
-    /// which [`Protocol::peer_down`] has reported.
+    /// even if [`Protocol::peer_down`] has yet to report that.
     ///
     /// # Panics
     /// As [`broadcast`](Self::broadcast), and if the protocol [resumes](Protocol::RESUMES)
@@ -597,7 +600,7 @@ impl<E> Context<'_, E> {
     }
 
     /// Requests one call of [`Protocol::flush`] the next time that [queued](Self::queued_for) bytes
-    /// are sent to any peer.
+    /// are sent to any peer. Only if `FLUSHES` is set.
     pub const fn flush_when_sent(&mut self) {
         self.out.flush_when_sent = true;
     }
@@ -624,14 +627,15 @@ impl<E> Context<'_, E> {
     }
 
     /// Returns whether a client is still connected. One that has only closed its sending side is,
-    /// as long as the protocol [owes](Protocol::owes) it a reply.
+    /// as long as it has unhandled input or unsent replies, or the protocol [owes](Protocol::owes)
+    /// it a reply.
     #[must_use]
     pub fn is_open(&self, client: Conn) -> bool {
         self.clients.is_open(client)
     }
 
-    /// Returns whether a client is still connected and has sent nothing since it
-    /// [connected](Protocol::connected).
+    /// Returns whether a client is still connected, has not closed its sending side, and has sent
+    /// nothing since it [connected](Protocol::connected).
     #[must_use]
     pub fn is_silent(&self, client: Conn) -> bool {
         self.clients.is_silent(client)
@@ -639,7 +643,8 @@ impl<E> Context<'_, E> {
 
     /// Returns whether more than [`Limits::replies`] bytes are queued for a client. A protocol with
     /// long answers holds them back meanwhile, because all input from one read is handled at once.
-    /// [`Protocol::flush`] is called when the queue has drained to half the limit.
+    /// [`Protocol::flush`] is called when the queue has drained to half the limit, if `FLUSHES` is
+    /// set.
     #[must_use]
     pub fn is_backpressured(&self, client: Conn) -> bool {
         self.clients.backpressured(client)
@@ -734,7 +739,7 @@ impl<E> Context<'_, E> {
     }
 
     /// Returns the size in bytes of the records that are not durable yet, including a fixed
-    /// overhead per record.
+    /// overhead per record. Background records do not count.
     #[must_use]
     pub const fn unsaved(&self) -> usize {
         self.volumes.cost()
@@ -749,7 +754,7 @@ impl<E> Context<'_, E> {
 
     /// Returns whether the disk is stalled: writes are outstanding and none has completed within
     /// the suspicion timeout, or a longer timeout after repeated stalls. [`Protocol::flush`] is
-    /// called when a stall begins.
+    /// called when a stall begins, if `FLUSHES` is set.
     #[must_use]
     pub const fn disk_hangs(&self) -> bool {
         self.volumes.is_stalled()
@@ -782,14 +787,15 @@ impl<E> Context<'_, E> {
     }
 
     /// Starts a graceful shutdown of the node after this call, like a driver's
-    /// [`handle_shutdown`](chatroom_machine::Machine::handle_shutdown): what was queued so far is
-    /// sent and stored, within [`SHUTDOWN`](crate::SHUTDOWN). Messages still arrive until the node
-    /// halts, and the protocol may ignore them.
+    /// [`handle_shutdown`](chatroom_machine::Machine::handle_shutdown) but without a hand-over:
+    /// what was queued so far is sent and stored, within [`SHUTDOWN`](crate::SHUTDOWN). Messages
+    /// still arrive until the node halts, and the protocol may ignore them.
     pub const fn shut_down(&mut self) {
         self.out.shutdown = true;
     }
 
-    /// Ends the process immediately, as if it had been killed: nothing more is sent.
+    /// Halts the node when the protocol's current method returns, as if its process had been
+    /// killed: nothing more is sent, not even what is already queued.
     pub const fn crash(&mut self) {
         self.out.crashed = true;
     }

@@ -32,7 +32,8 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
 /// How far a server's durable state has advanced. Ordered by epoch, then by number of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct DiskVersion {
-    /// Identifies the last start. Later starts have higher epochs.
+    /// Identifies the last start. Later starts have higher epochs, unless the disk was lost or
+    /// rolled back in between.
     pub(crate) epoch: u64,
     /// The number of durable records, in all volumes and since the files were created.
     pub(crate) records: u64,

@@ -33,7 +33,7 @@ pub(crate) enum Timer {
     Redial,
     /// A paused listener may resume.
     ResumeAccept,
-    /// A shutdown has taken too long.
+    /// A shutdown, or the hand-over before it, has taken too long.
     Shutdown,
     /// The protocol has something to do.
     Protocol,

@@ -36,9 +36,10 @@ const MIN_DRAIN: Duration = Duration::from_millis(250);
 /// never given a timestamp earlier than its arrival, even if the process is suspended during a
 /// call.
 ///
-/// No call blocks, except [`start`](Driver::start), which reads files, and
-/// [`finish`](Driver::finish), which has a time limit. Calls for a connection that no longer exists
-/// do nothing, so a runtime need not be careful about the order of its events.
+/// No call blocks, except the constructors, which may wait for a port or the directory's lock,
+/// [`start`](Driver::start), which reads files, and [`finish`](Driver::finish), which has a time
+/// limit. Calls for a connection that no longer exists do nothing, so a runtime need not be careful
+/// about the order of its events.
 ///
 /// `S` is the underlying system: the operating system by default.
 #[derive(Debug)]
@@ -53,7 +54,8 @@ pub struct Driver<M, O, S: System = Os> {
     /// The number of remotes that the machine knows of.
     known_remotes: u32,
     connections: Vec<Option<Connection<S::Stream>>>,
-    /// The connections accepted last that had sent nothing yet, latest first: at most 16.
+    /// The connections accepted last, whose new input is read before another is admitted, latest
+    /// first: at most 16.
     recent: VecDeque<Conn>,
     /// Connections that the machine has just resumed, to be read immediately.
     resumed: VecDeque<Conn>,
@@ -291,7 +293,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             .is_some_and(|connection| connection.paused)
     }
 
-    /// Returns how the run ended; `None` while it continues. Calls after the end do nothing.
+    /// Returns how the run ended; `None` while it continues. After the end, the machine gets no
+    /// more input, and `finish` remains to be called.
     #[must_use]
     pub fn outcome(&self) -> Option<Outcome> {
         self.outcome

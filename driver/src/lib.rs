@@ -13,9 +13,9 @@
 //! 5. once there is a [`Driver::outcome`], call [`Driver::finish`], which returns the final
 //!    outcome.
 //!
-//! Each runtime chooses how to wait; [`Poller`] is available for this. All differences between
-//! platforms are in two files, `linux` and `unix`. The second is for macOS, and for Linux with the
-//! feature `portable`, so that its tests run there too.
+//! Each runtime chooses how to wait; [`Poller`] is available for this. Apart from huge pages, all
+//! differences between platforms are in two files, `linux` and `unix`. The second is for macOS, and
+//! for Linux with the feature `portable`, so that its tests run there too.
 //!
 //! A driver runs on a [`System`]: the operating system, or a simulated one on which the same code
 //! runs deterministically. Nothing here depends on what is sent over a connection.

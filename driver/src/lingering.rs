@@ -5,8 +5,9 @@
 //! closed socket is shut down for writing and kept for a while, and its input is discarded, until
 //! the peer finishes too.
 //!
-//! A shutdown takes at most 1.75 s from the request to stop, because `./stopall` kills the process
-//! after 2 s. If data is still undelivered then, the outcome is `Unfinished`.
+//! A shutdown waits for these sockets at most until 1.75 s after the request to stop, because
+//! `./stopall` kills the process after 2 s, or for 250 ms if less time is left. If data is still
+//! undelivered then, the outcome is `Unfinished`.
 
 use crate::{Attempt, System};
 use chatroom_machine::{Duration, Instant};
@@ -17,8 +18,8 @@ use std::sync::Arc;
 /// immediately, and its peer may lose what it has not received by then. The limit does not apply
 /// during shutdown.
 const MAX_SOCKETS: usize = 2048;
-/// How long a connection that the machine has closed is kept during the run, so that what was sent
-/// before can arrive.
+/// How long at most a connection that the machine has closed is kept during the run, so that what
+/// was sent before can arrive.
 pub const LINGER: Duration = Duration::from_millis(500);
 /// How often the input of lingering sockets is read and discarded.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);

@@ -16,7 +16,8 @@ use std::time::Duration as StdDuration;
 /// and a disk.
 ///
 /// [`Os`] is the real implementation. A simulated one lets the same driver run deterministically in
-/// tests. Dropping a socket closes it. No call blocks, except [`wait`](System::wait).
+/// tests. Dropping a socket closes it. No call blocks, except [`wait`](System::wait), and `listen`
+/// while it waits for a port that is in use.
 pub trait System: fmt::Debug {
     /// A listening socket.
     type Listener: fmt::Debug;

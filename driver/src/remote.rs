@@ -98,7 +98,7 @@ fn is_host_name(host: &str) -> bool {
 
 /// The locations of all remotes of a machine, indexed by [`RemoteId`].
 ///
-/// Clones share one table, so that it can be changed while the machine runs.
+/// Clones share one list, so that it can be changed while the machine runs.
 #[derive(Clone, Debug, Default)]
 pub struct Remotes {
     table: Arc<Mutex<Vec<Entry>>>,

@@ -122,8 +122,7 @@ fn concerns_one_connection(error: Errno) -> bool {
     .contains(&error)
 }
 
-/// Starts to connect. Also returns whether the connection is already established, as it always is
-/// if both ends are on one machine.
+/// Starts to connect. Also returns whether the connection is already established.
 ///
 /// While nobody listens on `address`, the system may choose its port as the source port, and TCP
 /// then connects the socket to itself. Such a socket is discarded here, before the machine learns

@@ -18,8 +18,8 @@ use core::fmt;
 /// A driver may make several calls before it drains: undrained output stays queued, and makes
 /// `poll_timeout` due at once.
 ///
-/// A machine never reads a clock, never draws entropy, and produces the same outputs for the same
-/// inputs.
+/// A protocol's machine must not read a clock or draw entropy, and must produce the same outputs
+/// for the same inputs. The TLS wrapper is exempt.
 ///
 /// # Storage
 ///
@@ -44,11 +44,11 @@ use core::fmt;
 ///
 /// # The rules
 ///
-/// The rules below are the whole contract. [`Checked`](crate::Checked) enforces them: it wraps a
-/// machine and reports each [`Rule`](crate::Rule) that the machine or its driver breaks, by the
-/// names given here.
+/// The rules below are the part of the contract that can be checked from outside.
+/// [`Checked`](crate::Checked) enforces them: it wraps a machine and reports each
+/// [`Rule`](crate::Rule) that the machine or its driver breaks, by the names given here.
 ///
-/// **Start and end.** A driver calls `handle_start` before it reports anything
+/// **Start and end.** A driver calls `handle_start` before it reports anything but recovery
 /// (`call-before-start`). [`Action::Halt`] is the last action: once it has been polled, every
 /// handle is dead, the machine emits no actions, accepts no connections and needs no timeout
 /// (`active-after-halt`), and the driver reports nothing more (`call-after-halt`). A start, a
@@ -73,16 +73,16 @@ use core::fmt;
 /// the driver ignores it.
 ///
 /// **Calls.** A valid call never returns an `Err` (`valid-call-refused`), except that
-/// `handle_accepted` may always refuse, and that a call may return [`ApiMisuse::Stale`] if the
-/// machine has closed the connection and the `Close` has not been polled yet. An invalid call
-/// returns an `Err` (`invalid-call-accepted`) of the right kind (`wrong-error`) and changes
-/// nothing; neither does a repeated start or shutdown, a timeout that is not due, or any call after
-/// the halt (`unexpected-output`). These calls are invalid: a call with a handle that is dead or
-/// was never allocated (`call-on-dead`); received bytes, sent bytes or an end before the outcome of
-/// the dial was reported, a second outcome of a dial, bytes or a second end after
-/// [`Disconnect::Finished`], a recovered record after the start (`call-in-wrong-state`); more bytes
-/// reported as sent than were pending, or more log records reported as stored than were unsaved
-/// (`sent-too-much`).
+/// `handle_accepted`, `handle_rights` and `handle_remotes` may always refuse, and that a call may
+/// return [`ApiMisuse::Stale`] if the machine has closed the connection and the `Close` has not
+/// been polled yet. An invalid call returns an `Err` (`invalid-call-accepted`) of the right kind
+/// (`wrong-error`) and changes nothing; neither does a repeated start or shutdown, a timeout that
+/// is not due, or any call after the halt (`unexpected-output`). These calls are invalid: a call
+/// with a handle that is dead or was never allocated (`call-on-dead`); received bytes, sent bytes
+/// or an end before the outcome of the dial was reported, a second outcome of a dial, received
+/// bytes or a second `Finished` after [`Disconnect::Finished`], a recovered record after the start
+/// (`call-in-wrong-state`); more bytes reported as sent than were pending, or more log records
+/// reported as stored than were unsaved (`sent-too-much`).
 ///
 /// **Reading.** While a connection is paused, a driver reports neither bytes nor
 /// [`Disconnect::Finished`] on it (`read-while-paused`). A machine pauses only connections that are
@@ -370,9 +370,10 @@ pub struct RemoteId(pub u32);
 
 /// The handle of one connection of one machine, valid while the connection is open.
 ///
-/// Slots are reused, but each use has a new generation, so a report about a dead connection can't
-/// affect the next user of its slot. Slots are small and dense, so that a driver can index a table
-/// with them. [`Machine`] specifies when a slot may be reused.
+/// A *slot* is an index into the machine's table of connections. Slots are reused, but each use has
+/// a new generation, so a report about a dead connection can't affect the next user of its slot.
+/// Slots are small and dense, so that a driver can index a table with them. [`Machine`] specifies
+/// when a slot may be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Conn {
     slot: u32,

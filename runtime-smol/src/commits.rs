@@ -1,5 +1,6 @@
-//! Makes the machine's records durable: on a thread of its own, unless that takes hardly longer than to
-//! wake it. The event loop must send heartbeats while a disk is slow.
+//! Makes the machine's records durable: on a thread of its own, unless the commit is expected to be
+//! quick and a deputy thread can take over the event loop. The event loop must send heartbeats
+//! while a disk is slow.
 
 use chatroom_driver::{Driver, Error, Files, Observer};
 use chatroom_machine::Machine;

@@ -68,8 +68,8 @@ use smol::LocalExecutor;
 use smol::future;
 use std::thread;
 
-/// How long after the last input turns wait in the private poller. Longer than the default interval between
-/// heartbeats, so a server normally waits only there.
+/// For how long after the last input the event loop waits in the private poller. Longer than the
+/// default interval between heartbeats, so a server normally waits only there.
 const LINGER: Duration = Duration::from_millis(1000);
 /// How long a turn of the deputy waits at most, before it looks whether it is still needed.
 const GLANCE: Duration = Duration::from_millis(5);

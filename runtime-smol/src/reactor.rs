@@ -125,8 +125,8 @@ impl<'a> Reactor<'a> {
         waited.await.map_err(Error::system("wait for sockets"))
     }
 
-    /// Serves up to `TURN` ready sockets, each for a limited amount. If none is ready, waits for the
-    /// first, at most `until` then.
+    /// Serves up to `TURN` ready sockets, each for a limited amount. If none is ready and `until`
+    /// is given, waits for the first, at most until that time.
     pub(crate) fn turn<M: Machine, O: Observer<M>>(
         &mut self,
         driver: &mut Driver<M, O>,

@@ -8,8 +8,8 @@
 //! input, then reads it and executes everything that follows from it under one lock; writes never
 //! block. Readers wake the polling thread only if the next deadline has become earlier. If the
 //! system cannot start another thread, the polling thread continues to read from connections
-//! without one, and the listeners pause for a moment each time a busy connection is denied a
-//! thread.
+//! without one, and the listeners pause for a moment the first time that each busy connection is
+//! denied a thread.
 //!
 //! While write batches are small, a reader thread also syncs the records that its input produced,
 //! which saves a thread switch. If that takes more than 50 ms, the polling thread takes over the

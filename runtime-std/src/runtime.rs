@@ -82,7 +82,7 @@ enum Reader {
 /// The recent activity of a connection that the polling thread reads, to decide when it is busy.
 #[derive(Clone, Copy, Debug, Default)]
 struct Polled {
-    /// The number of events since the last pause.
+    /// The number of read events since the last gap of `BUSY_GAP` or more.
     events: u32,
     last: Instant,
     /// If starting a thread failed: the time of the next attempt.

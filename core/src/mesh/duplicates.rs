@@ -22,8 +22,8 @@ use chatroom_machine::Instant;
 use chatroom_machine::{Action, Conn};
 
 impl Mesh {
-    /// Returns the peer that the first line of a new link names, if that peer is up on an earlier
-    /// link.
+    /// Returns the peer whose id the first line of a new link claims, if that peer is up on an
+    /// earlier link.
     pub(crate) fn contended_peer(&self, conn: Conn, line: &[u8]) -> Option<u32> {
         let (Line::Ping(peer) | Line::Message(peer, _)) =
             wire::parse(line, self.word, self.servers).ok()?

@@ -53,8 +53,8 @@ impl Mesh {
         self.update_message_limit();
     }
 
-    /// Returns a warning for each peer with a lower message size limit or a different suspicion
-    /// timeout.
+    /// Returns a warning for each peer that accepts less than this server's `Limits::text`, or has
+    /// a different suspicion timeout.
     pub(crate) fn limit_warnings(&self) -> impl Iterator<Item = Warning> {
         (0..).zip(&self.peers).flat_map(|(peer, known)| {
             let shorter = known

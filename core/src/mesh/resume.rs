@@ -74,9 +74,9 @@ impl Mesh {
         (hello.servers != self.servers).then_some(CloseReason::OtherSize)
     }
 
-    /// Handles a `hello` on a link that named `peer`. Returns whether its sender is compatible. If
-    /// not, the link ends once this server's `hello` is sent, so that the peer learns of the
-    /// mismatch too.
+    /// Handles a `hello` on a link that claimed the id `peer`. Returns whether its sender is
+    /// compatible. If not, the link ends once this server's `hello` is sent, so that the peer
+    /// learns of the mismatch too.
     pub(super) fn check_hello(
         &mut self,
         out: &mut Outputs,
@@ -262,8 +262,8 @@ impl Mesh {
         link.stream = Stream::Running;
     }
 
-    /// Starts to send broadcasts to peers that sent no second line in time. These are still
-    /// retained, because the `hello` may be late.
+    /// Starts to send broadcasts to peers that sent no second line in time. The broadcasts are
+    /// still retained, because the `hello` may be late.
     pub(super) fn handle_hello_timeout(&mut self, out: &mut Outputs) {
         for slot in 0..self.links.len() {
             if let Some(link) = &self.links[slot]

@@ -20,7 +20,8 @@ use chatroom_machine::{ApiMisuse, Conn};
 use memchr::memchr;
 
 impl Mesh {
-    /// Sends `body` to every peer that is up.
+    /// Sends `body` to every peer that is up. If sessions resume, it is also retained for peers
+    /// whose link broke.
     #[inline]
     pub(crate) fn broadcast(&mut self, out: &mut Outputs, body: &[u8]) {
         self.count += 1;

@@ -1,6 +1,6 @@
-//! Recovery after this process was suspended. Links get a grace period before their peers are
-//! suspected. Under a fail-stop protocol, a server that its peers may have declared failed also
-//! behaves as if it had crashed.
+//! Recovery after this process was suspended: stopped or not scheduled, as by SIGSTOP or a paused
+//! VM. Links get a grace period before their peers are suspected. Under a fail-stop protocol, a
+//! server that its peers may have declared failed also behaves as if it had crashed.
 //!
 //! Three-phase commit needs this, because its servers proceed without a peer that they suspect. A
 //! server whose process or disk stalled for the suspicion timeout therefore closes its links, and

@@ -179,7 +179,7 @@ impl<'p> AnyNode<'p> {
     }
 
     /// Resumes clients that no longer have to wait. During a shutdown, halts once all output is
-    /// flushed.
+    /// sent and all records but background ones are durable.
     fn advance(&mut self) {
         self.flush();
         if self.phase == Phase::Halted {

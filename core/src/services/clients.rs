@@ -28,7 +28,8 @@ pub(super) struct Client {
     has_finished: bool,
     /// Output to send before any output of the selected service.
     first: Vec<u8>,
-    /// Whether the client named an unknown service, and is closed once the error is sent.
+    /// Whether the client asked for a service that is unknown or has stopped for good, and is
+    /// closed once the error is sent.
     is_refused: bool,
 }
 
@@ -80,7 +81,8 @@ impl Services {
     }
 
     /// Attaches a client to a service, and returns whether that succeeded. If the service has
-    /// paused accepting, the client is queued, or closed if the queue is full.
+    /// paused accepting, the client is queued, or closed if the queue is full or the service has
+    /// stopped for good.
     fn join(&mut self, cx: &mut Cx<'_>, conn: Conn, index: usize) -> bool {
         let service = &mut self.services[index];
         let Some(client) = self.clients[conn.slot()].as_mut() else {

@@ -87,7 +87,7 @@ pub struct Services {
     services: Vec<Service>,
     /// Indexed by id.
     peers: Vec<Peer>,
-    /// Indexed by slot.
+    /// Indexed by `Conn::slot`.
     clients: Vec<Option<Client>>,
     /// Clients whose service accepts none for now, at most [`Limits::unidentified`].
     waiting: Vec<Conn>,

@@ -21,9 +21,9 @@
 //!
 //! The checksum `sum` is a 32-bit FNV-1a hash over the version (except in version 2) and all header
 //! bytes and bodies so far, with its halves folded together by exclusive or. A record that was
-//! changed, lost or moved is detected at the next checksum. If a file ends within a record, or its
-//! very last record has a wrong checksum, the recorder was interrupted there: that record is
-//! ignored, and the [`ReplayReport`] says so.
+//! changed, lost or moved is almost always detected at the next checksum. The loss of whole records
+//! at the end is not. If a file ends within a record, or its very last record has a wrong checksum,
+//! the recorder was interrupted there: that record is ignored, and the [`ReplayReport`] says so.
 //!
 //! A body is a tag and its fields. `conn` is two varints, slot and generation; `time` is the number
 //! of microseconds since the previous call (for the first: since the driver's origin), modulo 2^64;

@@ -16,7 +16,7 @@ const MAX_CHUNKS: usize = 16;
 /// The maximum number of resumed connections that are read immediately, before others get their
 /// turn.
 const MAX_RESUMED: usize = 16;
-/// The interval between calls of [`Observer::inspect`].
+/// The minimum interval between calls of [`Observer::inspect`].
 const INSPECTION_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) struct Connection<T> {
     pub(super) socket: Arc<T>,
     pub(super) stage: Stage,
     pub(super) paused: bool,
-    /// The socket is not writable, and a [`Change::Write`] was reported.
+    /// Writing has stopped: a [`Change::Write`] was reported, or writing failed.
     pub(super) blocked: bool,
     /// Writing failed. The connection is read to its end, then reported as broken.
     pub(super) write_failed: bool,

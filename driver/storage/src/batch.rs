@@ -28,7 +28,8 @@ pub(crate) struct Part {
     pub(crate) kind: VolumeKind,
     /// The number of the first record.
     pub(crate) first: u64,
-    /// The number of records: 0 if there is only something to discard.
+    /// The number of records: 0 if there is only something to discard, or a chunk of a snapshot
+    /// that is not its last.
     pub(crate) count: usize,
     /// The encoded records. For a snapshot, only the newest record or one chunk of it.
     pub(crate) bytes: Vec<u8>,

@@ -7,8 +7,8 @@
 //! A log `NAME` consists of segments, `NAME-NUMBER.log`, where `NUMBER` is the number of the
 //! segment's first record, in 20 digits. Only the last segment is written to, and only at its end;
 //! once it has [`SEGMENT_SIZE`] bytes, the next batch begins a new one. Segments whose records were
-//! all discarded are removed; up to four are instead zeroed under the name `NAME-NUMBER.log.new`,
-//! and reused as later segments.
+//! all discarded are removed, except the last; up to four are instead zeroed under the name
+//! `NAME-NUMBER.log.new`, and reused as later segments.
 //!
 //! A snapshot `NAME` is one file, `NAME.snapshot`; a new one is written to `NAME.snapshot.new`,
 //! synced and renamed over it. A large one is written and synced in chunks, with records of logs in

@@ -393,8 +393,8 @@ impl<D: Disk> Store<D> {
         }
     }
 
-    /// Makes a batch durable, then removes a file that is not needed any more. After a return
-    /// without an error, all of its records survive a power failure.
+    /// Makes a batch durable, then removes or recycles at most one discarded segment. After a
+    /// return without an error, all of the batch's records survive a power failure.
     ///
     /// # Errors
     /// If the disk failed. The store must then not be used any more; only opening it again shows

@@ -1,9 +1,10 @@
 //! A machine whose connections are TLS sessions.
 //!
 //! Identity is checked twice: the certificate must belong to the node that was dialled, or to any
-//! node on the link port, and the first line must name the same node. Certificates of open
-//! connections are checked again every half second. A link that fails this check is closed, and
-//! reconnects with the current certificates.
+//! node on the link port, and the first line must claim the id of the same node. Every half second,
+//! each open connection's peer certificate is checked for expiry, and its whole chain is verified
+//! again if the credentials have changed. A link that fails this check is closed, and reconnects
+//! with the current certificates.
 
 use crate::credentials::{self, Current};
 use crate::session::{Peer, Session, Side};
@@ -21,9 +22,9 @@ use std::time::SystemTime;
 
 /// The time limit for a handshake.
 pub const HANDSHAKE: Duration = Duration::from_millis(3000);
-/// The interval at which the certificates of open connections are verified again. A check may be
-/// delayed by up to [`RECHECK_SLACK`] to coincide with a timeout of the inner machine, which saves
-/// an idle server a wake-up.
+/// The interval at which the certificates of open connections are checked for expiry and against
+/// changed credentials. A check may be delayed by up to [`RECHECK_SLACK`] to coincide with a
+/// timeout of the inner machine, which saves an idle server a wake-up.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(400);
 const RECHECK_SLACK: Duration = Duration::from_millis(100);
 
@@ -59,7 +60,7 @@ pub enum Refusal {
     NoIdentity(Unidentified),
     /// The certificate identifies a node or a client that may not use this connection.
     NotExpected(Identity),
-    /// The node with this identity did not name itself in its first line.
+    /// The node with this identity did not send its own greeting as its first line.
     Impostor(Identity),
     /// The certificate has expired, is no longer trusted, or no longer identifies the same node.
     NoLongerTrusted,
@@ -116,13 +117,15 @@ impl fmt::Display for Refusal {
 
 /// A machine whose connections are TLS sessions, or the plain machine if there is no [`Layer`].
 ///
-/// The layer passes each client's permissions to [`Machine::handle_rights`]. If the machine does
-/// not support that call, only administrators may connect.
+/// The layer passes the permissions of each client but administrators to
+/// [`Machine::handle_rights`]. If the machine does not support that call, only administrators may
+/// connect.
 ///
 /// Bytes count as sent once the transport has taken their ciphertext, so the machine's limits on
-/// unsent bytes keep working. Only decrypted bytes reach the machine: a peer whose ciphertext is
-/// invalid counts as silent. A handshake may take three seconds. The machine limits the number of
-/// concurrent handshakes, because it treats each as a new connection that has not sent anything.
+/// unsent bytes keep working. Only decrypted bytes reach the machine: a peer counts as silent until
+/// a TLS record is complete, and invalid ciphertext closes its connection. A handshake may take
+/// three seconds. The machine limits the number of concurrent handshakes, because it treats each as
+/// a new connection that has not sent anything.
 #[derive(Debug)]
 pub struct Secured<M: Machine> {
     machine: M,
@@ -144,7 +147,7 @@ pub struct Layer {
     credentials: Credentials,
     current: Arc<Current>,
     report: Report,
-    /// Indexed by slot.
+    /// Indexed by `Conn::slot`.
     sessions: Vec<Option<Session>>,
     /// An empty buffer for decrypted bytes, used again and again.
     buffer: Vec<u8>,
