@@ -34,7 +34,7 @@ pub fn write_error(path: &Path, error: &io::Error) -> Failure {
     )
 }
 
-/// Saves the plan of a failing seed and prints the failure.
+/// Runs a failing seed again, shrinks and saves its plan, and prints the failure.
 ///
 /// # Errors
 /// The plan cannot be saved, or the seed passes when it runs again.

@@ -20,7 +20,7 @@ pub enum OutputFormat {
 }
 
 impl OutputFormat {
-    /// Writes a run in this format.
+    /// Returns a run as text in this format.
     #[must_use]
     pub fn write(self, page: &Page<'_>) -> String {
         match self {

@@ -190,7 +190,8 @@ impl SweepSeeds {
     /// Runs the command.
     ///
     /// # Errors
-    /// If there is no seed to run, or the result cannot be written.
+    /// If there is no seed to run, a failure does not recur when its seed runs again, or the result
+    /// cannot be written.
     pub fn run(
         &self,
         subject: &(dyn AnySubject + Sync),
@@ -287,7 +288,8 @@ impl Merge {
     /// Runs the command.
     ///
     /// # Errors
-    /// If a report cannot be read, or the reports are from different sweeps.
+    /// If there is no report, one cannot be read, their shards overlap, or they are from different
+    /// sweeps.
     pub fn run(&self) -> Result<ExitCode, Failure> {
         let mut reports = Vec::new();
         let mut read = |path: &Path, text: io::Result<String>| {
@@ -320,7 +322,8 @@ impl Merge {
     }
 }
 
-/// Returns the seeds of the sweep that no report covers, as ranges.
+/// Returns the seeds of the sweep that no report covers, as ranges. `reports` must be sorted by
+/// their first seed.
 fn missing(sweep: &Range<u64>, reports: &[ShardReport]) -> Vec<Range<u64>> {
     let mut next = sweep.start;
     let mut missing = Vec::new();

@@ -57,7 +57,7 @@ impl Chat {
         self.ask("get\n", Retry::Freely, "messages ")
     }
 
-    /// Returns the ids of the servers that are up.
+    /// Returns the ids of the servers that the connected server considers up.
     pub fn alive(&mut self) -> Result<Vec<u32>, Error> {
         let ids = self.ask("alive\n", Retry::Freely, "alive ")?;
         let parsed: Option<_> = ids.split(',').map(|id| number(id.as_bytes())).collect();
@@ -166,8 +166,9 @@ fn listen(connection: &mut Connection, timeout: Duration) -> Result<Vec<u8>, Err
 }
 
 impl Events {
-    /// Returns the next event, or `None` if there was none for about a second. That wait does not
-    /// count towards the client's timeout.
+    /// Returns the next event. Returns `None` if the connection was lost (the next call
+    /// reconnects), or after about a second without an event. That wait does not count towards the
+    /// client's timeout.
     pub fn poll(&mut self) -> Result<Option<Event>, Error> {
         if let Some(event) = self.received.pop_front() {
             return Ok(Some(event));

@@ -36,8 +36,8 @@ pub(crate) struct Connection {
     input: Vec<u8>,
     searched: usize,
     chunk: Vec<u8>,
-    /// Whether the server was the leader when last asked. Always true for a service without a
-    /// leader.
+    /// Whether the server was the leader when last asked. For an agent: whether it led any of its
+    /// shards. Always true for a chat without a leader.
     pub(crate) leads: bool,
     /// How long connecting took, including the handshake.
     pub(crate) greeting: Duration,
@@ -169,7 +169,7 @@ impl Connection {
         }
     }
 
-    /// Returns the reply to the only open request, with all of its lines.
+    /// Returns the reply to the only outstanding request, with all of its lines.
     pub(crate) fn receive_whole(&mut self) -> Result<Vec<u8>, Error> {
         let first = self.receive()?;
         if !self.counts_lines && matches!(self.service, Service::Agent(_)) && !self.input.is_empty()

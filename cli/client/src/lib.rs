@@ -14,8 +14,9 @@
 //! makes one call at a time, so give each thread its own client.
 //!
 //! # Errors
-//! Every call returns within its [timeout](Config::timeout), and none takes effect twice. A call
-//! that returns an [`Error`] had no effect, unless the code is [`ErrorCode::Uncertain`].
+//! Every call returns within its [timeout](Config::timeout), except that a watch also waits for
+//! events. No call takes effect twice, and one that returns an [`Error`] had no effect, unless the
+//! code is [`ErrorCode::Uncertain`]. Neither holds for a write that is sent with `Store::query`.
 
 mod agent;
 mod chat;

@@ -111,7 +111,7 @@ impl Link {
         Ok(&self.config.servers[self.server])
     }
 
-    /// Sends a request until it is answered, and returns the reply.
+    /// Sends a request, retries as `policy` and the call's deadline allow, and returns the reply.
     pub(crate) fn ask(
         &mut self,
         call: &mut Call,
@@ -139,7 +139,7 @@ impl Link {
     }
 
     /// Runs `attempt` on each server in turn, until it succeeds, fails permanently or the call
-    /// times out.
+    /// times out. With `Retry::Never`, also stops once an attempt may have taken effect.
     pub(crate) fn retry<T>(
         &mut self,
         call: &mut Call,

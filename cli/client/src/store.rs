@@ -15,12 +15,14 @@ pub struct Lease(pub u64);
 
 /// A client of the replicated key-value store (`--protocol kv`).
 ///
-/// Keys and values are arbitrary bytes, and a key must not be empty. All calls are linearizable. A
-/// write is retried until it is answered, in a client session that makes it take effect once.
+/// Keys and values are arbitrary bytes, and a key must not be empty. Each read and write is
+/// linearizable; a scan may take several reads. A write is retried until it is answered or times
+/// out, in a client session that makes it take effect once.
 ///
 /// # Errors
 /// A call that fails had no effect, unless the code is [`ErrorCode::Uncertain`]. That code means
-/// that the call timed out, or the session expired, while a write was unanswered.
+/// that a write's outcome is unknown, usually because the call timed out or the session expired
+/// before the reply arrived.
 #[derive(Debug)]
 pub struct Store {
     link: Link,

@@ -37,7 +37,8 @@ impl Tls {
         Self::new(credentials.map_err(|why| Error::new(ErrorCode::Invalid, why))?)
     }
 
-    /// Takes credentials, which may have revocation lists and the DNS names of servers.
+    /// Wraps credentials that are already loaded, which may have revocation lists and the DNS names
+    /// of servers.
     ///
     /// # Errors
     /// Their certificate names no grid.

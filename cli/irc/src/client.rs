@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 /// The number of lines that a client may send at once.
 pub(crate) const BURST: u32 = 40;
-/// The interval after which a client may send one more line.
+/// The rate limit: a client earns one more line per interval, up to `BURST`.
 pub(crate) const REFILL: Duration = Duration::from_millis(250);
 
 /// The IRCv3 capabilities that a client has enabled.

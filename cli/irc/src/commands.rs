@@ -7,7 +7,8 @@ use crate::relay::SERVER_NAME;
 use chatroom_machine::{Rights, Role};
 use chatroom_rooms::{MAX_ROOMS, Room, Text, Verb};
 
-/// The number of past messages for a client that enters a room and cannot request them.
+/// The number of past messages for a client that enters a room, has `server-time`, and cannot
+/// request history.
 const LATEST: usize = 20;
 
 impl Gateway {

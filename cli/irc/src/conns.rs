@@ -79,7 +79,8 @@ impl Conns {
         }
     }
 
-    /// Writes a line to an IRC client, with formatted tags. The line is cut at the maximum length.
+    /// Writes a line to an IRC client, with formatted tags. The line, not counting its tags, is cut
+    /// at the maximum length.
     pub(crate) fn write_line(&mut self, conn: Conn, tags: &str, line: &str) {
         let line = format!("{tags}{}\r\n", truncate(line));
         self.write(conn, line.as_bytes());

@@ -21,9 +21,10 @@ pub const MAX_CLIENTS: usize = 256;
 
 /// The maximum number of unsent bytes per client. A client that exceeds it is disconnected.
 const MAX_UNSENT: usize = 1 << 20;
-/// The maximum length of a server's line, in bytes. No message is longer, so the rest is dropped.
+/// The maximum length of a server's line, in bytes. The rest is dropped, which affects no person's
+/// message.
 const MAX_SERVER_LINE: usize = 64 << 10;
-/// The time limit for signing in.
+/// The time limit for IRC registration (`NICK` and `USER`), counted from the accept.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_millis(30_000);
 /// A client is sent a `PING` after this much silence, and is disconnected after `PING_TIMEOUT`.
 const PING_AFTER: Duration = Duration::from_millis(60_000);
@@ -60,9 +61,9 @@ pub enum GatewayEvent {
     Connected(RemoteId),
     /// The connection to this server was lost, or the server does not answer.
     Disconnected(RemoteId),
-    /// A client signed in.
+    /// A client completed its IRC registration, with this nick.
     SignedIn(String),
-    /// A client left, with the reason.
+    /// A registered client left: its nick, and the reason.
     Left(String, String),
 }
 

@@ -2,7 +2,8 @@
 //!
 //! [`Gateway`] is a [`Machine`](chatroom_machine::Machine) with one listener, for IRC clients, and
 //! one connection to a server of the grid at a time. When that server dies, the gateway connects to
-//! the next. Its clients notice nothing, and no message of theirs is lost or duplicated.
+//! the next. Its clients stay connected. Their undelivered messages, and those delivered in the
+//! last second, are sent again, and receivers drop the duplicates.
 //!
 //! It implements RFC 1459 and 2812 as far as they apply to a grid (there are no operators, topics,
 //! modes or private messages), and the IRCv3 capabilities `message-tags`, `server-time`,

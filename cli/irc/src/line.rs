@@ -102,7 +102,8 @@ pub(crate) struct Tags {
 }
 
 impl Tags {
-    /// Formats the tags for a client with the capabilities `server-time` and `message-tags`.
+    /// Formats the tags. Includes the time only with `server_time`, and the id only with
+    /// `message_tags`.
     pub(crate) fn write(&self, server_time: bool, message_tags: bool) -> String {
         let mut tags = Vec::new();
         if let Some(batch) = &self.batch {

@@ -4,12 +4,12 @@ use chatroom_rooms::{Line, MAX_LINES, Time};
 use std::collections::VecDeque;
 
 /// How long a message may take from its sender, in milliseconds. If it seems to take longer, or
-/// arrives before it was sent, the sender's clock is wrong.
+/// arrives before it was sent, the sender's clock counts as wrong, and the time of arrival is used.
 const MAX_DELAY: u64 = 60_000;
 /// A lower bound on the payload that fits into one IRC line, in bytes.
 const MIN_CHUNK: u64 = 256;
 
-/// The times of all lines of a history.
+/// The timestamps of the lines in the session's history.
 ///
 /// Timestamps increase strictly, with one millisecond for each IRC line of a long message. So a
 /// client can request any message by its timestamp, and a sender's wrong clock hides no messages.

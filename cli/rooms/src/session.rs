@@ -9,14 +9,14 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-/// The maximum number of messages that wait for delivery. Further ones are refused.
+/// Once this many messages wait for delivery, `Session::perform` refuses further ones.
 pub const MAX_UNDELIVERED: usize = 1000;
 /// The number of past lines to request from a server.
 const REPLAYED_LINES: usize = 10_000;
 /// Milliseconds after a person's last message until the client announces their rooms again.
 const ANNOUNCE_INTERVAL: u64 = 10 * 60 * 1000;
-/// Milliseconds between the start of a server and the announcement of who is present. Several
-/// servers often start together.
+/// Milliseconds from learning that a server came up until the client announces its people's rooms
+/// again. Several servers often start together.
 const ANNOUNCE_DELAY: u64 = 500;
 
 /// How long a delivered message is kept for resending in case its server dies, in milliseconds.
@@ -83,12 +83,13 @@ pub struct Session {
     own: BTreeMap<Name, OwnPerson>,
     /// Messages that were sent or will be sent, but have not been delivered.
     undelivered: VecDeque<Message>,
-    /// Recently delivered messages, with their times. If the server dies, its peers may not have
-    /// received them, so they are resent over the next connection. At most [`MAX_UNDELIVERED`].
+    /// Recently delivered `Tells` messages, with their times of delivery. If the server dies, its
+    /// peers may not have received them, so they are resent over the next connection. At most
+    /// [`MAX_UNDELIVERED`].
     delivered: VecDeque<(Time, Message)>,
     state: State,
     output: Vec<u8>,
-    /// The time of the last message.
+    /// The timestamp of the last message that this session created.
     last: Time,
     announce_at: Option<Time>,
     failure_detector: FailureDetector,
@@ -96,7 +97,8 @@ pub struct Session {
     has_error_codes: bool,
     /// The server of the connection, once it is known.
     server: Option<u32>,
-    /// The previous server, until it is known to be down. Its people may still be listed.
+    /// The previous server, until it is reported down or up, or the time for confirming presence is
+    /// over. Its people may still be listed.
     previous_server: Option<u32>,
     events: VecDeque<SessionEvent>,
 }
@@ -151,7 +153,7 @@ impl Session {
     }
 
     /// Returns the id of the server that broadcasts this session's messages. It is known once one
-    /// of them was delivered.
+    /// of them was delivered over the latest connection.
     #[must_use]
     pub const fn server(&self) -> Option<u32> {
         self.server
@@ -336,8 +338,8 @@ impl Session {
         true
     }
 
-    /// Forgets the messages that were delivered so long before `now` that all servers have them,
-    /// and those from before the clock was set back.
+    /// Forgets the messages that were delivered so long before `now` that all servers are assumed
+    /// to have them, and those from before the clock was set back.
     fn forget_delivered(&mut self, now: Time) {
         while let Some((at, _)) = self.delivered.front()
             && (at.after(KEEP_DELIVERED) <= now || *at > now)

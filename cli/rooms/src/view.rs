@@ -115,7 +115,8 @@ impl Default for View {
 }
 
 impl View {
-    /// Returns the next event. The first replay causes none, because it is the initial state.
+    /// Returns the next event. The end of the first replay discards all pending events, because
+    /// that replay is the initial state.
     pub fn poll(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
@@ -272,7 +273,7 @@ impl View {
         }
     }
 
-    /// Handles a gap of `count` texts from a server.
+    /// Reports that `count` messages from a server were missed, except during a replay.
     pub fn handle_gap(&mut self, server: u32, count: u64) {
         if self.replay.is_none() {
             self.events.push_back(Event::Missed(server, count));
@@ -429,7 +430,8 @@ impl View {
         self.confirm_until = self.confirm_until.map(|until| until.min(confirm_by));
     }
 
-    /// Handles the timeouts that have expired: removes people who were silent for too long.
+    /// Handles the timeouts that have expired: removes people who were silent for too long, or did
+    /// not confirm their presence after a replay.
     pub fn handle_timeout(&mut self, now: Time) {
         if self.replay.is_some() {
             return;

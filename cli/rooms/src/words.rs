@@ -28,7 +28,8 @@ impl core::error::Error for Invalid {}
 
 /// A person's name: ASCII letters, digits, `_` and `-`, beginning with a letter or `_`.
 ///
-/// Names are compared without regard to case. They are ASCII so that no two of them look alike.
+/// Names are compared without regard to case. They are ASCII so that look-alike letters of other
+/// alphabets can't imitate a name.
 #[derive(Clone, Debug)]
 pub struct Name(Box<str>);
 
@@ -92,8 +93,7 @@ impl fmt::Display for Name {
 pub struct Room(Box<str>);
 
 impl Room {
-    /// Returns the default room. Clients enter it automatically, and show the texts of programs in
-    /// it.
+    /// Returns the default room. Broadcasts that are not a person's message appear in it.
     #[must_use]
     pub fn lobby() -> Self {
         Self("#lobby".into())
@@ -161,8 +161,8 @@ impl Text {
         ))
     }
 
-    /// Splits typed or pasted input into texts: one per line, or more if a line is too long. Tabs
-    /// become spaces, and other control characters are removed.
+    /// Splits typed or pasted input into texts: one per line that is not blank, or more if a line
+    /// is too long. Tabs become spaces, and other control characters are removed.
     #[must_use]
     pub fn typed(input: &str) -> Vec<Self> {
         let mut texts = Vec::new();

@@ -193,8 +193,8 @@ impl AgentTables {
     }
 }
 
-/// Applies a setting, such as `voters` or `routes.stock`. Returns `None` if its value is of the
-/// wrong kind.
+/// Applies a setting, such as `voters` or `routes.stock`. Returns `None` if its value is invalid,
+/// such as one of the wrong type or an unknown zone.
 fn set(agent: &mut AgentSpec, zones: &[String], setting: &str, value: &DeValue<'_>) -> Option<()> {
     match setting.split_once('.') {
         Some(("attrs", name)) => {

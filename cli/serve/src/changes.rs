@@ -48,7 +48,8 @@ impl Watched {
         known != self.known
     }
 
-    /// Waits until a file has changed. Calls `meanwhile` at first, and then at least every 5 s.
+    /// Waits until a file has changed. Until then, calls `meanwhile` at once, and again about every
+    /// 5 s or sooner.
     pub(crate) fn wait(&mut self, mut meanwhile: impl FnMut()) {
         // Subscribe before the next check, so that no change is missed.
         let mut notifications = Notifications::new(&self.paths);

@@ -20,7 +20,7 @@ pub struct ClientAddresses {
     /// The client address of each server, by id. `Err` holds the loopback address of a remote
     /// server, which only clients on that server's machine can use.
     pub servers: Vec<Result<Remote, SocketAddr>>,
-    /// The files of the servers' certificates, if the grid uses TLS.
+    /// The TLS files of server 0, if the grid uses TLS.
     pub tls: Option<Files>,
     /// Maps DNS names in certificates to server ids.
     pub node_names: NodeNames,
@@ -84,7 +84,7 @@ impl ClientAddresses {
 }
 
 /// Returns where clients reach each server in a file, by id and separated by commas: `-` for a
-/// server that only its own machine can reach.
+/// server without `clients`, or a remote one that accepts clients only on a loopback address.
 ///
 /// # Errors
 /// A server has no address that can be dialled.

@@ -18,6 +18,7 @@ pub enum CommitBy {
 
 impl CommitBy {
     /// The number of acceptor failures that Paxos Commit tolerates, or `None` for the maximum.
+    /// Two-phase commit runs as Paxos Commit with 0.
     #[must_use]
     pub const fn faults(self) -> Option<u32> {
         match self {

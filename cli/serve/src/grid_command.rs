@@ -179,8 +179,8 @@ impl GridCommand {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Checks that server `id` could run with the options in the file alone. Returns its protocol
-    /// and these options.
+    /// Validates the options that the file sets for server `id`, without binding its ports or
+    /// reading its state and certificates. Returns its protocol and these options.
     fn check(&self, file: &GridFile, id: u32) -> Result<(Choice, ArgMatches), Failure> {
         let (mut serve, matches) = Serve::from_file(file, id)?;
         serve.types.clone_from(&self.types);

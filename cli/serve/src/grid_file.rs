@@ -27,8 +27,8 @@ use std::path::Path;
 use std::sync::Arc;
 use toml::de::{DeTable, DeValue};
 
-/// Options that cannot be set in the file, because they select the grid and the server, or are
-/// meant for a single start.
+/// Options that cannot be set in the file, because they select the grid and the server, are
+/// replaced by keys of a `[[server]]` table, or are meant for a single start.
 const NOT_IN_FILE: [&str; 8] = [
     "grid",
     "id",
@@ -93,7 +93,7 @@ impl GridFile {
     /// Reads a file.
     ///
     /// # Errors
-    /// The file cannot be read, or is invalid; the error names the line of the first mistake.
+    /// The file cannot be read, or is invalid; the error names the line of one mistake.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let text = input::read(path, MAX_FILE).and_then(input::text);
         let text = text.map_err(|error| {
@@ -201,7 +201,8 @@ impl GridFile {
         !self.agents.is_empty()
     }
 
-    /// Returns whether `other` defines the same agents, and puts the servers in the same zones.
+    /// Returns whether `other` defines the same agents and, if there are any, puts the servers in
+    /// the same zones.
     pub(crate) fn has_agents_of(&self, other: &Self) -> bool {
         self.agents.equals(&other.agents)
     }
@@ -210,7 +211,7 @@ impl GridFile {
     /// agents, which run as protocols of their own, are left out.
     ///
     /// # Errors
-    /// Names all mistakes in the agents' tables, with their lines.
+    /// Lists up to 20 mistakes in the `[agent.NAME]` tables, with their lines.
     pub fn agents(&self, types: &[AgentType]) -> Result<Composition, Failure> {
         Ok(self.all_agents(types)?.without_groups())
     }
@@ -285,7 +286,7 @@ impl GridFile {
     }
 
     /// Makes the file's options for server `id` the defaults of `serve`. If the file has agents,
-    /// they are the default protocol.
+    /// the default protocol becomes `agents`.
     #[must_use]
     pub fn set_defaults(&self, id: u32, mut serve: Command) -> Command {
         if self.has_agents() {

@@ -43,7 +43,7 @@ pub(crate) const fn counted_as(reason: CloseReason) -> CloseReason {
 }
 
 /// Returns the hint for a reason that occurred `count` times within `window`. `peer` is the peer
-/// whose session ended or whose id is contested, if there is one.
+/// whose session ended or whose id a second server claimed, if there is one.
 pub(crate) fn hint(
     server: &ServerInfo,
     reason: CloseReason,

@@ -48,7 +48,7 @@ struct Kind {
 /// Logs the events of one server, and updates its metrics if there are any.
 ///
 /// Repeated events are suppressed and counted, so no peer, client or unidentified connection can
-/// cause more than a few log lines per second.
+/// cause more than a few log lines per second, except at the debug level.
 #[derive(Debug)]
 pub(crate) struct Reporter {
     server: u32,
@@ -56,9 +56,9 @@ pub(crate) struct Reporter {
     peers: PeerTracker,
     metrics: Option<Arc<Metrics>>,
     kinds: WindowCounter<Kind>,
-    /// Close reasons, each with the peer whose session ended or whose id is contested.
+    /// Close reasons, each with the peer whose session ended or whose id a second server claimed.
     reasons: WindowCounter<(CloseReason, Option<u32>)>,
-    /// The conditions that have been reported and still hold.
+    /// The node's warnings at the last inspection.
     warnings: Vec<Warning>,
     /// The node's count of refused connections at the last inspection.
     refused: u64,
@@ -86,8 +86,8 @@ impl Reporter {
         }
     }
 
-    /// Returns whether to log an event: its level must be enabled, and its kind must not exceed
-    /// [`BURST`]. Debug events are not limited.
+    /// Counts an event, and returns whether to log it: its level must be enabled, and its kind must
+    /// not exceed [`BURST`]. Always true for debug events.
     fn admits(&mut self, kind: Kind) -> bool {
         let server = self.server;
         match kind.level {
@@ -102,7 +102,7 @@ impl Reporter {
         }
     }
 
-    /// Logs the conditions that have begun or ended since the last call.
+    /// Logs the node's warnings that have begun or ended since the last call.
     fn report_warnings(&mut self, warnings: Vec<Warning>) {
         let begun = warnings
             .iter()

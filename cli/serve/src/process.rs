@@ -86,7 +86,8 @@ pub(crate) fn guard(call: &mut dyn FnMut()) -> bool {
     result.is_ok()
 }
 
-/// Returns a [`Stop`] that SIGINT, SIGTERM and SIGHUP trigger.
+/// Returns a [`Stop`] that SIGINT, SIGTERM and SIGHUP trigger. On Linux, an ignored SIGHUP, as
+/// under `nohup`, stays ignored.
 ///
 /// # Errors
 /// If the system denies the sockets or the signal handlers.

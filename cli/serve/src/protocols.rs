@@ -92,8 +92,8 @@ pub(crate) fn is_protocol_option(option: &str) -> bool {
     option == "protocol" || special_options().any(|special| special == option)
 }
 
-/// Rejects an option, from the command line or the environment, that the chosen protocol does not
-/// have. `in_file` returns whether the grid's file sets an option.
+/// Rejects an option, from the command line, the environment or the grid's file, that the chosen
+/// protocol does not have. `in_file` returns whether the grid's file sets an option.
 ///
 /// # Errors
 /// Names the option and the protocols that have it.

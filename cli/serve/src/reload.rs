@@ -1,4 +1,4 @@
-//! Reloads the grid's file on SIGHUP, or whenever it changes.
+//! Reloads the grid's file on SIGHUP and, with `--watch-grid`, whenever it changes.
 
 use crate::changes::{Version, version};
 use crate::failure::Failure;
@@ -60,8 +60,8 @@ fn wait(mut hangups: &UnixStream, path: &Path, known: &mut Version) -> bool {
 }
 
 /// Starts a thread that reloads the grid's file and updates `remotes` and `credentials` at each
-/// SIGHUP, for which it reads a byte from `hangups`. `fixed` is the reason why the number of
-/// servers cannot change, if there is one.
+/// SIGHUP, for which it reads a byte from `hangups`, and with `--watch-grid` at each change of the
+/// file. `fixed` is the reason why the number of servers cannot change, if there is one.
 pub(crate) fn follow(
     serve: &Serve,
     site: &Site,
@@ -126,8 +126,9 @@ pub(crate) fn follow(
 enum Reloaded {
     /// The grid stays unchanged, for this reason.
     Unchanged(String),
-    /// The server has adopted the file's addresses, as `summary` describes. A reload never changes
-    /// agents; `has_other_agents` tells whether the file's agents were edited since the start.
+    /// The server has adopted the file's peer addresses, as `summary` describes. A reload never
+    /// changes agents; `has_other_agents` tells whether the file's agents were edited since the
+    /// start.
     Changed {
         summary: String,
         has_other_agents: bool,
@@ -135,7 +136,7 @@ enum Reloaded {
 }
 
 impl GridState {
-    /// Reloads the file and adopts its addresses and DNS names. `fixed` is the reason why the
+    /// Reloads the file and adopts its peer addresses and DNS names. `fixed` is the reason why the
     /// number of servers cannot change, if there is one.
     fn reload(&mut self, fixed: Option<&str>) -> Result<Reloaded, Failure> {
         let (path, id) = (self.path.display(), self.id);

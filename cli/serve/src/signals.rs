@@ -39,7 +39,7 @@ fn stop_by(signals: impl IntoIterator<Item = i32>) -> io::Result<Stop> {
     Ok(stop)
 }
 
-/// Returns whether `signal` was ignored when this process started.
+/// Returns whether `signal` is currently ignored. Always false without Linux's `/proc`.
 fn is_ignored(signal: i32) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let set = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -160,7 +160,7 @@ impl Calls {
         result
     }
 
-    /// Returns the call that has not returned yet, if there is one.
+    /// Returns the call that began last, if it or a call around it has not returned yet.
     pub(crate) fn running(&self) -> Option<Call> {
         self.is_running.load(Relaxed).then(|| self.latest().clone())
     }

@@ -25,7 +25,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The stack size of the thread that checks the files, in bytes. It parses certificates.
 const STACK: usize = 512 * 1024;
-/// How long further refusals of the same kind are not logged.
+/// After a TLS refusal is logged, others of its kind are left out of the log for this long.
 const WINDOW: Duration = Duration::from_millis(10_000);
 const HINT: &str = "`chatroom cert` creates these files, and `tls-name` in the grid's file allows certificates with \
                     DNS names; see docs/OPERATIONS.md in Chatroom's source";
@@ -225,7 +225,7 @@ impl Collector for TlsMetrics {
     }
 }
 
-/// Returns a warning if a new revocation list is due.
+/// Returns a warning if the time of a revocation list's next update has passed.
 #[must_use]
 pub fn overdue_list(files: &Files, credentials: &Credentials) -> Option<String> {
     let due = credentials.next_revocation_list()?;

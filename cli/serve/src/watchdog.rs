@@ -1,5 +1,5 @@
-//! A thread that names a hung agent in the log, and exits the process if a hung server is asked to
-//! stop.
+//! A thread that logs which agent hangs, and exits the process if a server that is asked to stop
+//! hangs, or does not finish its recovery within the hang timeout.
 //!
 //! The thread checks for hangs periodically only in programs with custom agents. In all others it
 //! sleeps until the server is asked to stop.
@@ -130,7 +130,7 @@ impl<'a> Watchdog<'a> {
     }
 }
 
-/// Exits the process. This is as safe as a crash: nothing is acknowledged before it is durable.
+/// Exits the process. To peers and to the stored state, this is the same as a crash.
 fn exit(reason: &str, hint: &str) -> ! {
     let _ = Failure::denied(
         format!("stopped without a graceful shutdown: {reason}"),

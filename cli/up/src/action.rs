@@ -8,7 +8,7 @@ const MAX_LAG: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Kills a server (SIGKILL).
+    /// Kills a server: with SIGKILL, or with the command `crash` if it was not started here.
     Kill(usize),
     /// Stops a server (SIGSTOP).
     Stop(usize),

@@ -15,15 +15,16 @@ use std::time::Duration;
 
 /// The interval between dials to a server that has just been started.
 const DIAL: Duration = Duration::from_millis(10);
-/// The interval between requests for the log, for protocols that do not send it by themselves.
+/// The interval between requests for the status of a server that was started here, and for its log
+/// with `--protocol paxos`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval between polls of a third-party server. Each line to it is followed by `PAUSE`,
 /// because many such servers treat one read as one command.
 const FOREIGN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_millis(20);
-/// The interval between status requests to a server.
+/// The interval between status requests to a server that was not started here.
 const WATCHED_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause before a server is dialled again.
+/// The pause before a server that was not started here is dialled again.
 const WATCHED_REDIAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs the web UI's client for a server that was started here. Reconnects if the server closes the
@@ -187,12 +188,14 @@ impl Grid {
         }
     }
 
-    /// Returns whether to request a server's log: only if no earlier request is pending.
+    /// Returns whether to request a server's log: only if no earlier request is pending. Marks one
+    /// as pending.
     pub(crate) fn should_request_log(&self, id: usize) -> bool {
         !std::mem::replace(&mut self.servers.borrow_mut()[id].log_requested, true)
     }
 
-    /// Returns whether to request a server's status: only if no earlier request is pending.
+    /// Returns whether to request a server's status: only if no earlier request is pending. Marks
+    /// one as pending.
     pub(crate) fn should_request_status(&self, id: usize) -> bool {
         !std::mem::replace(&mut self.servers.borrow_mut()[id].status_requested, true)
     }

@@ -9,8 +9,8 @@ pub(crate) type LogEntry = (usize, String);
 
 /// What a run decided so far.
 pub(crate) struct Decisions {
-    /// The first value that was reported for each slot. A server that installs a snapshot reports
-    /// none of the slots in it.
+    /// The first value that was reported for each slot (log position). A server that installs a
+    /// snapshot reports none of the slots in it.
     slots: BTreeMap<u64, Value>,
     /// The log of each server.
     logs: Vec<Log>,

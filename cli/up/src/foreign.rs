@@ -14,7 +14,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::rc::Rc;
 
-/// The number of unanswered checks after which a server counts as silent: two seconds.
+/// The number of poll intervals without a reply (two seconds) after which the web UI warns, and
+/// polls again.
 const SILENT: u32 = 20;
 /// How many of the user's recent messages are kept, to recognise them in peer traffic and logs.
 const MAX_REMEMBERED: usize = 1000;
@@ -31,7 +32,7 @@ const fn questions(protocol: Protocol) -> &'static [&'static str] {
     }
 }
 
-/// Lets clients on this machine connect to a server in its own network.
+/// Lets clients on this machine connect to a server in its own network namespace.
 pub(crate) async fn accept_clients(grid: Rc<Grid>, id: usize, listener: Async<TcpListener>) {
     while let Ok((near, _)) = listener.accept().await {
         let task_grid = Rc::clone(&grid);

@@ -25,8 +25,8 @@ pub(crate) const MAX_COMMANDS: usize = 10_000;
 const MAX_EVENTS: usize = 40;
 /// The maximum length of an event's text, in bytes.
 const MAX_TEXT: usize = 400;
-/// Server log lines that contain one of these are left out of the event list. They are about
-/// startup and connections, which the diagram shows, or warn that TLS is off.
+/// Server log lines of level INFO that contain one of these are left out of the event list. They
+/// are about startup and connections, which the diagram shows, or warn that TLS is off.
 const DRAWN_EVENTS: [&str; 7] = [
     "listening",
     "peers expected",
@@ -84,7 +84,7 @@ pub(crate) struct Grid {
     pub(crate) history: RefCell<History>,
     pub(crate) last_frame: RefCell<LastFrame>,
     pub(crate) actions: RefCell<ActionLog>,
-    /// The next number for a replicated message. The numbers are unique in the grid.
+    /// The id for the next `msg ID WORD` command that the web UI generates for the Paxos lab.
     pub(crate) next_message: Cell<u64>,
     pub(crate) is_ending: Cell<bool>,
     pub(crate) links: ForeignLinks,
@@ -154,7 +154,8 @@ impl Grid {
             .push(serde_json::json!([at, server, level, text]));
     }
 
-    /// Adds an action to the plan, and returns whether there was room for it.
+    /// Adds an action to the plan that is exported for the simulator, and returns whether there was
+    /// room for it.
     pub(crate) fn record_action(&self, change: Change) -> bool {
         let has_room = self.actions.borrow_mut().push(self.elapsed(), change);
         if !has_room {
@@ -167,7 +168,7 @@ impl Grid {
         has_room
     }
 
-    /// Handles a line in a server's log.
+    /// Handles a line of a server's diagnostic output.
     pub(crate) fn handle_log_line(&self, id: usize, level: &str, text: &str) {
         let text = text.replace(&format!(" server={id}"), "");
         match level {
@@ -181,7 +182,7 @@ impl Grid {
         }
     }
 
-    /// Adds a message to a server's log.
+    /// Adds a message to the web UI's copy of a server's message log.
     pub(crate) fn deliver(&self, id: usize, sender: Option<usize>, text: &str) {
         let mut texts = self.texts.borrow_mut();
         let (text, latency) = texts.log(id, sender, text, self.now());
@@ -200,7 +201,7 @@ impl Grid {
         }
     }
 
-    /// Shows a server's log from its beginning again.
+    /// Empties the web UI's copy of a server's log, so that it can be refilled from the beginning.
     pub(crate) fn clear_log(&self, id: usize) {
         self.servers.borrow_mut()[id].clear_log();
         self.texts.borrow_mut().begin(id, true);

@@ -1,4 +1,4 @@
-//! The frames of the last minutes, which a new page gets first and can go back to.
+//! The frames of the last minutes, which a newly opened browser tab gets first and can rewind to.
 //!
 //! A frame is a JSON object with the changes since the previous frame. Every few seconds there is a
 //! *key frame* with the complete state, at which a reader can begin. Each reader has its own

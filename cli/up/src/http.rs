@@ -1,4 +1,4 @@
-//! The web server of the page: it serves the page and its stream of frames, and accepts actions.
+//! The HTTP server of the web UI: it serves the HTML and the stream of frames, and accepts actions.
 //!
 //! Every request needs the token in its path. Any web page can make a browser send requests to this
 //! machine, so a request must also name this server in its `Host` header and, if it has one, its
@@ -27,16 +27,16 @@ const BODY: usize = 80 << 10;
 const HEADERS: usize = 64;
 /// The timeout for each read of a request, and for sending a response.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The commands with which the page's chat subscribes. The reply to `alive` separates replayed
-/// events from new ones. If a server rejects the first line, the page ignores that error.
+/// The commands with which the web UI's chat subscribes. The reply to `alive` separates replayed
+/// events from new ones. If a server rejects the first line, the browser ignores that error.
 const CLIENT: &[u8] = b"watch 10000\nwatch\nalive\n";
 const PAUSE: Duration = Duration::from_millis(20);
-/// How often the chat's server is probed. After `SILENCE_TIMEOUT` without a line, the page connects
-/// to another server.
+/// How often the chat's server is probed. After `SILENCE_TIMEOUT` without a line, the browser
+/// connects to another server.
 const POLL_INTERVAL: Duration = Duration::from_millis(700);
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1600);
 
-/// The address of the page.
+/// The hosts and the secret token in the web UI's URL.
 #[derive(Debug)]
 pub(crate) struct Site {
     /// What the `Host` header may be.
@@ -153,7 +153,7 @@ pub(crate) async fn serve(grid: Rc<Grid>, site: Site, listener: Async<TcpListene
         let (task_grid, site, open) = (Rc::clone(&grid), Rc::clone(&site), Rc::clone(&open));
         grid.spawn(async move {
             open.set(open.get() + 1);
-            // An error affects only this page.
+            // An error affects only this request.
             let _ = handle_request(&task_grid, &site, &socket).await;
             open.set(open.get() - 1);
         });
@@ -312,7 +312,7 @@ async fn page_closed(mut socket: &Async<TcpStream>) -> io::Result<()> {
     socket.read(&mut [0; 64]).await.map(drop)
 }
 
-/// Connects to a server as a client, and forwards each line from it to the page.
+/// Connects to a server as a client, and forwards each line from it to the browser.
 async fn relay_client(
     grid: &Grid,
     id: usize,
@@ -355,7 +355,7 @@ async fn relay_client(
     or(reading, asking).await
 }
 
-/// Generates a secret of 128 bits for the page's address.
+/// Generates a secret of 128 bits for the web UI's URL or a script's nonce.
 pub(crate) fn token() -> io::Result<String> {
     let mut bytes = [0; 16];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;

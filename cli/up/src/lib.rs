@@ -1,10 +1,10 @@
-//! The web page of `chatroom up`, which shows a grid (a cluster of servers). The grid can be
-//! started on this machine, where the user can inject faults into servers and links; it can run
-//! elsewhere; or it can be a past run, from recordings or the trace of a simulation.
+//! The web UI of `chatroom up`, which shows a grid (a cluster of servers). The grid can be started
+//! on this machine, where the user can inject faults into servers and links; it can run elsewhere;
+//! or it can be a past run, from recordings or the trace of a simulation.
 //!
-//! Everything runs on one thread: the relays between the servers, the connections to the servers,
-//! and the web server. The web UI gets a frame with all changes (`history`) ten times a second, so
-//! its cost does not depend on the rate of messages.
+//! One thread runs the relays between the servers, the connections to the servers, and the web
+//! server. The web UI gets a frame with the changes (`history`) ten times a second, and frames are
+//! limited in size, so the browser's load is bounded at any rate of messages.
 #![cfg(unix)]
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]

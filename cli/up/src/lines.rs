@@ -5,8 +5,8 @@ use std::io;
 
 /// How many bytes at the start of each line are kept. The rest is dropped.
 pub(crate) const KEPT: usize = 240;
-/// The maximum length of a line, in bytes. Only the complete log of a replicated chat room is
-/// longer than a few messages.
+/// The maximum length of a line, in bytes; `next_line` splits a longer one. Only the complete log
+/// of a replicated chat room is longer than a few messages.
 const MAX_LINE: u64 = 16 << 20;
 
 /// The incomplete line at the end of a stream.

@@ -45,7 +45,8 @@ impl LinkDirection {
         self.heard.get() > 0
     }
 
-    /// Sets whether the receiver hears the sender, for links without a relay.
+    /// Sets whether the receiver hears the sender, where that is learnt from the server's replies
+    /// or a recording, not from a relay.
     pub(crate) fn set_heard(&self, is_heard: bool) {
         self.heard.set(is_heard.into());
     }

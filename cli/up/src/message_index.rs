@@ -55,8 +55,8 @@ impl MessageIndex {
         }
     }
 
-    /// Resets a server's log, which continues with new messages, or repeats old ones if `with_past`
-    /// is set.
+    /// Resets a server's position in each sender's messages: to the oldest remembered one if
+    /// `with_past` is set, otherwise to the end.
     pub(crate) fn begin(&mut self, server: usize, with_past: bool) {
         for stream in &mut self.streams {
             let end = stream.forgotten + stream.texts.len() as u64;

@@ -1,4 +1,4 @@
-//! The HTML of the page, and the frames that it draws.
+//! The HTML of the web UI, and the frames that it draws.
 
 use crate::grid::{Grid, Recent};
 use crate::history::LastFrame;
@@ -28,8 +28,8 @@ const SCRIPTS: [&str; 7] = [
 const KEY: u32 = 50;
 /// The maximum number of message entries in a frame. Messages beyond it are only counted.
 const MAX_MESSAGES: usize = 80;
-/// The maximum number of log entries in a frame, for all servers together, and the least number for
-/// each server.
+/// The budget of log entries in a frame that is not a key frame. It is divided among the servers,
+/// but each may have at least `ENTRIES_EACH`.
 const ENTRIES: usize = 400;
 const ENTRIES_EACH: usize = 8;
 /// The interval at which the percentiles of the delivery latency are computed.
@@ -42,7 +42,8 @@ fn name(path: &Path) -> Cow<'_, str> {
         .to_string_lossy()
 }
 
-/// Returns the page. Its script and style carry `nonce`, without which the browser blocks them.
+/// Returns the web UI's HTML. Its script and style carry `nonce`, without which the browser blocks
+/// them.
 pub(crate) fn html(nonce: &str) -> String {
     let mut page =
         String::from("<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n");
@@ -62,13 +63,13 @@ pub(crate) fn html(nonce: &str) -> String {
 }
 
 impl Grid {
-    /// Returns whether the page shows agents. It does not for a recording.
+    /// Returns whether the web UI shows agents. It does not for a recording.
     fn has_agents(&self) -> bool {
         let is_recorded = matches!(self.settings.source, Source::Recorded(_));
         self.settings.protocol == Protocol::Agents && !is_recorded
     }
 
-    /// Returns the information that a page needs before the first frame.
+    /// Returns the information that a browser needs before the first frame.
     pub(crate) fn about(&self) -> String {
         // The time of the newest frame so far. The page animates only later frames.
         let past = self.last_frame.borrow().at;

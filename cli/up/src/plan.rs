@@ -8,7 +8,7 @@ use chatroom_sim::plan::{Change, Phases, Plan};
 const MASTERS: ListenerId = ListenerId(1);
 /// The time that a client needs to connect after its server has started.
 const CONNECT: Duration = Duration::from_millis(10);
-/// The time after the last fault for the grid to recover, and to be checked.
+/// The time after the last action for the grid to recover, and to be checked.
 const REST: Duration = Duration::from_millis(3_500);
 /// The maximum number of recorded actions. A plan holds 200,000 events, and some actions become
 /// two.

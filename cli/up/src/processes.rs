@@ -202,7 +202,8 @@ impl Grid {
         Ok(())
     }
 
-    /// Stops all servers, gracefully where possible, and removes their persistent state.
+    /// Stops the servers that were started here, gracefully where possible. Removes their
+    /// persistent state, unless they are third-party servers.
     pub(crate) async fn end(&self) {
         self.is_ending.set(true);
         let mut children: Vec<Child> = {

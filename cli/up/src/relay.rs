@@ -191,9 +191,10 @@ async fn wait_until_restored(direction: &LinkDirection) {
 }
 
 impl Grid {
-    /// In each server's network namespace, opens a relay for every port on which a peer listens,
-    /// and closes stale relays. A dial to a dead server must be refused, because some servers take
-    /// an open connection for a sign of life.
+    /// In each server's network namespace, opens a relay for every port on which a peer accepts
+    /// links, unless their link is cut in either direction, and closes all other relays. A dial to
+    /// a dead server must be refused, because some servers take an open connection for a sign of
+    /// life.
     pub(crate) fn update_relays(self: &Rc<Self>) {
         let Some(networks) = self.networks() else {
             return;

@@ -5,7 +5,7 @@ use smol::channel::Sender;
 use std::collections::VecDeque;
 use std::process::Child;
 
-/// The number of entries of each log in a key frame.
+/// The maximum number of entries of each log in a key frame.
 pub(crate) const TAIL: usize = 60;
 
 /// The state of a server. The web UI uses the same numbers.
@@ -18,7 +18,7 @@ pub(crate) enum Status {
     Starting = 1,
     /// The server is running.
     Up = 2,
-    /// The server is suspended or does not respond.
+    /// The server is paused, as by SIGSTOP, or does not answer status requests.
     Stopped = 3,
 }
 
@@ -26,7 +26,7 @@ pub(crate) enum Status {
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     pub(crate) status: Status,
-    /// The number of times it was started.
+    /// The number of times it was started or, if it runs elsewhere, connected to.
     pub(crate) incarnation: u32,
     pub(crate) child: Option<Child>,
     /// Whether the web UI killed it.
@@ -35,7 +35,7 @@ pub(crate) struct Server {
     pub(crate) restarts: bool,
     /// The queue of lines that the web UI's client will send to the server.
     pub(crate) commands: Option<Sender<String>>,
-    /// Its ballot, or `coordinator`, if it is the leader.
+    /// If it is a leader: its ballot, `coordinator`, or the number of agents' groups that it leads.
     pub(crate) leads: Option<String>,
     /// The agents' replication groups with a replica on this server, and whether that replica is
     /// the leader.
@@ -56,7 +56,8 @@ pub(crate) struct Server {
     pub(crate) log_requested: bool,
     /// Whether it is still replaying its history.
     pub(crate) is_replaying: bool,
-    /// The number of status requests since its last reply.
+    /// The number of status requests since its last reply. For a third-party server: the poll
+    /// intervals for which `question` has been unanswered.
     pub(crate) unanswered: u32,
     /// For third-party servers: the unanswered poll. `asked` is the last poll, and `answer` the
     /// last reply to `get`.

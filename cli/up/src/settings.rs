@@ -37,8 +37,8 @@ pub enum Source {
 /// Servers that are started on this machine.
 #[derive(Clone, Debug)]
 pub struct Started {
-    /// The program whose `serve` command runs a server. For agents, it must call [`crate::serve_shop`] if
-    /// its first argument is [`crate::SERVE_SHOP`].
+    /// The program whose `serve` command runs a server. For agents, it must call
+    /// [`crate::serve_shop`] if its first argument is [`crate::SERVE_SHOP`].
     pub binary: PathBuf,
     /// The runtime of the servers, a value of `serve --runtime`.
     pub runtime: &'static str,

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 
 /// How long to wait for a third-party server to accept clients before the next one is started.
 const START: Duration = Duration::from_secs(3);
-/// The time from the start of a server until others can connect to it.
+/// The pause between a third-party server accepting clients and the start of the next one, so that
+/// the next can connect to it.
 const SETTLE: Duration = Duration::from_millis(50);
 /// How often to check on which ports the servers listen.
 const CHECK: Duration = Duration::from_millis(20);

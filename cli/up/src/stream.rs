@@ -1,6 +1,6 @@
-//! Streams of messages to the page.
+//! Streams of messages to the browser.
 //!
-//! The page uses WebSockets, since a browser opens at most six other connections to one address,
+//! The web UI uses WebSockets, since a browser opens at most six other connections to one address,
 //! for all its tabs together. Programs can read the same streams as server-sent events.
 
 use base64::prelude::{BASE64_STANDARD, Engine};

@@ -9,8 +9,8 @@ use smol::channel::{Receiver, bounded};
 const UNANSWERED: u32 = 4;
 
 impl Grid {
-    /// Handles a new connection to a server, which counts as up once it replies. Returns the queue
-    /// of its commands.
+    /// Handles a new connection to a server, which counts as up once it answers `status`. Returns
+    /// the queue of its commands.
     pub(crate) fn handle_connected(&self, id: usize) -> Receiver<String> {
         let (commands, receiver) = bounded(MAX_COMMANDS);
         let is_chat = self.settings.protocol.is_chat();

@@ -46,7 +46,7 @@ pub struct Measurement {
     servers: u32,
     /// The sessions with peers that are up.
     sessions: Vec<Session>,
-    /// Why the server is not ready; `None` if it is.
+    /// Why the node is not ready, if it is not. A hang or `--ready all` can fail `/readyz` too.
     unready: Option<String>,
     /// The number of messages in the log, and their total size in bytes.
     pub log: (u64, u64),

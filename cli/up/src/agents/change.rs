@@ -52,7 +52,8 @@ impl Grid {
         Ok(())
     }
 
-    /// Applies the proposal with this number, or cancels it if `applies` is false.
+    /// Applies the proposal with this number, or cancels it if `applies` is false. Fails unless it
+    /// is the latest one, and is previewed but undecided.
     pub(crate) fn decide(self: &Rc<Self>, number: u64, applies: bool) -> Result<(), String> {
         let proposal = &mut self.agents.borrow_mut().proposal;
         let is_open = |proposal: &&mut Proposal| {

@@ -12,7 +12,7 @@ pub(crate) enum Reconfiguration {
     Move { group: String, from: u32, to: u32 },
     /// Adds two voters to the named agent, up to one in each zone.
     Replicate(String),
-    /// Doubles the number of shards of the named agent.
+    /// Doubles the number of shards of the named agent, up to one per bucket.
     Split(String),
 }
 
@@ -102,7 +102,7 @@ impl Reconfiguration {
 }
 
 impl Proposal {
-    /// Counts requests that were answered.
+    /// Counts answered requests and keeps the slowest, but only while the reconfiguration runs.
     pub(super) fn count<'a>(&mut self, answered: impl Iterator<Item = &'a Request>) {
         for request in answered.filter(|_| self.stage == Stage::Running) {
             let latency = request.latency().unwrap_or_default();

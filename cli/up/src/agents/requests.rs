@@ -117,8 +117,8 @@ impl Requests {
         self.requests.get(&id)
     }
 
-    /// Handles the events that are old enough, whose times may be wrong by `error`. Returns the
-    /// requests that were answered.
+    /// Handles the events that are old enough, whose timestamps may be off by `error`. Returns the
+    /// ids of the requests that were answered.
     pub(super) fn advance(&mut self, now: i64, error: i64) -> Vec<u64> {
         (self.before, self.now) = (self.now, now - HOLD - error);
         self.arrived.sort_by_key(|(at, ..)| *at);
@@ -324,7 +324,8 @@ impl Requests {
         news.map(Request::describe).collect()
     }
 
-    /// Returns the number of requests that wait, and the oldest of them.
+    /// Returns the number of unanswered requests whose age is in `WAITING`, and the oldest
+    /// `LISTED_WAITING` of them.
     pub(super) fn waiting(&self) -> Value {
         let open: BTreeSet<_> = self.open.values().copied().collect();
         let open = open.iter().filter_map(|id| self.get(*id));

@@ -97,8 +97,8 @@ where
             return;
         };
         let datagram = [&[id], &*event].concat();
-        // If the socket is full, Linux blocks but macOS fails. Any other error means that the page
-        // has exited.
+        // If the socket is full, Linux blocks but macOS fails. Any other error means that the web
+        // UI has exited.
         while let Err(Errno::INTR | Errno::NOBUFS) = rustix::io::write(io::stdout(), &datagram) {
             std::thread::yield_now();
         }

@@ -110,7 +110,7 @@ async fn read_trace(
     let reading = async {
         let (mut lines, mut line, mut last) = (BufReader::new(reads), Vec::new(), 0);
         while next_line(&mut lines, &mut line).await? {
-            // A busy grid must not keep the page from its other work.
+            // A busy grid must not keep the web UI from its other work.
             if lines.buffer().len() < line.len() {
                 yield_now().await;
             }
