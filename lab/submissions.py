@@ -203,8 +203,6 @@ class SubmissionCase(Case):
         del environment["CHATROOM_HOST"]
         if self.submission.program:
             environment["LAB_BINARY"] = self.submission.program     # a link on the way to it may be hidden
-            if self.options.namespaces:     # the default is beside the program, where it may be read-only
-                environment["CHATROOM_STATE"] = "/tmp/.state"
         return environment
 
     def attempt(self, addresses, stopping):

@@ -183,7 +183,7 @@ class Verdicts(Bench):
         self.addCleanup(shutil.rmtree, hidden)
         shutil.copy(os.path.join(ROOT, "process"), self.folder)
         shutil.copy(os.path.join(LAB, "student.py"), self.folder)
-        self.write(hidden + "/program", '#!/bin/sh\nshift\nmkdir "$CHATROOM_STATE" && exec "%s" "%s" plain "$@"\n'
+        self.write(hidden + "/program", '#!/bin/sh\nshift\nexec "%s" "%s" plain "$@"\n'
                    % (sys.executable, self.path("student.py")), 0o755)
         os.makedirs(self.path("target/release"))
         os.symlink("program", hidden + "/link")
