@@ -219,11 +219,14 @@ fn merge_replicas(agents: &mut Vec<AgentSpec>) -> Vec<Mistake> {
         }
     }
     // A group stores its state if any of its replicas has the attribute `log`.
-    let durable = agents.iter().filter(|agent| agent.durable);
-    let durable: BTreeSet<_> = durable
-        .filter_map(|agent| merged.get(&agent.name))
-        .map(|(first, _)| first)
-        .collect();
+    let mut logs = BTreeMap::new();
+    for agent in agents.iter() {
+        if let Some((first, _)) = merged.get(&agent.name)
+            && let Some(log) = agent.attributes.get("log")
+        {
+            logs.entry(first).or_insert_with(|| log.clone());
+        }
+    }
     agents.retain(|agent| {
         merged
             .get(&agent.name)
@@ -231,7 +234,10 @@ fn merge_replicas(agents: &mut Vec<AgentSpec>) -> Vec<Mistake> {
     });
     for agent in agents {
         if let Some((_, servers)) = merged.get(&agent.name) {
-            agent.durable = durable.contains(&agent.name);
+            if let Some(log) = logs.remove(&agent.name) {
+                agent.attributes.insert("log".into(), log);
+                agent.durable = true;
+            }
             agent.voters = servers.len() as u32;
             agent.servers.clone_from(servers);
         }
@@ -361,7 +367,11 @@ mod tests {
             ("1", "paxos_replica", 1, replica, routes),
             ("2", "paxos_replica", 2, &logged, routes),
         ];
-        assert!(composed(&configuration(&agents)).unwrap().agents[0].durable);
+        let group = &composed(&configuration(&agents)).unwrap().agents[0];
+        assert_eq!(
+            (group.durable, &*group.attributes["log"]),
+            (true, "tmp/log")
+        );
     }
 
     #[test]

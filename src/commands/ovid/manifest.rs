@@ -27,7 +27,8 @@ pub(super) struct Replica {
     pub(super) agent: String,
     #[serde(rename = "type")]
     pub(super) kind: String,
-    /// The attribute `log`. Without it the replica is not stored.
+    /// The agent's attribute `log`, shortened; in a Paxos group, that of the first replica that has
+    /// one. `None` if the replica is not stored.
     pub(super) log: Option<String>,
     /// The server id of its box: the index among the sorted addresses.
     pub(super) server: u32,
