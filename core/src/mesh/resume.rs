@@ -377,6 +377,7 @@ impl Mesh {
 
     /// Stops retaining broadcasts for peers whose unacknowledged ones exceed the lag limit. A peer
     /// that lacks them loses them if its link breaks, or when it comes back.
+    #[inline]
     pub(super) fn drop_excess_retained(&mut self) {
         let lag = self.limits.lag as u64;
         if self.retaining == 0 || self.log.retained() <= lag {

@@ -181,7 +181,7 @@ impl Chat {
     }
 
     /// Appends a message and sends it to watchers; returns `false` if the log is full.
-    #[inline]
+    #[inline(always)]
     fn record(&mut self, cx: &mut Cx<'_>, sender: u32, conn: Option<Conn>, text: &[u8]) -> bool {
         if self.log.len_with(text) > self.limit {
             if !self.full {
@@ -371,12 +371,12 @@ impl Protocol for Chat {
             return;
         }
         let is_watched = is_watched(cx);
-        self.log.extend(run.inspect(|text| {
+        self.log.extend(run, |text| {
             self.history.push(Notification::delivered(peer, text.len()));
             if is_watched {
                 report(cx, peer, Some(conn), text);
             }
-        }));
+        });
     }
 
     fn command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {

@@ -67,13 +67,18 @@ impl Log {
     /// Appends a message.
     #[inline]
     pub(crate) fn append(&mut self, payload: &[u8]) {
-        self.extend([payload].into_iter());
+        self.extend([payload].into_iter(), |_| {});
     }
 
-    /// Appends messages.
-    pub(crate) fn extend<'a>(&mut self, mut messages: impl Iterator<Item = &'a [u8]>) {
-        while let Some(overflowing) = self.fill_block(&mut messages) {
+    /// Appends messages, and calls `appended` with each.
+    pub(crate) fn extend<'a>(
+        &mut self,
+        mut messages: impl Iterator<Item = &'a [u8]>,
+        mut appended: impl FnMut(&[u8]),
+    ) {
+        while let Some(overflowing) = self.fill_block(&mut messages, &mut appended) {
             self.append_across_blocks(overflowing);
+            appended(overflowing);
         }
     }
 
@@ -81,11 +86,10 @@ impl Log {
     fn fill_block<'a>(
         &mut self,
         messages: &mut impl Iterator<Item = &'a [u8]>,
+        appended: &mut impl FnMut(&[u8]),
     ) -> Option<&'a [u8]> {
-        let Some(block) = self.blocks.last_mut() else {
-            return messages.next();
-        };
-        let free = block.free();
+        let mut block = self.blocks.last_mut();
+        let free = block.as_deref_mut().map(Block::free).unwrap_or_default();
         let (mut used, mut overflowing) = (0, None);
         for message in messages {
             let Some([comma, entry @ ..]) = free.get_mut(used..used + 1 + message.len()) else {
@@ -95,9 +99,12 @@ impl Log {
             *comma = b',';
             entry.copy_from_slice(message);
             used += 1 + message.len();
+            appended(message);
             self.count += 1;
         }
-        block.len += used;
+        if let Some(block) = block {
+            block.len += used;
+        }
         self.len += used as u64;
         overflowing
     }
@@ -235,7 +242,11 @@ mod tests {
                 let mut log = Log::default();
                 log.use_memory(memory);
                 for batch in payloads.chunks(run) {
-                    log.extend(batch.iter().map(Vec::as_slice));
+                    let mut seen = Vec::new();
+                    log.extend(batch.iter().map(Vec::as_slice), |message| {
+                        seen.push(message.to_vec())
+                    });
+                    assert!(seen == batch);
                 }
                 assert_eq!(
                     (log.len(), log.count()),
