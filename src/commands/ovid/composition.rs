@@ -361,7 +361,8 @@ mod tests {
 
     #[test]
     fn the_log_of_any_replica_makes_its_group_durable() {
-        let (replica, routes) = (r#""replicas": [1, 2]"#, r#""1": {"1": 0}, "2": {"2": 0}"#);
+        let replica = r#""replicas": [1, 2], "clients": []"#;
+        let routes = r#""1": {"1": 0}, "2": {"2": 0}"#;
         let logged = format!(r#"{replica}, "log": "tmp/log""#);
         let agents = [
             ("1", "paxos_replica", 1, replica, routes),
