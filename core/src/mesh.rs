@@ -78,8 +78,9 @@ struct Peer {
     contenders: VecDeque<Conn>,
     /// Whether the peer sent a `hello` on its last link, and both sides resume sessions.
     sends_hello: bool,
-    /// The incarnation that sent a `hello` and then a `from`; 0 if none did. A `hello` alone may be
-    /// from an earlier incarnation whose link is read late, and which no longer answers.
+    /// The incarnation (one run of a server) that sent a `hello` and then a `from`; 0 if none did.
+    /// A `hello` alone may be from an earlier incarnation whose link is read late, and which no
+    /// longer answers.
     incarnation: u64,
     /// How far that incarnation's broadcasts were received in earlier sessions.
     received: Option<Position>,

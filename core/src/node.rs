@@ -65,7 +65,7 @@ struct Inner<P: ?Sized> {
     protocol: P,
 }
 
-/// The protocol's volumes, followed by the node's own volume for rollback detection.
+/// The protocol's storage volumes, followed by the node's own volume for rollback detection.
 struct AllVolumes<P>(P);
 
 impl<P: Protocol> AllVolumes<P> {

@@ -147,7 +147,8 @@ pub(crate) struct RollbackDetector {
 }
 
 impl RollbackDetector {
-    /// Reads what an earlier incarnation stored. Words that a later release may add are skipped.
+    /// Reads what an earlier incarnation (one run of a server) stored. Words that a later release
+    /// may add are skipped.
     pub(crate) fn recover(&mut self, record: &[u8]) {
         for word in core::str::from_utf8(record).unwrap_or_default().split(' ') {
             match word.split_once('=') {

@@ -12,7 +12,8 @@ pub(crate) const BLOCK: usize = 64 << 10;
 /// The maximum number of blocks that are kept for reuse: more than an `ack` frees at once.
 const SPARES: usize = 2 * ACK_EVERY as usize / BLOCK;
 
-/// A byte log whose beginning is freed. Offsets count from the first byte of the incarnation.
+/// A byte log whose beginning is freed. Offsets count from the first byte of the incarnation (one
+/// run of a server).
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct SendLog {
     /// All blocks but the last are full.

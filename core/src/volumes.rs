@@ -1,4 +1,4 @@
-//! The records of a protocol that the driver has not reported as durable yet, by volume.
+//! The records of a protocol that the driver has not reported as durable yet, by storage volume.
 
 use crate::outputs::Outputs;
 use crate::timers::Timer;

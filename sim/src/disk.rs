@@ -17,7 +17,8 @@ const JITTER: u64 = 450;
 /// erases a spare file.
 const COMMIT_CALLS: u64 = 13;
 
-/// A simulated directory of files, shared by the engine and the incarnation that uses it.
+/// A simulated directory of files, shared by the engine and the incarnation (one run of a server)
+/// that uses it.
 ///
 /// It simulates the failures that POSIX allows:
 ///

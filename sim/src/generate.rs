@@ -37,7 +37,7 @@ pub trait Commands {
     /// dies.
     fn burst(&self, number: u8, choice: Choice, count: u64) -> Vec<u8>;
 
-    /// Returns whether the machines have volumes, so that plans contain disk faults.
+    /// Returns whether the machines have storage volumes, so that plans contain disk faults.
     fn has_volumes(&self) -> bool {
         false
     }

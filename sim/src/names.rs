@@ -1,4 +1,5 @@
-//! The names used in plans, events and traces: hosts, their incarnations, and external clients.
+//! The names used in plans, events and traces: hosts, their incarnations (runs from start to exit),
+//! and external clients.
 
 use std::fmt;
 

@@ -22,7 +22,7 @@ const SHOWN: usize = 160;
 pub enum Lane {
     /// The changes that the plan makes.
     Plan,
-    /// A host, through all its incarnations.
+    /// A host, through all its incarnations (runs from start to exit).
     Host(Host),
     /// An external client.
     Client(Client),

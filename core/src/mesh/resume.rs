@@ -184,8 +184,8 @@ impl Mesh {
                 let offset = began;
                 let at = resume_at.map_or(Position { count, offset }, |(_, at)| at);
                 self.begin_stream(out, conn, at);
-                // Broadcasts that the previous incarnation lacks are retained until the new one has
-                // answered.
+                // Broadcasts that the previous incarnation (one run of a server) lacks are retained
+                // until the new one has answered.
                 self.retain_from(peer, Some(kept.unwrap_or(at.offset).min(at.offset)));
                 self.peers[peer as usize].began = at.offset;
                 self.trim();

@@ -24,7 +24,7 @@ pub(super) struct Features {
     pub(super) takes_runs: bool,
     pub(super) greets: bool,
     pub(super) hosts: bool,
-    /// The number of volumes.
+    /// The number of storage volumes.
     pub(super) volumes: u8,
 }
 

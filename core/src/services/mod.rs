@@ -36,7 +36,7 @@ use core::convert::Infallible;
 use core::fmt;
 use journal::Journal;
 
-/// The only volume.
+/// The only storage volume.
 const LOG: VolumeId = VolumeId(0);
 /// How long after a crash a service starts again.
 const RESTART_DELAY: Duration = Duration::from_millis(500);

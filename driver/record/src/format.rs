@@ -44,7 +44,7 @@ pub enum Call<'a> {
     Timeout,
     /// The machine was asked to shut down.
     Shutdown,
-    /// A record was recovered: its number in the volume, and its bytes.
+    /// A record was recovered: its number in the storage volume, and its bytes.
     Recovered(VolumeId, u64, &'a [u8]),
     /// All records of a volume were recovered: the number of the next one.
     RecoveryDone(VolumeId, u64),

@@ -10,7 +10,7 @@ use chatroom_machine::Machine;
 use chatroom_storage::{Batch, Recovered};
 
 impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
-    /// Passes the contents of the machine's volumes to the machine.
+    /// Passes the contents of the machine's storage volumes to the machine.
     pub(super) fn recover(&mut self) -> Result<(), Error> {
         let Some(disk) = self.disk.take() else {
             return Ok(());

@@ -21,7 +21,7 @@ pub struct Batch {
     pub(crate) parts: Vec<Part>,
 }
 
-/// The part of a batch for one volume.
+/// The part of a batch for one storage volume.
 #[derive(Debug)]
 pub(crate) struct Part {
     pub(crate) volume: VolumeId,

@@ -184,7 +184,7 @@ impl Authority {
         })
     }
 
-    /// Issues a certificate for a node or a client of the grid, in a trust domain such as
+    /// Issues a certificate for a server or a client of the grid, in a trust domain such as
     /// `example.org`.
     ///
     /// # Errors

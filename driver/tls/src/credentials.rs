@@ -100,9 +100,9 @@ impl Credentials {
         Ok(())
     }
 
-    /// Sets the mapping from DNS names in certificates to nodes, which is initially empty. Existing
-    /// connections whose certificate now has a different identity, or none, are closed within a
-    /// second.
+    /// Sets the mapping from DNS names in certificates to servers, which is initially empty.
+    /// Existing connections whose certificate now has a different identity, or none, are closed
+    /// within a second.
     pub fn set_nodes(&self, nodes: NodeNames) {
         let mut current = self.lock();
         // Replace the credentials only on a change, since that makes every connection be verified

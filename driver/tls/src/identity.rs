@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 use yasna::models::ObjectIdentifier;
 use yasna::{ASN1Result, BERReader, Tag, TagClass};
 
-/// A node or a client of one grid, as in `spiffe://example.org/grid/office/node/3`.
+/// A server or a client of one grid, as in `spiffe://example.org/grid/office/node/3`.
 ///
 /// The trust domain, here `example.org`, is ignored. Trust depends only on the certificates of the
 /// authorities.

@@ -33,7 +33,8 @@ pub enum Side {
 pub(crate) enum Peer {
     /// The handshake is not complete.
     Unknown,
-    /// A node whose input must begin with this line, of which `received` bytes have arrived.
+    /// Another server. Its input must begin with `line`, the greeting for the id in its
+    /// certificate; `received` bytes have matched so far.
     MustIdentify { line: Vec<u8>, received: usize },
     /// The peer is authenticated, and its input passes to the machine unchecked.
     Trusted,

@@ -30,7 +30,7 @@ pub enum AgentsEvent {
     Table(Arc<Table>),
     /// The agents in this server's configuration file differ from the stored table. The table wins.
     Outdated,
-    /// An agent failed to restore the snapshot of a bucket that is moving between its shards.
+    /// An agent failed to restore the snapshot of a key bucket that is moving between its shards.
     Unreadable {
         /// The name of the agent.
         agent: Arc<str>,

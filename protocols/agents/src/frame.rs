@@ -23,8 +23,8 @@ pub(crate) enum Item<'a> {
     /// Whether a group is electing a leader: the sender's replica reaches a quorum but knows no
     /// leader.
     Elects(GroupId, bool),
-    /// Whether the sender's replica of `group` is stranded, as of a table version: so many of the
-    /// voters that it knows have lost their disks that the rest are not a quorum.
+    /// Whether the sender's replica of `group` is stranded, as of a placement table version: so
+    /// many of the voters that it knows have lost their disks that the rest are not a quorum.
     Stranded {
         version: u64,
         group: GroupId,
@@ -33,7 +33,7 @@ pub(crate) enum Item<'a> {
     /// A chunk of the sender's table of agents. A table precedes all items that depend on its
     /// version.
     Table { is_last: bool, chunk: &'a [u8] },
-    /// A group now holds these buckets. Each has its move number, so that stale news can be
+    /// A group now holds these key buckets. Each has its move number, so that stale news can be
     /// ignored.
     Holds(GroupId, Vec<(u16, u64)>),
     /// The sender's replicas of `groups` have durably completed the reconfiguration step of this

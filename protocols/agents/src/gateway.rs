@@ -36,7 +36,7 @@ const MAX_IN_FLIGHT: usize = 2_048;
 /// How many abandoned requests are remembered, to tell a late reply from a second reply. A second
 /// reply to a request older than these causes no warning.
 const MAX_GIVEN_UP: usize = 4_096;
-/// The size in bytes at which a batch of requests to one bucket is closed.
+/// The size in bytes at which a batch of requests to one key bucket is closed.
 const MAX_BATCH_BYTES: usize = 16 << 10;
 /// The initial capacity in bytes of a stream's payload buffer. Growing it from empty would cost
 /// more than handling the requests.
@@ -67,8 +67,8 @@ pub(crate) struct Gateway {
     requests: Window<(Option<Conn>, Option<BucketAddress>)>,
     /// The replies to the server's own requests.
     pub(crate) own: Vec<(u64, Reply)>,
-    /// Requests up to this number may never get their reply, because this server installed a table
-    /// of agents or a snapshot while they were open. They get the short timeout.
+    /// Requests up to this number may never get their reply, because this server installed a
+    /// placement table of agents or a snapshot while they were open. They get the short timeout.
     maybe_missed: u64,
     pub(crate) streams: BTreeMap<BucketAddress, Stream>,
     /// How many streams have waiting requests.

@@ -14,7 +14,8 @@ const CHUNK_SIZE: usize = 1 << 20;
 /// The minimum cost in bytes of a checkpoint when several are batched. Even a tiny one takes time.
 const MIN_CHECKPOINT_COST: usize = 2 << 10;
 
-/// Identifies whose records these are: a replica's, or the server's own (its disk id or its table).
+/// Identifies whose records these are: a replica's, or the server's own (its disk id or its
+/// placement table).
 pub(crate) type Owner = u64;
 
 /// A replica's request to the journal.

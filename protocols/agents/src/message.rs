@@ -1,6 +1,6 @@
 //! The entries of a replica group's log, and the messages that agents exchange through them.
 //!
-//! The messages from one sender to one bucket form a stream. The sender gives them sequence
+//! The messages from one sender to one key bucket form a stream. The sender gives them sequence
 //! numbers, and retransmits each until it is applied. The receiver drops duplicates and messages
 //! that follow a gap, so each message is applied once and in order.
 
@@ -93,7 +93,7 @@ pub(crate) struct BucketChunk<'a> {
     pub(crate) bucket: u16,
     /// The move number, which increases each time this bucket moves.
     pub(crate) count: u64,
-    /// The table version under which the source group gave up the bucket.
+    /// The placement table version under which the source group gave up the bucket.
     pub(crate) version: u64,
     /// The checksum of the whole serialized bucket. `length` is its size in bytes, and `at` the
     /// offset of this chunk.

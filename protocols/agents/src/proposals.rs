@@ -197,7 +197,7 @@ impl Proposals {
 
     fn needs_settings(&self, state: &State, scope: Scope<'_>) -> bool {
         let version = scope.group.version;
-        // Without a table, a file may have other settings after a restart.
+        // Without a placement table, a file may have other settings after a restart.
         let differs =
             || scope.directory.register.is_none() && state.settings != scope.agent.settings;
         self.settings != Some(version)

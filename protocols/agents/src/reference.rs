@@ -29,7 +29,7 @@ use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration};
 
 /// How many recent messages of each stream the model keeps even after delivery, and how many past
-/// states of a bucket it keeps to check local reads.
+/// states of a key bucket it keeps to check local reads.
 const KEPT: u64 = 1_000;
 
 /// A reference model that checks a grid's behaviour by running the agents' own code.
@@ -39,7 +39,7 @@ const KEPT: u64 = 1_000;
 /// by which a [`Fault`] refers to it.
 #[derive(Debug)]
 pub struct Reference {
-    /// The latest version of the table that any server has.
+    /// The latest version of the placement table that any server has.
     directory: Arc<Directory>,
     /// Every table version, with the step at which a server first reported it.
     versions: BTreeMap<u64, (u64, Arc<Directory>)>,

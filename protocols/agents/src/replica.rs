@@ -73,8 +73,9 @@ pub(crate) struct Replica {
     /// How many times this non-durable group has restarted empty. See [`ReplicaEnv::generation`].
     pub(crate) generation: u64,
     pub(crate) state: State,
-    /// The servers whose replicas have a session with this one. Each maps to the table version that
-    /// created its replica or last changed the chain; the session restarts if that changes.
+    /// The servers whose replicas have a session with this one. Each maps to the placement table
+    /// version that created its replica or last changed the chain; the session restarts if that
+    /// changes.
     pub(crate) paired: BTreeMap<u32, u64>,
     reconfiguration: Reconfiguration,
     /// An estimate of the state's size in bytes: the last snapshot plus all values applied since.

@@ -103,7 +103,7 @@ pub struct Agents {
     peers: Vec<Peer>,
     /// The last known leader's server id, by group index.
     routes: Vec<Option<u32>>,
-    /// Where each bucket has moved during the current reconfiguration, as (move number, group).
+    /// Where each key bucket has moved during the current reconfiguration, as (move number, group).
     holders: BTreeMap<BucketAddress, (u64, GroupId)>,
     /// The size of each group's state, as its leader last announced it.
     sizes: BTreeMap<GroupId, u64>,

@@ -1,4 +1,4 @@
-//! An agent's settings as one line, for operators' commands and for the table:
+//! An agent's settings as one line, for operators' commands and for the placement table:
 //! `stock type=kv voters=3 shards=4 without=scan`.
 
 use crate::composition::AgentSpec;

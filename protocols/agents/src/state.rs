@@ -1,4 +1,4 @@
-//! The replicated state of a group: the agent's buckets, with their timers, outboxes and
+//! The replicated state of a group: the agent's key buckets, with their timers, outboxes and
 //! deduplication records. It depends only on the log, so it is the same on all replicas.
 
 mod audit;

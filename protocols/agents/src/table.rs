@@ -1,5 +1,5 @@
 //! The table of agents: a grid's versioned metadata, which lists its agents and their replica
-//! groups, and places replicas on servers and buckets on shards.
+//! groups, and places replicas on servers and key buckets on shards.
 //!
 //! A reconfiguration takes three versions of the table. Each is committed once enough replicas have
 //! durably completed the previous one. A version describes a desired state rather than an action,

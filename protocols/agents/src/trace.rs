@@ -71,7 +71,7 @@ pub(crate) fn emit(cx: &mut Context<'_, AgentsEvent>, event: AgentsEvent) {
     cx.emit(event);
 }
 
-/// Returns the correlation id of a message between two buckets.
+/// Returns the correlation id of a message between two key buckets.
 fn mark(from: BucketAddress, to: BucketAddress, message: &[u8]) -> u64 {
     let mix = |state: u64, part: u64| (state ^ part).wrapping_mul(0x100_0000_01b3);
     let addresses = [from.agent, from.bucket.into(), to.agent, to.bucket.into()];

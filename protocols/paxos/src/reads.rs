@@ -273,7 +273,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Repeats the last request, which may have been lost or sent to a former leader.
     pub(crate) fn resend_read_request(&mut self, cx: &mut Cx<'_>) {
-        // Before the epoch is durable, another incarnation could use the same one.
+        // Before the epoch is durable, another incarnation (one run of a server) could use the same
+        // one.
         let waits = self.requests.storing.is_some();
         if waits || self.reads.answered == self.reads.sent.0 {
             return;

@@ -67,7 +67,7 @@ impl<N> Shared<N> {
 pub(crate) struct ObservedMachine<M: Machine> {
     pub(crate) machine: Checked<M>,
     shared: Rc<Shared<M::Event>>,
-    /// By volume: the number of the first record that was not reported as stored.
+    /// By storage volume: the number of the first record that was not reported as stored.
     next: Vec<u64>,
 }
 

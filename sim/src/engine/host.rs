@@ -1,4 +1,5 @@
-//! Hosts: their incarnations, clocks and timers, and the actions of their machines.
+//! Hosts: their incarnations (runs from start to exit), clocks and timers, and the actions of their
+//! machines.
 
 use super::clock::Clock;
 use super::erased::AnyMachine;

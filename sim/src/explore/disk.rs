@@ -35,7 +35,7 @@ impl<M: Model> State<M> {
         Ok(())
     }
 
-    /// Makes the first unsaved record of a volume durable, and tells its server.
+    /// Makes the first unsaved record of a storage volume durable, and tells its server.
     pub(super) fn store(
         &mut self,
         host: u8,

@@ -27,7 +27,7 @@ pub(super) struct Live<S, L> {
 /// A running server, shared by several states.
 pub(super) type Shared<M> = Rc<Live<<M as Model>::Server, <M as Model>::Memory>>;
 
-/// A server, across its incarnations.
+/// A server, across its incarnations (runs from start to exit).
 #[derive(Clone)]
 pub(super) struct Node<S, L> {
     /// How many commands each incarnation was given.

@@ -1,5 +1,5 @@
-//! Checks the log of one incarnation, entry by entry and in bounded memory, for the properties of
-//! the contract that a single log can break.
+//! Checks the log of one incarnation (one run of a server), entry by entry and in bounded memory,
+//! for the properties of the contract that a single log can break.
 //!
 //! The simulator's checker cannot be used: it follows every link from both ends, which only the
 //! simulator can see, and remembers each broadcast of a run. Here each message identifies its

@@ -53,7 +53,7 @@ pub(crate) struct Soak<'a> {
     slots: Vec<Slot>,
     adversary: Adversary,
     actions: Actions,
-    /// The maximum usage of any incarnation.
+    /// The maximum usage of any incarnation (one run of a server).
     peak: Usage,
     /// The processor time of ended incarnations, in milliseconds.
     cpu: u64,

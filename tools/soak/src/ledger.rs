@@ -96,7 +96,7 @@ struct Server {
     up: Vec<bool>,
     /// By peer: when the server last lost it.
     lost: Vec<Instant>,
-    /// By incarnation: how many broadcasts it was asked for.
+    /// By incarnation (one run of a server): how many broadcasts it was asked for.
     issued: Vec<u64>,
     /// The number of the last broadcast that the current incarnation accepted.
     accepted: u64,

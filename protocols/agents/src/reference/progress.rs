@@ -123,7 +123,7 @@ impl Reference {
         self.describe(groups, Some(server))
     }
 
-    /// Adds the timers of a bucket, and the first undelivered message to each receiver.
+    /// Adds the timers of a key bucket, and the first undelivered message to each receiver.
     fn add_outputs(&self, from: BucketAddress, history: &History, found: &mut Vec<Pending>) {
         let group = self.fixed_group(from).map(|id| &self.groups[&id]);
         if group.is_some_and(|group| group.epochs.last() != Some(&history.epoch) || group.is_lost())

@@ -1,5 +1,5 @@
-//! Reconfiguration of one group: its leader changes the voters and sends buckets to other groups,
-//! until the group matches its [assignment](crate::settings::Assignment).
+//! Reconfiguration of one group: its leader changes the voters and sends key buckets to other
+//! groups, until the group matches its [assignment](crate::settings::Assignment).
 
 use super::{Log, Outputs, RESEND_TIMEOUT, Replica, ReplicaEnv, ToReplica, send};
 use crate::codec::CHUNK_SIZE;
@@ -14,7 +14,7 @@ use chatroom_consensus::{ALPHA, Attempt, Change, Members, Message};
 use chatroom_machine::Instant;
 
 /// Retransmissions to a group pause while this many chunks are in flight to it. Every new leader or
-/// table triggers a retransmission of all chunks, which would otherwise fill a slow link.
+/// placement table triggers a retransmission of all chunks, which would otherwise fill a slow link.
 const MAX_REPEATED: usize = 64;
 
 /// A leader's progress in reconfiguring its group. It is not replicated, so a new leader starts

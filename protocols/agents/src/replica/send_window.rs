@@ -1,4 +1,5 @@
-//! The send window of one stream: what a leader has sent from a bucket's outbox to one receiver.
+//! The send window of one stream: what a leader has sent from a key bucket's outbox to one
+//! receiver.
 //!
 //! Each stream has its own window and timer, so a receiver that is slow or down costs one window
 //! per retransmission, however long the outbox is, and neither delays nor hides the losses of other

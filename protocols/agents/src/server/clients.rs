@@ -95,8 +95,8 @@ impl Agents {
         }
     }
 
-    /// Queues a request from a client or from the server itself for a bucket. Returns its request
-    /// number.
+    /// Queues a request from a client or from the server itself for a key bucket. Returns its
+    /// request number.
     pub(super) fn submit(
         &mut self,
         cx: &mut Cx<'_>,

@@ -70,7 +70,7 @@ impl Agents {
                         self.install(cx, &table)?;
                     }
                 }
-                // A peer with an older table may be reporting the moves of an earlier
+                // A peer with an older placement table may be reporting the moves of an earlier
                 // reconfiguration.
                 Item::Holds(id, buckets) => {
                     if session.hello.as_ref()?.version > table.settled {

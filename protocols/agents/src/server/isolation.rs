@@ -92,7 +92,7 @@ impl Agents {
         faulty.map(|parked| &*parked.agent)
     }
 
-    /// Returns the bucket for a client's message to an agent, or the error with which it is
+    /// Returns the key bucket for a client's message to an agent, or the error with which it is
     /// refused.
     pub(super) fn admit(
         &self,

@@ -90,7 +90,7 @@ impl Agents {
             (Endpoint::Agent(address), _) | (_, &Content::Answer { from: address, .. }) => {
                 address.agent
             }
-            // Moving buckets have a lane of their own, so that the agent's clients are served
+            // Moving key buckets have a lane of their own, so that the agent's clients are served
             // meanwhile.
             (Endpoint::Group(id), _) => !self.agent_of_group(id),
             (Endpoint::Server(_), _) => 0,

@@ -34,7 +34,7 @@ pub(super) struct DiskHistory {
     pub(super) is_registered: bool,
     /// Whether the server may have run agents on another disk.
     pub(super) is_replacement: bool,
-    /// The version of the table with which the server began to run agents on this disk.
+    /// The version of the placement table with which the server began to run agents on this disk.
     pub(super) first_version: u64,
 }
 
@@ -58,7 +58,8 @@ impl DiskHistory {
     }
 }
 
-/// What a server knows of lost groups. Bounded by the size of the table.
+/// What a server knows of lost groups. Bounded by the size of the placement table, which assigns
+/// the replica groups of agents to servers.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     /// The replicas whose known voters have lost too many disks to form a quorum, as (server,
@@ -203,7 +204,7 @@ impl Agents {
         self.is_lost(group).then(|| self.describe_loss(group))
     }
 
-    /// Returns the error text for requests to a bucket, if its group has lost its state.
+    /// Returns the error text for requests to a key bucket, if its group has lost its state.
     pub(super) fn loss_at(&self, address: BucketAddress) -> Option<String> {
         // Spares each request the lookup while nothing is lost.
         if self.versions.losses.logged.is_empty() {

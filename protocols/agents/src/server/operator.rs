@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
 
-/// The maximum size in bytes of the lines that describe a change, and of a table.
+/// The maximum size in bytes of the lines that describe a change, and of a placement table.
 const MAX_TABLE: usize = 4 << 20;
 /// How many mistakes or groups an answer names at most.
 const MAX_NAMED: usize = 20;

@@ -36,7 +36,8 @@ impl Agents {
             incarnation: self.incarnation,
             now: cx.now(),
             format: self.format,
-            // A group without a disk or a table never moves, and needs all its replicas to begin.
+            // A group without a disk or a placement table never moves, and needs all its replicas
+            // to begin.
             replicas_are_current: self.format >= Format::V1
                 || (self.is_ephemeral
                     || !directory.agent_of(group).durable

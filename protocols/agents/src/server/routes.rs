@@ -1,5 +1,5 @@
-//! Routes envelopes to the leader of the group that holds their bucket, and announces leaders and
-//! bucket moves to peers.
+//! Routes envelopes to the leader of the group that holds their key bucket, and announces leaders
+//! and bucket moves to peers.
 
 use super::{Agents, Cx};
 use crate::agent::BucketAddress;

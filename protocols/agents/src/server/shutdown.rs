@@ -71,7 +71,7 @@ impl Agents {
             .filter(|(_, replica)| replica.leader().is_none())
             .peekable();
         shutdown.has_successors = leaderless.peek().is_none();
-        // The head of a chain can't retire: the table replaces it once it is gone.
+        // The head of a chain can't retire: the placement table replaces it once it is gone.
         let saving = shutdown
             .saving
             .iter()

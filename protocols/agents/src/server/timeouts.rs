@@ -36,8 +36,8 @@ impl Agents {
         let (mut envelopes, mut resharding) = (Vec::new(), BTreeMap::new());
         let timeout = self.times.patience(TIMEOUT);
         for address in self.gateway.addresses() {
-            // A bucket that moves may be with any group of its agent, and needs the one that takes
-            // it.
+            // A key bucket that moves may be with any group of its agent, and needs the one that
+            // takes it.
             let others = *resharding.entry(address.agent).or_insert_with(|| {
                 let groups = self.directory.resharding(address.agent);
                 groups.map(|group| self.availability(group)).max()

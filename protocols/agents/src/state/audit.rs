@@ -24,7 +24,7 @@ const EXPECTED_LOG: u8 = 16;
 /// How many values in a row may be skipped for a wrong log checksum. A deposed leader leaves at
 /// most [`ALPHA`] values behind, so many more mean that this replica's own log is wrong.
 const MAX_SKIPPED: u64 = 2 * ALPHA;
-/// The fixed cost of checksumming one bucket, expressed in bytes of state.
+/// The fixed cost of checksumming one key bucket, expressed in bytes of state.
 const BUCKET_COST: usize = 16;
 const HASH_PANICKED: &str =
     "its `Hash` panicked. It goes on, but its replicas can't compare their states";

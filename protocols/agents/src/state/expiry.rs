@@ -1,4 +1,4 @@
-//! Frees expired [`Locks`], also in buckets that get no more messages.
+//! Frees expired [`Locks`], also in key buckets that get no more messages.
 //!
 //! The next expiry counts as a [timer](State::next_timer), so it reaches the log without a request.
 //! It does not use [`Turn::wake`](crate::Turn::wake), which would use up a token and outlive an

@@ -232,7 +232,8 @@ impl State {
         Ok(())
     }
 
-    /// Handles the postponed messages of buckets that are about to leave, even if there is no room.
+    /// Handles the postponed messages of key buckets that are about to leave, even if there is no
+    /// room.
     pub(super) fn flush_mailboxes(
         &mut self,
         scope: Scope<'_>,

@@ -1,4 +1,4 @@
-//! Moves buckets between groups during resharding.
+//! Moves key buckets between groups during resharding.
 //!
 //! The source group stops handling a bucket's messages at one position of its log. It keeps the
 //! serialized bucket until the destination has committed every chunk in its own log. Each move of a

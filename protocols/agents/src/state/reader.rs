@@ -6,8 +6,8 @@ use alloc::collections::VecDeque;
 #[derive(Debug)]
 pub(crate) struct Reader {
     state: State,
-    /// The buckets that remain to be restored, as (bucket, length of its data, bytes that follow it
-    /// in the snapshot).
+    /// The key buckets that remain to be restored, as (bucket, length of its data, bytes that
+    /// follow it in the snapshot).
     agents: VecDeque<(u16, usize, usize)>,
     /// How many bytes of the first remaining bucket are restored.
     at: usize,

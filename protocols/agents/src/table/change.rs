@@ -1,4 +1,4 @@
-//! Validates a reconfiguration, and computes the table version for each of its stages.
+//! Validates a reconfiguration, and computes the placement table version for each of its stages.
 
 use super::{Group, GroupId, ReplicaHost, Stage, Table, TableEntry, own_spec, place_replicas};
 use crate::composition::{AgentSpec, Composition, Mistake};
@@ -8,8 +8,8 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Assigns the buckets evenly to `shards` shards, and moves as few as possible from their current
-/// shard in `homes`. Returns the new shard of each bucket.
+/// Assigns the key buckets evenly to `shards` shards, and moves as few as possible from their
+/// current shard in `homes`. Returns the new shard of each bucket.
 pub(super) fn distribute(homes: &[u16], shards: usize) -> Vec<u16> {
     let share = |shard: usize| homes.len() / shards + usize::from(shard < homes.len() % shards);
     let homed = homes.iter().max().map_or(0, |last| usize::from(*last) + 1);

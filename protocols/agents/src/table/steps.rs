@@ -114,7 +114,7 @@ impl TableEntry {
 }
 
 impl Table {
-    /// Describes the steps from the table `before` to the configuration that this version
+    /// Describes the steps from the placement table `before` to the configuration that this version
     /// [prepares](Self::prepare). Deletions come last. `size` returns a group's state size in
     /// bytes.
     pub(crate) fn steps(&self, before: &Self, size: &dyn Fn(GroupId) -> u64) -> Vec<String> {

@@ -196,7 +196,7 @@ impl Setup {
         self.no_hello >> (host.0 % 64) & 1 == 1
     }
 
-    /// The configuration of one incarnation.
+    /// The configuration of one incarnation (one run of a server).
     #[must_use]
     pub fn config(&self, spawn: &Spawn) -> Config {
         let mut config = Config::new(spawn.host.0.into(), spawn.hosts.into());

@@ -17,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The commands that arm a crash at a step which only a leader reaches.
 const LEADING_CRASHES: [&str; 3] = ["crashP1a", "crashP2a", "crashDecision"];
 
-/// Property: no two servers learn different values for one slot, in any incarnation.
+/// Property: no two servers learn different values for one slot, in any incarnation (one run of a
+/// server).
 pub const AGREEMENT: &str = "agreement";
 /// Property: every decided value was sent by a client, or is a no-op.
 pub const VALIDITY: &str = "validity";

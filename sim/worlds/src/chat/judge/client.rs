@@ -67,7 +67,7 @@ impl WatchEvent {
     }
 }
 
-/// A client's connection to one incarnation.
+/// A client's connection to one incarnation (one run of a server).
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClientState {
     /// The unfinished line from the client.

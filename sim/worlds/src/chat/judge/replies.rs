@@ -220,7 +220,7 @@ impl Judge {
         }
     }
 
-    /// Finds the client whose broadcast an incarnation reports as accepted.
+    /// Finds the client whose broadcast an incarnation (one run of a server) reports as accepted.
     pub(super) fn attribute(&mut self, step: u64, who: Incarnation, text: &str) -> CheckResult {
         let state = &self.incarnations[who.host.index()][who.number as usize];
         let position = state.ends.len() + 1;
