@@ -63,7 +63,7 @@ impl DiskHistory {
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     /// The replicas whose known voters have lost too many disks to form a quorum, as (server,
-    /// group). Valid for the current table version.
+    /// group). Valid for the current version of the table that assigns groups to servers.
     pub(super) stranded: BTreeSet<(u32, GroupId)>,
     /// The groups whose loss has been logged.
     logged: BTreeSet<GroupId>,
