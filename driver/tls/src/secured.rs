@@ -1,7 +1,7 @@
 //! A machine whose connections are TLS sessions.
 //!
 //! Identity is checked twice: the certificate must belong to the server that was dialled, or to any
-//! node on the link port, and the first line must claim the id of the same node. Every half second,
+//! server on the link port, and the first line must claim the id of that server. Every half second,
 //! each open connection's peer certificate is checked for expiry, and its whole chain is verified
 //! again if the credentials have changed. A link that fails this check is closed, and reconnects
 //! with the current certificates.
