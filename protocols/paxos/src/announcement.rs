@@ -7,10 +7,10 @@
 
 use crate::message::{Message, PaxosMessage};
 use crate::rules::Rules;
-use crate::state_machine::StateMachine;
 use crate::{Cx, Paxos};
 use chatroom_consensus::Ballot;
 use chatroom_machine::{Duration, Instant};
+use chatroom_replica::state_machine::StateMachine;
 use core::ops::Range;
 
 /// The maximum delay of an announcement. Only a decision that follows the previous one within this

@@ -8,13 +8,13 @@
 
 use crate::message::{Checksums, Message};
 use crate::rules::Rules;
-use crate::state_machine::StateMachine;
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::checksum::{Schedule, add};
+use chatroom_replica::state_machine::StateMachine;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Audit {

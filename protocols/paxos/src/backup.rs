@@ -5,15 +5,15 @@
 //! instead of `part`. What follows these words is the snapshot, as text. A server serves one backup
 //! at a time, and drops it after 30 s of silence.
 
-use crate::escape::to_text;
 use crate::rules::Rules;
-use crate::state_machine::{Consistency, Request, StateMachine};
 use crate::{Cx, ErrorCode, Paxos, injected_bugs};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_consensus::ALPHA;
 use chatroom_machine::{Conn, Duration, Instant};
+use chatroom_replica::escape::to_text;
+use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
 
 /// The prefix that marks a query as a backup request. It cannot clash with the state machine's
 /// queries, which contain no newline.

@@ -6,7 +6,6 @@ use crate::event::PaxosEvent;
 use crate::message::Message;
 use crate::requests::RETRY;
 use crate::rules::Rules;
-use crate::state_machine::StateMachine;
 use crate::value::Value;
 use crate::{Cx, ErrorCode, Paxos};
 use alloc::format;
@@ -15,6 +14,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::{Change, Members};
 use chatroom_machine::{Conn, Duration, Instant};
+use chatroom_replica::state_machine::StateMachine;
 
 /// How long a change may take before its client is told that there is no quorum, before
 /// `client_timeout` extends the limit.

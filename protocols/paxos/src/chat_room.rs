@@ -1,13 +1,13 @@
 //! The state machine of the Paxos lab: a chat room of one-word messages, in log order.
 
-use crate::numbers::push_number_text;
-use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
 use crate::value::number_text;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use chatroom_consensus::InitialQuorum;
 use chatroom_machine::Duration;
+use chatroom_replica::numbers::push_number_text;
+use chatroom_replica::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
 
 /// How many characters of an invalid command its error repeats.
 const MAX_ECHO: usize = 40;
@@ -156,7 +156,7 @@ impl StateMachine for ChatRoom {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::snapshot_of;
+    use chatroom_replica::state_machine::snapshot_of;
 
     fn apply(room: &mut ChatRoom, index: u64, command: &str) -> Reply {
         room.apply(Origin { index, server: 0 }, command)

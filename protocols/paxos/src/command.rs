@@ -1,11 +1,9 @@
 //! Client commands, including those that are not for the state machine.
 
 use crate::change::MembershipRequest;
-use crate::escape::{split_word, to_text};
 use crate::reads::Query;
 use crate::requests::OVERHEAD;
 use crate::rules::Rules;
-use crate::state_machine::{Consistency, Request, StateMachine};
 use crate::{BINARY_VERSION, Cx, ErrorCode, Paxos};
 use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
@@ -13,6 +11,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant, Role};
+use chatroom_replica::escape::{split_word, to_text};
+use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
 
 /// A client's command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -317,9 +317,9 @@ pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Comm
 mod tests {
     use super::*;
     use crate::chat_room::ChatRoom;
-    use crate::key_value::KeyValue;
     use crate::ordered_chat::OrderedChat;
-    use crate::sessions::Sessions;
+    use chatroom_replica::Sessions;
+    use chatroom_store::KeyValue;
 
     #[test]
     fn commands_keep_their_bytes() {

@@ -4,12 +4,12 @@
 use crate::command::{CrashPoint, Step};
 use crate::message::{Message, PaxosMessage};
 use crate::rules::Rules;
-use crate::state_machine::StateMachine;
 use crate::value::Value;
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use chatroom_consensus::Output;
+use chatroom_replica::state_machine::StateMachine;
 
 /// The steps at which this server is to crash.
 #[derive(Clone, Debug, Default, Hash)]

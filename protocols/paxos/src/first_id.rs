@@ -11,12 +11,12 @@
 //! reject a value or snapshot that has the prefix, rather than compute different ids.
 
 use crate::Paxos;
-use crate::numbers::{number, push_number};
 use crate::rules::Rules;
-use crate::state_machine::StateMachine;
 use alloc::vec::Vec;
 use chatroom_consensus::checksum;
 use chatroom_machine::Instant;
+use chatroom_replica::numbers::{number, push_number};
+use chatroom_replica::state_machine::StateMachine;
 use core::ops::Range;
 
 /// The first protocol version that supports the `#NUMBER ` prefix.

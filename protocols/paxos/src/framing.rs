@@ -1,14 +1,14 @@
 //! The framing of replies, and the conversion of clients' frames to lines.
 
 use crate::Cx;
-use crate::escape::{HYPHEN, push_word};
-use crate::numbers::push_number_text;
-use crate::state_machine::StateMachine;
 use crate::value::Entry;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
+use chatroom_replica::escape::{HYPHEN, push_word};
+use chatroom_replica::numbers::push_number_text;
+use chatroom_replica::state_machine::StateMachine;
 
 /// How replies to clients are delimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -122,7 +122,7 @@ pub(crate) fn decode(mut frame: &[u8]) -> Result<Vec<u8>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::escape::last_word;
+    use chatroom_replica::escape::last_word;
     use proptest::prelude::*;
 
     #[test]

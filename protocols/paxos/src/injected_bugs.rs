@@ -9,12 +9,12 @@ use crate::message::{Message, PaxosMessage};
 use crate::record::{PaxosRecord, Record};
 use crate::rules::{Defect, Rules};
 use crate::state::{State, Streams};
-use crate::state_machine::{Consistency, Origin, Reply, StateMachine};
 use crate::value::{Entry, Value};
 use crate::{Cx, Paxos};
 use alloc::vec::Vec;
 use chatroom_consensus::{Ballot, InitialQuorum, Members, Output, PAUSE, Quorums};
 use chatroom_machine::{Conn, Duration, Instant};
+use chatroom_replica::state_machine::{Consistency, Origin, Reply, StateMachine};
 
 /// Delegates to the real quorum rules in `initial`, unless an injected bug overrides them.
 #[derive(Clone, Debug, Hash)]

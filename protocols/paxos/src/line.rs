@@ -1,9 +1,9 @@
 //! Encodes a message or record as a keyword and space-separated fields. `core::fmt` is several
 //! times slower, which would add to the latency of every command.
 
-use crate::numbers::push_number;
 use crate::value::OVERHEAD;
 use alloc::vec::Vec;
+use chatroom_replica::numbers::push_number;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Field<'a> {

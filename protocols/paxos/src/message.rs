@@ -1,13 +1,13 @@
 //! Messages between servers: a word and its fields, with a space between them. The last field may
 //! have any bytes.
 
-use crate::escape::split_word;
 use crate::line::{Field, line};
-use crate::numbers::whole_number;
 use crate::value::{Entries, Value};
 use alloc::vec::Vec;
 use chatroom_consensus::{Ballot, Status};
 use chatroom_core::CloseReason;
+use chatroom_replica::escape::split_word;
+use chatroom_replica::numbers::whole_number;
 
 /// A message of the consensus module.
 pub(crate) type PaxosMessage = chatroom_consensus::Message<Value>;

@@ -1,12 +1,12 @@
 //! The totally ordered chat: all servers deliver the same messages in the same order.
 
-use crate::numbers::push_number_text;
-use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
 use crate::value::number_text;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_replica::numbers::push_number_text;
+use chatroom_replica::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
 use core::hash::{Hash, Hasher};
 
 /// The maximum size of the log, in bytes. Beyond it the log is full, on all servers at the same
@@ -205,7 +205,7 @@ impl StateMachine for OrderedChat {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::snapshot_of;
+    use chatroom_replica::state_machine::snapshot_of;
 
     #[test]
     fn watchers_get_the_last_texts_and_gaps_for_those_of_a_snapshot() {

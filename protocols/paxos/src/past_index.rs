@@ -11,12 +11,12 @@
 //!   fits.
 //! - In a transfer to a peer that knows it, `~LENGTH INDEX` precedes the snapshot.
 
-use crate::numbers::number;
 use crate::state::State;
-use crate::state_machine::StateMachine;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_replica::numbers::number;
+use chatroom_replica::state_machine::StateMachine;
 
 /// The first protocol version that accepts a history index in a snapshot transfer.
 pub(crate) const VERSION: u32 = 3;

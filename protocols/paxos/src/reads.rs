@@ -12,7 +12,6 @@ use crate::change::MembershipRequest;
 use crate::message::{Message, PaxosMessage, ReadId};
 use crate::requests::{OVERHEAD, RETRY};
 use crate::rules::Rules;
-use crate::state_machine::{Consistency, Request, StateMachine};
 use crate::{Command, Cx, ErrorCode, Paxos};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -21,6 +20,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::{Attempt, Ballot, Members, Votes};
 use chatroom_machine::{Conn, Duration, Instant};
+use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
 
 /// The limit for queries and the commands that wait behind them, in bytes. Beyond it, the
 /// server stops reading from its clients.

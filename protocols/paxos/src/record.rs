@@ -1,9 +1,9 @@
 //! The storage format: a log of records, each a letter and its fields, and the newest snapshot.
 
-use crate::escape::split_word;
 use crate::line::{Field, line};
 use crate::value::Value;
 use alloc::vec::Vec;
+use chatroom_replica::escape::split_word;
 use core::str::FromStr;
 
 /// A record of the log. A later record may replace a slot's accepted value, but never lowers a

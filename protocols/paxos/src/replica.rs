@@ -11,10 +11,10 @@ use crate::proposals::Proposals;
 use crate::reads::Rounds;
 use crate::record::Record;
 use crate::rules::Rules;
-use crate::state_machine::{Reply, StateMachine};
 use crate::value::Value;
 use crate::{Cx, Paxos, injected_bugs};
 use chatroom_consensus::{ALPHA, Output};
+use chatroom_replica::state_machine::{Reply, StateMachine};
 
 /// The startup error for a data directory that lacks a decided slot.
 const MISSING: &str = "files are missing, because the log refers to a snapshot or to records that \

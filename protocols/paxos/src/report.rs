@@ -5,13 +5,13 @@
 
 use crate::Paxos;
 use crate::rules::Rules;
-use crate::state_machine::StateMachine;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_consensus::{ALPHA, Ballot, Peer};
 use chatroom_core::ProtocolGauge;
+use chatroom_replica::state_machine::StateMachine;
 use core::fmt;
 
 /// The status of one server of a replicated log.

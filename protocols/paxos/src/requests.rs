@@ -13,7 +13,6 @@ use crate::journal;
 use crate::message::Message;
 use crate::record::Record;
 use crate::rules::Rules;
-use crate::state_machine::StateMachine;
 use crate::value::{Batch, Entries, Entry, push_next};
 use crate::{Cx, ErrorCode, Paxos, first_id, injected_bugs};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -21,6 +20,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use chatroom_consensus::Attempt;
 use chatroom_machine::{Conn, Duration, Instant};
+use chatroom_replica::state_machine::StateMachine;
 use core::hash::{Hash, Hasher};
 use core::ops::Range;
 

@@ -6,7 +6,6 @@
 //! then appended to the log again. Once they and the snapshot are durable, older records are
 //! discarded. A peer promises nothing to a candidate that lacks slots which the peer has compacted.
 
-use crate::escape::to_text;
 use crate::event::PaxosEvent;
 use crate::journal;
 use crate::message::{Message, PaxosMessage};
@@ -14,7 +13,6 @@ use crate::past_index::{self, ChecksumRecord};
 use crate::record::Record;
 use crate::rules::Rules;
 use crate::state::State;
-use crate::state_machine::StateMachine;
 use crate::{Cx, LOG, Paxos, SNAPSHOT, SUM};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -23,6 +21,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::MAX_ANSWER;
 use chatroom_machine::{Duration, Instant, RECORD_MAX, VolumeId};
+use chatroom_replica::escape::to_text;
+use chatroom_replica::state_machine::StateMachine;
 
 /// The delay between serialising two chunks of a snapshot.
 const CHUNK_DELAY: Duration = Duration::from_millis(1);

@@ -3,14 +3,14 @@
 
 use crate::first_id;
 use crate::message::LogChecksum;
-use crate::numbers::number;
-use crate::state_machine::{Origin, Reply, StateMachine, write_all};
 use crate::value::{Entry, Value};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_consensus::{Members, Memberships};
+use chatroom_replica::numbers::number;
+use chatroom_replica::state_machine::{Origin, Reply, StateMachine, write_all};
 use core::fmt::Write;
 
 /// The table that deduplicates commands: for each server, the epoch and sequence number of its last

@@ -3,11 +3,11 @@
 //! restarts it.
 
 use crate::rules::Rules;
-use crate::state_machine::StateMachine;
 use crate::{Cx, Paxos};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
+use chatroom_replica::state_machine::StateMachine;
 
 /// The client of the commands that a server sends by itself. No connection has this handle.
 const INTERNAL_CLIENT: Conn = Conn::new(u32::MAX, u32::MAX);

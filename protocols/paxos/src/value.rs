@@ -1,15 +1,15 @@
 //! The encoding of log values: batches of commands, each tagged with its originating server, epoch
 //! and sequence number.
 
-use crate::escape::to_text;
 use crate::first_id;
-use crate::numbers::{number, push_number};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_consensus::{Change, Members};
 use chatroom_core::CloseReason;
+use chatroom_replica::escape::to_text;
+use chatroom_replica::numbers::{number, push_number};
 use core::fmt;
 use core::hash::{Hash, Hasher};
 

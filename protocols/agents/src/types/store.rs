@@ -5,7 +5,8 @@ use crate::keys::bucket_of;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_paxos::{KeyValue, Origin, Reply, Request, StateMachine};
+use chatroom_replica::{Origin, Reply, Request, StateMachine};
+use chatroom_store::KeyValue;
 use core::fmt;
 
 /// The maximum length of a command in bytes.

@@ -16,7 +16,7 @@ use core::hash::Hash;
 /// Commands, queries and snapshots are text without newlines, unless the service implements the
 /// methods for bytes. This service adds numbers:
 /// ```
-/// use chatroom_paxos::{Answer, Origin, Request, Consistency, Reply, StateMachine};
+/// use chatroom_replica::{Answer, Origin, Request, Consistency, Reply, StateMachine};
 ///
 /// #[derive(Clone, Debug, Default, Hash)]
 /// struct Sum(u64);
@@ -79,7 +79,7 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// another server misses the acknowledged command.
     const REPLIES_FIRST: bool = false;
 
-    /// Whether clients may let a server crash at a certain [step](crate::CrashPoint) of the
+    /// Whether clients may let a server crash at a certain step of the
     /// protocol, as the lab does.
     const CRASH_POINTS: bool = false;
 
@@ -319,7 +319,9 @@ impl<C: ToOwned<Owned: fmt::Debug> + ?Sized> Clone for Request<'_, C> {
 
 impl<C: ToOwned<Owned: fmt::Debug> + ?Sized + 'static> Request<'_, C> {
     /// Copies what is borrowed from the client's line.
-    pub(crate) fn into_owned(self) -> Request<'static, C> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_owned(self) -> Request<'static, C> {
         match self {
             Self::Command(command) => Request::Command(Cow::Owned(command.into_owned())),
             Self::Read(consistency, query) => Request::Read(consistency, query),
@@ -329,7 +331,9 @@ impl<C: ToOwned<Owned: fmt::Debug> + ?Sized + 'static> Request<'_, C> {
 
 impl Request<'_, [u8]> {
     /// Converts the command to text.
-    pub(crate) fn into_text(self) -> Request<'static> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_text(self) -> Request<'static> {
         match self {
             Self::Command(command) => Request::Command(to_text(&command).into_owned().into()),
             Self::Read(consistency, query) => Request::Read(consistency, query),
@@ -410,56 +414,21 @@ impl Answer {
 }
 
 /// Appends all parts of a snapshot.
-pub(crate) fn write_all(machine: &impl StateMachine, out: &mut Vec<u8>) {
+pub fn write_all(machine: &impl StateMachine, out: &mut Vec<u8>) {
     let mut from = Vec::new();
     while !machine.write_snapshot(&mut from, usize::MAX, out) {}
 }
 
 /// Appends a snapshot as text, for a service that writes bytes.
-pub(crate) fn write_text(machine: &impl StateMachine, text: &mut String) {
+pub fn write_text(machine: &impl StateMachine, text: &mut String) {
     let mut bytes = Vec::new();
     write_all(machine, &mut bytes);
     text.push_str(&to_text(&bytes));
 }
 
-#[cfg(test)]
-pub(crate) fn snapshot_of(machine: &impl StateMachine) -> String {
+/// Returns a snapshot as text.
+pub fn snapshot_of(machine: &impl StateMachine) -> String {
     let mut text = String::new();
     machine.snapshot(&mut text);
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::chat_room::ChatRoom;
-    use crate::key_value::KeyValue;
-    use crate::ordered_chat::OrderedChat;
-    use crate::sessions::Sessions;
-    use alloc::format;
-    use chatroom_machine::RECORD_MAX;
-
-    /// Applies commands until one is refused, and returns the size of the snapshot.
-    fn fill<S: StateMachine>(command: fn(u64, &str) -> String) -> usize {
-        let (mut machine, value) = (S::default(), "x".repeat(60_000));
-        let refused = (0..2_000).any(|index| {
-            let reply = machine.apply(Origin { index, server: 0 }, &command(index, &value));
-            matches!(reply, Reply::Client(line) if line.starts_with("error the") && line.contains("is full: "))
-        });
-        assert!(refused);
-        snapshot_of(&machine).len()
-    }
-
-    /// A server could not store a larger one.
-    #[test]
-    fn full_service_still_has_a_snapshot() {
-        for size in [
-            fill::<Sessions<KeyValue>>(|index, value| format!("=put {index} {value}")),
-            fill::<ChatRoom>(|index, value| format!("{index} {value}")),
-            fill::<OrderedChat>(|_, value| value.into()),
-        ] {
-            // Sessions and the state of the log itself need a part of the rest.
-            assert!((39 << 20..RECORD_MAX - (8 << 20)).contains(&size), "{size}");
-        }
-    }
 }

@@ -8,7 +8,7 @@ const SAFE_DIGITS: usize = 19;
 
 /// Parses a number of digits only, and the space after it. Every command is parsed several times on
 /// its way, so this makes a single pass.
-pub(crate) fn number(bytes: &mut &[u8]) -> Option<u64> {
+pub fn number(bytes: &mut &[u8]) -> Option<u64> {
     let mut number: u64 = 0;
     for (at, &byte) in bytes.iter().enumerate() {
         if byte == b' ' && at > 0 {
@@ -29,7 +29,8 @@ pub(crate) fn number(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Parses a field that has only digits.
-pub(crate) fn whole_number<T: TryFrom<u64>>(field: &[u8]) -> Option<T> {
+#[must_use]
+pub fn whole_number<T: TryFrom<u64>>(field: &[u8]) -> Option<T> {
     let number = field.iter().try_fold(0_u64, |number, byte| {
         let digit = Some(byte.wrapping_sub(b'0')).filter(|digit| *digit <= 9)?;
         number.checked_mul(10)?.checked_add(digit.into())
@@ -38,7 +39,7 @@ pub(crate) fn whole_number<T: TryFrom<u64>>(field: &[u8]) -> Option<T> {
 }
 
 /// Appends a number and a space.
-pub(crate) fn push_number(out: &mut Vec<u8>, number: u64) {
+pub fn push_number(out: &mut Vec<u8>, number: u64) {
     let digit = |place: u64| b'0' + (number / place % 10) as u8;
     // The usual lengths of commands need no loop and no call.
     match number {
@@ -53,7 +54,7 @@ pub(crate) fn push_number(out: &mut Vec<u8>, number: u64) {
 }
 
 /// Appends a number and a space to a text.
-pub(crate) fn push_number_text(text: &mut String, number: u64) {
+pub fn push_number_text(text: &mut String, number: u64) {
     let (digits, first) = digits(number);
     text.extend(digits[first..].iter().copied().map(char::from));
 }

@@ -4,11 +4,11 @@ use super::history::History;
 use super::leases::{Leases, MAX_HELD, MAX_LEASES, held_size};
 use super::update::{NUMBERS, Restore, Transaction, Update};
 use super::{KeyValue, MAX_SIZE, size};
-use crate::state_machine::StateMachine;
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use chatroom_replica::state_machine::StateMachine;
 
 /// This and the next two constants are prefixes of error messages, from which the error code is
 /// derived.

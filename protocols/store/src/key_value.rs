@@ -7,12 +7,7 @@ mod restoration;
 mod snapshot;
 mod update;
 
-use crate::escape::{
-    HYPHEN, escape, escaped_len, last_word, next_word, push_word, split_word, to_text, unescape,
-};
-use crate::numbers::number;
 use crate::pairs::Pairs;
-use crate::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine, write_text};
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -20,6 +15,13 @@ use alloc::vec::Vec;
 use apply::{NO_LEASE, NO_ROOM, Outcome, RESTORING};
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
+use chatroom_replica::escape::{
+    HYPHEN, escape, escaped_len, last_word, next_word, push_word, split_word, to_text, unescape,
+};
+use chatroom_replica::numbers::number;
+use chatroom_replica::state_machine::{
+    Answer, Consistency, Origin, Reply, Request, StateMachine, write_text,
+};
 use core::ops::ControlFlow;
 use history::{History, NO_REVISION};
 use leases::{Leases, held_size};
@@ -496,7 +498,7 @@ mod tests {
 
     use super::*;
     use crate::pairs::STEPS;
-    use crate::state_machine::snapshot_of;
+    use chatroom_replica::state_machine::snapshot_of;
 
     const ORIGIN: Origin = Origin {
         index: 0,

@@ -2,11 +2,11 @@
 //! so a client can resume a watch on any server.
 
 use super::{PAGE, numbered, size, split_numbered};
-use crate::escape::escape;
 use crate::pairs::Pairs;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_replica::escape::escape;
 use core::fmt::Write;
 use core::ops::ControlFlow;
 

@@ -2,12 +2,12 @@
 //! send them and as the log stores them.
 
 use super::leases::TTL_RANGE;
-use crate::escape::{last_word, next_word, push_word, split_word, to_text};
 use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use chatroom_replica::escape::{last_word, next_word, push_word, split_word, to_text};
 use core::ops::RangeInclusive;
 
 /// The prefix of this module's commands in the log. It is deliberately invalid UTF-8, so that an

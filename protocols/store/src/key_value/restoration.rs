@@ -2,10 +2,10 @@
 
 use super::KeyValue;
 use super::update::{MAX_STEPS, NUMBERS};
-use crate::escape::push_word;
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
+use chatroom_replica::escape::push_word;
 use core::ops::ControlFlow;
 
 /// The size up to which pairs share a command, in bytes.

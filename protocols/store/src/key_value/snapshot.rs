@@ -4,9 +4,9 @@
 
 use super::update::NUMBERS;
 use super::{KeyValue, size, split_numbered};
-use crate::escape::{next_word, push_word};
-use crate::numbers::{number, push_number};
 use alloc::vec::Vec;
+use chatroom_replica::escape::{next_word, push_word};
+use chatroom_replica::numbers::{number, push_number};
 use core::ops::ControlFlow;
 
 /// Reads a count and that many pairs, and passes each to `add`. Fails if `add` returns `false`.

@@ -20,13 +20,14 @@ fn is_plain(bytes: &[u8]) -> bool {
 
 /// Splits off everything before the first space. Words are short, so a plain loop is faster than a
 /// general search.
-pub(crate) fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+#[must_use]
+pub fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = bytes.iter().position(|byte| *byte == b' ')?;
     Some((&bytes[..end], &bytes[end + 1..]))
 }
 
 /// A literal hyphen as a length-prefixed word. A bare `-` means "no value" in `cas`.
-pub(crate) const HYPHEN: &[u8] = b"\n1 -";
+pub const HYPHEN: &[u8] = b"\n1 -";
 
 /// Words of up to this many bytes get a length prefix only if they would need escaping; longer ones
 /// also if they are not ASCII. This keeps every word at most 25 % larger than its escaped form, so
@@ -34,7 +35,7 @@ pub(crate) const HYPHEN: &[u8] = b"\n1 -";
 const SHORT: usize = 16;
 
 /// Appends a word either verbatim or length-prefixed, never with `%XX` escapes.
-pub(crate) fn push_word(word: &[u8], out: &mut Vec<u8>) {
+pub fn push_word(word: &[u8], out: &mut Vec<u8>) {
     let is_text = is_plain(word) || word.len() <= SHORT && count_escaped(word) == word.len();
     if !is_text {
         out.push(b'\n');
@@ -51,7 +52,7 @@ fn split_bytes(mut rest: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Parses a word, and removes it and the space behind it.
-pub(crate) fn next_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
+pub fn next_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     // One comparison for each byte of a usual word: the space and the newline are below the `%`.
     let end = bytes.iter().position(|byte| *byte <= b'%')?;
     if let (word, [b' ', rest @ ..]) = bytes.split_at(end) {
@@ -73,7 +74,8 @@ fn next_rare_word<'a>(bytes: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
 }
 
 /// Parses the last word, which may contain spaces.
-pub(crate) fn last_word(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
+#[must_use]
+pub fn last_word(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     let Some(rest) = bytes.strip_prefix(b"\n") else {
         return unescape(bytes);
     };
@@ -82,7 +84,8 @@ pub(crate) fn last_word(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
 }
 
 /// Converts a command or snapshot to escaped text, which people and earlier releases can read.
-pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
+#[must_use]
+pub fn to_text(bytes: &[u8]) -> Cow<'_, str> {
     let split = |bytes: &'_ [u8]| bytes.iter().position(|byte| *byte == b'\n');
     let mut next = split(bytes);
     let mut text = String::from_utf8_lossy(&bytes[..next.unwrap_or(bytes.len())]);
@@ -111,7 +114,8 @@ fn escaped_char_len(char: char) -> usize {
 }
 
 /// Returns the length of `bytes` after escaping, spaces included.
-pub(crate) fn escaped_len(bytes: &[u8]) -> usize {
+#[must_use]
+pub fn escaped_len(bytes: &[u8]) -> usize {
     if is_plain(bytes) {
         bytes.len()
     } else {
@@ -147,7 +151,7 @@ fn count_escaped(bytes: &[u8]) -> usize {
 
 /// Appends `bytes` to a text. Escapes `%`, control characters, invalid UTF-8, and spaces unless
 /// `keep_spaces` is set.
-pub(crate) fn escape(bytes: &[u8], keep_spaces: bool, text: &mut String) {
+pub fn escape(bytes: &[u8], keep_spaces: bool, text: &mut String) {
     if is_plain(bytes)
         && let Ok(plain) = core::str::from_utf8(bytes)
     {
@@ -178,7 +182,8 @@ fn hex(byte: u8, text: &mut String) {
 
 /// Returns the bytes that a text stands for, or `None` if a `%` is not followed by two hexadecimal
 /// digits. `%-` stands for no bytes, because a line loses the spaces at its end.
-pub(crate) fn unescape(text: &[u8]) -> Option<Cow<'_, [u8]>> {
+#[must_use]
+pub fn unescape(text: &[u8]) -> Option<Cow<'_, [u8]>> {
     if text.contains(&b'%') {
         replace_escapes(text).map(Cow::Owned)
     } else {

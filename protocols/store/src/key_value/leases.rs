@@ -5,10 +5,10 @@
 //! command with that id. The command has no effect if the lease was renewed in the meantime.
 
 use super::{numbered, split_numbered};
-use crate::escape::escaped_len;
 use crate::pairs::Pairs;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use chatroom_replica::escape::escaped_len;
 use core::ops::RangeInclusive;
 
 /// How long a lease may last, in milliseconds.

@@ -1,0 +1,24 @@
+//! The rules that a replica follows on top of a consensus log. Two protocols host replicas:
+//! `chatroom-paxos` runs one group, and `chatroom-agents` runs many. Each has its own messages and
+//! files, and both take their rules from this crate, which does no I/O.
+//!
+//! A service implements [`StateMachine`]. The hidden modules serve only the hosts and the store,
+//! which depend on this crate's exact version.
+#![no_std]
+#![deny(clippy::float_arithmetic)]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+#[doc(hidden)]
+pub mod escape;
+#[doc(hidden)]
+pub mod numbers;
+mod sessions;
+#[doc(hidden)]
+pub mod state_machine;
+
+pub use sessions::Sessions;
+#[doc(inline)]
+pub use state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};

@@ -1,0 +1,13 @@
+//! The key-value store, as a deterministic state machine without I/O. `--protocol kv` and agents of
+//! the type `kv` both replicate a [`KeyValue`].
+#![no_std]
+#![deny(clippy::float_arithmetic)]
+
+extern crate alloc;
+#[cfg(test)]
+extern crate std;
+
+mod key_value;
+mod pairs;
+
+pub use key_value::KeyValue;
