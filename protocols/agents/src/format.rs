@@ -15,10 +15,11 @@ pub(crate) enum Format {
     #[default]
     V0,
     V1,
+    V2,
 }
 
 impl Format {
-    pub(crate) const LATEST: Self = Self::V1;
+    pub(crate) const LATEST: Self = Self::V2;
 
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         out.push(self as u8);
@@ -26,6 +27,8 @@ impl Format {
 
     /// Returns `None` for the format of a later release.
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        [Self::V0, Self::V1].get(usize::from(from.byte()?)).copied()
+        [Self::V0, Self::V1, Self::V2]
+            .get(usize::from(from.byte()?))
+            .copied()
     }
 }
