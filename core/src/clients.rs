@@ -196,6 +196,8 @@ pub(crate) struct Clients {
     pub(crate) waiting: Vec<Conn>,
     /// Whether the protocol has unthrottled a client since `waiting` was last processed.
     pub(crate) has_unthrottled: bool,
+    /// The clients that the current call has closed, of which the protocol has yet to be told.
+    pub(crate) closed: Vec<Conn>,
 }
 
 impl Clients {
@@ -211,6 +213,7 @@ impl Clients {
             watchers: Vec::new(),
             waiting: Vec::new(),
             has_unthrottled: false,
+            closed: Vec::new(),
         }
     }
 
@@ -289,6 +292,7 @@ impl Clients {
             return;
         };
         self.count -= 1;
+        self.closed.push(conn);
         self.slots_in_use -= usize::from(client.has_connection_slot);
         if client.watching {
             self.watchers.retain(|other| *other != client.conn);

@@ -271,7 +271,7 @@ pub struct Limits {
     /// flood hold more descriptors and memory.
     pub unidentified: usize,
     /// The maximum number of clients served at once, that is, the number of connection slots. (The
-    /// labs call a client a *master*.) Defaults to 32, and can be up to 65,536.
+    /// labs call a client a *master*.) Defaults to 16,384, and can be up to 65,536.
     ///
     /// A client takes a slot with its first valid command. If none is free, a client that has been
     /// idle for [`IDLE`] is evicted (a subscriber only if it leaves its output unread). Failing
@@ -328,7 +328,7 @@ impl Default for Limits {
         Self {
             text: SAFE_TEXT,
             unidentified: 512,
-            masters: 32,
+            masters: 16_384,
             accepts: 50_000,
             high_water: 1 << 20,
             lag: 32 << 20,

@@ -289,6 +289,28 @@ pub trait Protocol: Sized {
         let _ = (cx, client);
     }
 
+    /// Reports that a client's connection is closed, so that the protocol can drop what it keeps
+    /// for that client. The call comes at the end of the event that closed the connection.
+    fn client_closed(&mut self, client: Conn) {
+        let _ = client;
+    }
+
+    /// Reports that a client has closed its sending side while the protocol [owes](Self::owes) it a
+    /// reply. Its process has usually exited, so a request that may wait for long should be
+    /// answered now. Returns whether the protocol needs a [`flush`](Self::flush) for that.
+    fn client_finished(&mut self, client: Conn) -> bool {
+        let _ = client;
+        false
+    }
+
+    /// Returns whether a command is one that operators need while the server is full of clients,
+    /// such as a backup. It may then run in a reserved connection slot, as `status` may. By default
+    /// these are the commands that need [`Role::Admin`].
+    #[must_use]
+    fn is_for_operators(command: &Self::Command<'_>) -> bool {
+        Self::needed_role(command) == Role::Admin
+    }
+
     /// Handles a command of a client.
     fn command(
         &mut self,

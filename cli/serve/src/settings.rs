@@ -320,7 +320,7 @@ mod tests {
     fn header_keeps_the_former_names_of_options() {
         let text = header(&Config::new(0, 1));
         assert!(text.contains("\nmax-text 65536\n"), "{text}");
-        assert!(text.contains("\nmax-masters 32\n"), "{text}");
+        assert!(text.contains("\nmax-masters 16384\n"), "{text}");
     }
 
     #[test]

@@ -456,6 +456,7 @@ impl AnyNode<'_> {
             }
         }
         let awaits_reply = self.protocol.owes(conn);
+        self.needs_flush |= awaits_reply && !gone && self.protocol.client_finished(conn);
         let (out, clients) = (&mut self.out, &mut self.clients);
         let waits = |client: &&mut Client| {
             awaits_reply || client.queue_cost() > 0 || !client.unprocessed.is_empty()

@@ -166,6 +166,8 @@ pub(super) trait AnyProtocol {
     fn refused(&mut self, cx: Layers<'_>, client: Conn, reason: &str);
     fn status(&mut self, cx: Layers<'_>, client: Conn);
     fn flush(&mut self, cx: Layers<'_>);
+    fn client_closed(&mut self, client: Conn);
+    fn client_finished(&mut self, client: Conn) -> bool;
     fn is_full(&self) -> bool;
     fn owes(&self, client: Conn) -> bool;
     fn timeout(&mut self, cx: Layers<'_>);
@@ -286,6 +288,14 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
     fn flush(&mut self, cx: Layers<'_>) {
         let cx = &mut cx.context(&mut self.events);
         self.state.flush(cx);
+    }
+
+    fn client_closed(&mut self, client: Conn) {
+        self.state.client_closed(client);
+    }
+
+    fn client_finished(&mut self, client: Conn) -> bool {
+        self.state.client_finished(client)
     }
 
     fn is_full(&self) -> bool {

@@ -138,6 +138,9 @@ impl<'p> AnyNode<'p> {
 
     fn settle(&mut self) {
         self.advance();
+        while let Some(conn) = self.clients.closed.pop() {
+            self.protocol.client_closed(conn);
+        }
         if self.phase != Phase::Halted {
             self.set_protocol_timer();
         }
