@@ -199,6 +199,15 @@ impl<P: Protocol> Node<P> {
         self
     }
 
+    /// Lets a simulation break the protocol, to test that its checkers notice. Must be called before
+    /// any other method.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_injected_bug(mut self, inject: impl FnOnce(&mut P)) -> Self {
+        inject(&mut self.inner.protocol.state);
+        self
+    }
+
     /// Returns the server's id.
     #[must_use]
     pub const fn id(&self) -> u32 {

@@ -218,6 +218,7 @@ enum Driver {
 #[derive(Clone, Copy, Debug)]
 enum InjectedBug {
     Agents(agents::Flaw),
+    AgentsDefect(agents::Defect),
     Chain(chain::Defect),
     Chat(Defect),
     Commit(commit::Defect),
@@ -234,6 +235,9 @@ impl FromStr for InjectedBug {
         if let Some(bug) = agents::Flaw::ALL.iter().find(|bug| bug.name() == name) {
             return Ok(Self::Agents(*bug));
         }
+        if let Some(bug) = agents::Defect::ALL.iter().find(|bug| bug.name() == name) {
+            return Ok(Self::AgentsDefect(*bug));
+        }
         if let Some(bug) = chain::Defect::ALL.iter().find(|bug| bug.name() == name) {
             return Ok(Self::Chain(*bug));
         }
@@ -247,7 +251,7 @@ impl FromStr for InjectedBug {
 impl InjectedBug {
     const fn protocol(self) -> Protocol {
         match self {
-            Self::Agents(_) => Protocol::Agents,
+            Self::Agents(_) | Self::AgentsDefect(_) => Protocol::Agents,
             Self::Chain(_) => Protocol::Chain,
             Self::Chat(_) => Protocol::Chat,
             Self::Commit(_) => Protocol::Commit,

@@ -143,14 +143,22 @@ fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
     Simulation {
         servers: match bug {
             Some(InjectedBug::Agents(bug)) => Box::new(agents::broken_servers(bug)),
+            Some(InjectedBug::AgentsDefect(bug)) => Box::new(agents::defective_servers(bug)),
             _ => Box::new(AgentServers::default()),
         },
         #[cfg(unix)]
         driven: Box::new(Driven::new(erased(AgentServers::default()))),
         model: None,
         list_bugs: || {
-            let all = agents::Flaw::ALL.iter();
-            all.map(|bug| format!("{:<21}{}", bug.name(), bug.about()))
+            let flaws = agents::Flaw::ALL
+                .iter()
+                .map(|bug| (bug.name(), bug.about()));
+            let defects = agents::Defect::ALL
+                .iter()
+                .map(|bug| (bug.name(), bug.about()));
+            flaws
+                .chain(defects)
+                .map(|(name, about)| format!("{name:<21}{about}"))
                 .collect()
         },
     }

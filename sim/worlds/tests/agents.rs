@@ -2,12 +2,12 @@
 //! each injected bug is found.
 
 use chatroom_agents::Reference;
-use chatroom_agents::flaws::Flaw;
+use chatroom_agents::flaws::{Defect, Flaw, Flawed};
 use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{judge, record, run_seed};
-use chatroom_worlds::agents::{AgentServers, PROGRESS, broken_servers};
+use chatroom_worlds::agents::{AgentServers, PROGRESS, broken_servers, defective_servers};
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -101,9 +101,11 @@ const FLAWS: [(Flaw, &str); 41] = [
     (Flaw::ReadOvertakes, Reference::READS),
 ];
 
+const DEFECTS: &[(Defect, &str)] = &[];
+
 /// Returns the property that the plan violates with the injected bug, and without it.
-fn violated(flaw: Flaw, plan: &Plan) -> [Option<&'static str>; 2] {
-    let broken = judge(&broken_servers(flaw), plan).expect("it is in bounds");
+fn violated(broken: &AgentServers<Flawed>, plan: &Plan) -> [Option<&'static str>; 2] {
+    let broken = judge(broken, plan).expect("it is in bounds");
     let sound = judge(&AgentServers::default(), plan).expect("it is in bounds");
     [broken, sound].map(|judged| judged.verdict.violation.map(|violation| violation.property))
 }
@@ -114,11 +116,19 @@ fn violated(flaw: Flaw, plan: &Plan) -> [Option<&'static str>; 2] {
 fn each_flaw_is_found() {
     assert_eq!(FLAWS.map(|(flaw, _)| flaw), Flaw::ALL);
     let writes = std::env::var("CHATROOM_GOLDEN").is_ok_and(|how| how == "write");
-    for (flaw, property) in FLAWS {
-        let path = format!("{}.plan", flaw.name());
+    let defects = Defect::ALL.iter().map(|&defect| {
+        let (_, property) = DEFECTS
+            .iter()
+            .find(|(listed, _)| *listed == defect)
+            .expect(defect.name());
+        (defect.name(), defective_servers(defect), *property)
+    });
+    let flaws = FLAWS.map(|(flaw, property)| (flaw.name(), broken_servers(flaw), property));
+    for (name, broken, property) in defects.chain(flaws) {
+        let path = format!("{name}.plan");
         let mut plan = read_plan(&path);
         let first = plan.seed;
-        while writes && violated(flaw, &plan) != [Some(property), None] {
+        while writes && violated(&broken, &plan) != [Some(property), None] {
             plan.seed += 1;
             assert!(plan.seed < first + 20_000, "{path}");
         }
@@ -126,7 +136,7 @@ fn each_flaw_is_found() {
             let path = format!("{}/tests/agents/{path}", env!("CARGO_MANIFEST_DIR"));
             fs::write(path, plan.to_string()).expect("the folder is there");
         }
-        assert_eq!(violated(flaw, &plan), [Some(property), None], "{path}");
+        assert_eq!(violated(&broken, &plan), [Some(property), None], "{path}");
     }
 }
 

@@ -20,14 +20,14 @@ use chatroom_core::{CloseReason, Config, Limits, Protocol, Receipt};
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId};
 
 macro_rules! injected_bugs {
-    ($(#[doc = $about:literal] $name:ident: $text:literal,)*) => {
-        /// A bug that can be injected into a server.
+    ($(#[$meta:meta])* enum $bugs:ident; $(#[doc = $about:literal] $name:ident: $text:literal,)*) => {
+        $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        pub enum Flaw {
+        pub enum $bugs {
             $(#[doc = $about] $name,)*
         }
 
-        impl Flaw {
+        impl $bugs {
             /// All injected bugs.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
@@ -51,6 +51,9 @@ macro_rules! injected_bugs {
 }
 
 injected_bugs! {
+    /// A bug that can be injected into a server with [`Options::flaw`].
+    enum Flaw;
+
     /// A message is applied although an earlier one of its sender was not.
     GapAdmitted: "gap-admitted",
     /// A restarted replica forgets which messages it has applied.
@@ -135,6 +138,14 @@ injected_bugs! {
     ReadOvertakes: "read-overtakes",
 }
 
+injected_bugs! {
+    /// A bug that can be injected into a server with [`Flawed::inject`]. New bugs belong here,
+    /// because users' programs may match on all variants of [`Flaw`].
+    #[non_exhaustive]
+    enum Defect;
+
+}
+
 /// The options of [`Flawed`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Options {
@@ -149,6 +160,7 @@ pub struct Options {
 pub struct Flawed {
     agents: Agents,
     bug: Option<Flaw>,
+    defect: Option<Defect>,
     /// The groups that this server led before.
     led: Vec<bool>,
     /// The groups that this server has wrongly bootstrapped alone.
@@ -156,6 +168,11 @@ pub struct Flawed {
 }
 
 impl Flawed {
+    /// Injects a bug into a server that has not started yet.
+    pub const fn inject(&mut self, defect: Defect) {
+        self.defect = Some(defect);
+    }
+
     fn has(&self, bug: Flaw) -> bool {
         self.bug == Some(bug)
     }
@@ -398,6 +415,7 @@ impl Protocol for Flawed {
         Self {
             agents,
             bug,
+            defect: None,
             led: Vec::new(),
             bootstrapped: Vec::new(),
         }

@@ -17,7 +17,7 @@ mod scenario;
 mod writes;
 
 pub use chain::{chain, changed_chain, shop};
-pub use chatroom_agents::flaws::Flaw;
+pub use chatroom_agents::flaws::{Defect, Flaw};
 pub use checker::{Judge, PROGRESS};
 
 use crate::advice::refused;
@@ -62,6 +62,9 @@ fn replace_type(composition: &mut Composition, new: AgentType) {
     composition.types.push(new);
 }
 
+/// A bug, and the function that injects it into a server.
+type Injection<P> = (Defect, fn(&mut P, Defect));
+
 /// The system under test for agents: generates plans, and creates the servers and the checker for
 /// each.
 #[derive(Clone, Debug)]
@@ -70,6 +73,7 @@ pub struct AgentServers<P: Protocol = Agents> {
     /// select it. `None` selects the test application of [`chain()`].
     given: Option<(Composition, u16, String)>,
     flaw: Option<Flaw>,
+    defect: Option<Injection<P>>,
     /// An agent type with an injected bug, which replaces the type of the same name.
     buggy_type: Option<AgentType>,
     options: fn(Composition, Option<Flaw>) -> P::Options,
@@ -83,6 +87,7 @@ pub struct AgentWorld<P: Protocol> {
     /// incarnations that do.
     deployed: P::Options,
     deploys: u64,
+    defect: Option<Injection<P>>,
     limits: Limits,
     is_ephemeral: bool,
     times: Times,
@@ -93,6 +98,7 @@ impl Default for AgentServers {
         Self {
             given: None,
             flaw: None,
+            defect: None,
             buggy_type: None,
             options: |composition, _| composition,
         }
@@ -128,6 +134,19 @@ pub fn broken_servers(flaw: Flaw) -> AgentServers<Flawed> {
     AgentServers {
         given: None,
         flaw: Some(flaw),
+        defect: None,
+        buggy_type: None,
+        options: |composition, flaw| Options { composition, flaw },
+    }
+}
+
+/// Returns servers that run the test application of [`chain()`] with the injected bug `defect`.
+#[must_use]
+pub fn defective_servers(defect: Defect) -> AgentServers<Flawed> {
+    AgentServers {
+        given: None,
+        flaw: None,
+        defect: Some((defect, Flawed::inject)),
         buggy_type: None,
         options: |composition, flaw| Options { composition, flaw },
     }
@@ -149,7 +168,11 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> World for AgentWorld<P> {
         } else {
             self.options.clone()
         };
-        Node::new(config).expect("the values are within their bounds")
+        let node = Node::new(config).expect("the values are within their bounds");
+        match self.defect {
+            Some((defect, inject)) => node.with_injected_bug(|server| inject(server, defect)),
+            None => node,
+        }
     }
 
     fn may_refuse(&self, reason: &str) -> bool {
@@ -234,6 +257,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             options: (self.options)(composition, self.flaw),
             deployed: (self.options)(deployed, self.flaw),
             deploys,
+            defect: self.defect,
             limits: scenario::limits(plan)?,
             is_ephemeral,
             times: slow::times(plan),
@@ -242,11 +266,14 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
     }
 
     fn options(&self) -> String {
-        let broken = |flaw: Flaw| format!(" --broken {}", flaw.name());
         if let Some((.., options)) = &self.given {
             return options.clone();
         }
-        " --protocol agents".to_owned() + &self.flaw.map_or_else(String::new, broken)
+        let defect = self.defect.map(|(defect, _)| defect.name());
+        match self.flaw.map(Flaw::name).or(defect) {
+            Some(bug) => format!(" --protocol agents --broken {bug}"),
+            None => " --protocol agents".to_owned(),
+        }
     }
 
     fn advice(plan: &Plan) -> Vec<String> {
