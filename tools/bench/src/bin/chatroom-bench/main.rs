@@ -104,6 +104,8 @@ enum Section {
     Detect,
     /// The replicated log, a bare sync, and etcd and NATS if they are installed
     Replicated,
+    /// The store and etcd under puts and gets of 1 KiB, with many connections and with watchers
+    Workloads,
     /// Time from the death of a replicated log's leader to the next decision
     Failover,
     /// Throughput and latency of the chat in total order and in FIFO order; only if named
@@ -114,7 +116,7 @@ enum Section {
 }
 
 /// The sections of the results, in the order of their tables.
-const TABLES: [&str; 10] = [
+const TABLES: [&str; 12] = [
     "throughput",
     "paced",
     "latency",
@@ -123,6 +125,8 @@ const TABLES: [&str; 10] = [
     "log",
     "detection",
     "replicated",
+    "processor time",
+    "operations",
     "failover",
     "starved",
 ];
@@ -168,7 +172,14 @@ fn all(options: &Options) -> Res<()> {
 fn publish(options: &Options, results: &Results, ours: &[String]) -> Res<()> {
     println!("{}", table::machine(results));
     for section in TABLES {
-        let table = table::table(results, section, ours);
+        // This table says how many times our processor time etcd needs.
+        let table = if section == "processor time" {
+            let subjects = results.subjects(section).into_iter();
+            let etcd = subjects.filter(|name| name.starts_with("etcd"));
+            table::table(results, section, &Vec::from_iter(etcd.map(String::from)))
+        } else {
+            table::table(results, section, ours)
+        };
         if table.lines().count() > 2 {
             println!("{section}\n{table}");
         }
@@ -201,6 +212,7 @@ impl Session<'_> {
             self.rest();
             self.log();
             self.replicated();
+            self.workloads();
             // What ran before can affect a figure, so the order of the subjects rotates.
             let step = self.subjects.len().min(1);
             self.subjects.rotate_left(step);
@@ -396,6 +408,19 @@ impl Session<'_> {
             let name = format!("{}, {name}{}", store.name, store.how);
             self.attempt(&name, |results| f(results, &store, &Folder::new(&disk)?));
         }
+    }
+
+    fn workloads(&mut self) {
+        if !self.wants(Section::Workloads) {
+            return;
+        }
+        let span = Duration::from_secs(if self.options.quick { 1 } else { 3 });
+        self.on_disk("workloads", |results, store, files| {
+            if !store.is_like_etcd() {
+                return Ok(());
+            }
+            replicated::workloads::measure(results, store, files, span)
+        });
     }
 
     fn replicated(&mut self) {

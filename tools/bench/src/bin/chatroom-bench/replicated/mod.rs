@@ -3,8 +3,11 @@
 
 mod client;
 mod etcd;
+mod framed;
+mod grpc;
 mod nats;
 mod store;
+pub(crate) mod workloads;
 
 use crate::Res;
 use crate::floor;

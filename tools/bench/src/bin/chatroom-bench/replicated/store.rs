@@ -5,7 +5,7 @@ use super::etcd::Etcd;
 use super::nats::Nats;
 use crate::Res;
 use crate::grid::{TIMEOUT, pid};
-use crate::probe::version;
+use crate::probe::{Cpu, version};
 use crate::subject::Subject;
 use chatroom_kit::{Folder, Process, master_port};
 use nix::sys::signal::{Signal, kill};
@@ -99,7 +99,17 @@ impl Store {
         }
     }
 
-    fn port(&self, id: usize) -> u16 {
+    /// Returns whether this is a key-value store that syncs each write on a majority of three servers.
+    pub(crate) fn is_like_etcd(&self) -> bool {
+        match self.kind {
+            Kind::Ours { durability, .. } => durability == "disk",
+            Kind::Agent { voters, .. } => voters == SERVERS,
+            Kind::Etcd => true,
+            Kind::Nats { .. } => false,
+        }
+    }
+
+    pub(super) fn port(&self, id: usize) -> u16 {
         let first = match self.kind {
             Kind::Ours { .. } | Kind::Agent { .. } => return master_port(id),
             Kind::Etcd => 12_379,
@@ -290,6 +300,10 @@ impl<'a> Group<'a> {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
+    }
+
+    pub(super) fn cpu(&self) -> Res<Cpu> {
+        Cpu::of(&Vec::from_iter(self.servers.iter().map(pid)))
     }
 
     pub(super) fn signal(&self, id: usize, signal: Signal) -> Res<()> {
