@@ -34,6 +34,15 @@ pub enum Warning {
     },
     /// Records wait, and the disk has stored nothing for longer than the suspicion timeout.
     DiskStalled,
+    /// Replicated state is close to its quota, or has reached it.
+    NearlyFull {
+        /// The name of the service, agent or shard.
+        name: Box<str>,
+        /// At least this share of the quota is used.
+        percent: u64,
+        /// The quota in bytes.
+        quota: usize,
+    },
 }
 
 impl fmt::Display for Warning {
@@ -51,6 +60,14 @@ impl fmt::Display for Warning {
             Self::NoService { peer, service } => {
                 write!(f, "peer {peer} does not run the service {service}")
             }
+            Self::NearlyFull {
+                name,
+                percent,
+                quota,
+            } => write!(
+                f,
+                "{name} has used {percent} % or more of its quota of {quota} bytes, beyond which writes are refused"
+            ),
             Self::DiskStalled => {
                 f.write_str("the disk has stored nothing for longer than the suspicion timeout")
             }

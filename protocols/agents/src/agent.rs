@@ -266,6 +266,8 @@ pub struct Turn<'a> {
     pub(crate) epoch: u64,
     pub(crate) index: u64,
     pub(crate) now: Duration,
+    /// For a store, how many bytes of the shard's quota its other buckets use.
+    pub(crate) used_by_others: usize,
     pub(crate) port: &'a str,
     pub(crate) sender: &'a Address,
     pub(crate) attributes: &'a BTreeMap<Arc<str>, Arc<str>>,

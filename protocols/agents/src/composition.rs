@@ -2,10 +2,12 @@
 
 use crate::agent::AgentType;
 use crate::keys::BUCKETS;
+use crate::types::Store;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use chatroom_replica::usage::{EXPECTED_SIZE, parse_size};
 use core::fmt;
 
 /// The maximum number of agents.
@@ -271,6 +273,12 @@ impl Composition {
             let (setting, value) = (format!("attrs.{name}"), format!("{value:?}"));
             check.name(setting, value, name, "attribute", &attributes);
         }
+        if kind.is_store()
+            && let Some(quota) = agent.attributes.get(Store::QUOTA)
+            && parse_size(quota).is_none_or(|bytes| bytes == 0)
+        {
+            check.add("attrs.quota", format!("{quota:?}"), EXPECTED_SIZE.into());
+        }
         let routes: BTreeSet<_> = kind.routes.iter().copied().collect();
         for (route, targets) in &agent.routes {
             let (setting, value) = (format!("routes.{route}"), shown(targets));
@@ -397,7 +405,7 @@ mod tests {
             ),
             (
                 |agent| drop(agent.attributes.insert("colour".into(), "red".into())),
-                "agent.a: attrs.colour = \"red\": there is no such attribute: the type declares none",
+                "agent.a: attrs.colour = \"red\": there is no such attribute: expected quota",
             ),
             (
                 |agent| drop(agent.routes.insert("stock".into(), ["b".into()].into())),

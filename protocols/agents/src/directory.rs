@@ -5,7 +5,7 @@ use crate::format::Format;
 use crate::keys::{GroupId, bucket_of};
 use crate::settings::{Settings, Target};
 use crate::table::{Group, Register, TABLE, Table, TableEntry};
-use crate::types::Respelled;
+use crate::types::{Respelled, Store};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -44,7 +44,11 @@ impl Agent {
     /// Returns the error text for a message that can't be routed to a single bucket.
     pub(crate) fn why_unroutable(&self, message: &[u8]) -> String {
         let (name, echo) = (&self.name, crate::agent::echo(message));
-        if self
+        if self.kind.is_store() {
+            format!(
+                "{echo}: {name} is sharded, and this concerns all of its keys or several: expected one key, and `ttl` in place of a lease"
+            )
+        } else if self
             .kind
             .call(name, "key", || (self.kind.key)(message))
             .is_some()
@@ -247,6 +251,9 @@ impl Directory {
 }
 
 fn bucket(kind: &AgentType, name: &str, format: Format, message: &[u8]) -> Option<u16> {
+    if format >= Format::V2 && kind.is_store() {
+        return Store::bucket(message);
+    }
     if format >= Format::V1
         && kind.is_store()
         && let Some(buckets) = Respelled::of(message)

@@ -119,6 +119,7 @@ impl<A: Agent> Alone<A> {
             epoch: 1,
             index,
             now: self.now,
+            used_by_others: 0,
             port,
             sender: &sender,
             attributes: &self.attributes,

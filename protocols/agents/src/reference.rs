@@ -891,6 +891,7 @@ impl Reference {
             epoch: observed.epoch,
             index: observed.index,
             now: observed.now,
+            used_by_others: 0,
             port: &observed.port,
             sender,
             attributes: &settings.attributes,

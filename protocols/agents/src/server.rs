@@ -22,6 +22,7 @@ mod storage;
 mod tests;
 mod timeouts;
 mod upgrade;
+mod usage;
 mod versions;
 
 pub use operator::Order;
@@ -407,6 +408,10 @@ impl Protocol for Agents {
         ]
         .map(|(name, help, value)| ProtocolGauge::new(name, help, value))
         .into()
+    }
+
+    fn warnings(&self) -> Vec<chatroom_core::Warning> {
+        self.usage_warnings()
     }
 
     fn named_gauges(&self) -> Vec<NamedGauge> {

@@ -11,6 +11,7 @@ mod reader;
 mod rehash;
 mod stop;
 mod turn;
+mod usage;
 mod writer;
 
 pub(crate) use audit::Audit;
@@ -122,6 +123,8 @@ pub(crate) struct State {
     pub(crate) rehash: Rehash,
     /// No lock expires before this time of the log. Not stored.
     next_expiry: Option<u64>,
+    /// The cached total size of a store's buckets, which each turn updates. Not stored.
+    used: Option<usize>,
     /// The pending timers: (due time, creation order) maps to (bucket, payload).
     pub(crate) timers: BTreeMap<(u64, u64), (u16, Vec<u8>)>,
     /// The number of timers that were ever set.
@@ -479,6 +482,7 @@ impl State {
 
     /// Switches to `settings`, and converts every bucket's state if the agent's type changes.
     pub(crate) fn set(&mut self, scope: Scope<'_>, settings: Settings) -> Result<(), Stop> {
+        self.forget_usage();
         let upgrades = settings.kind != self.settings.kind;
         // Share the table's `Arc`, so that later comparisons only compare pointers.
         let known = &scope.agent.settings;

@@ -86,6 +86,16 @@ impl Command<'_> {
         }
     }
 
+    /// Turns a query into a command if the state machine must switch its rules to answer it.
+    pub(crate) fn for_rules_of(self, machine: &impl StateMachine) -> Self {
+        if let Self::Service(Request::Read(_, query)) = &self
+            && let Some(command) = machine.query_as_command(query)
+        {
+            return for_service(Request::Command(command.into()));
+        }
+        self
+    }
+
     pub(crate) fn needed_role<S: StateMachine>(&self) -> Role {
         match self {
             Self::Service(Request::Read(..))
@@ -204,6 +214,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         &self,
         command: &'a [u8],
     ) -> Result<Cow<'a, [u8]>, (ErrorCode, String)> {
+        self.check_rules(command)?;
         if self.all_support_binary() || !command.contains(&b'\n') {
             return Ok(command.into());
         }
@@ -273,6 +284,15 @@ pub(crate) fn parse<S: StateMachine>(line: &[u8], max_len: usize) -> Result<Comm
     }
     let trimmed = line.trim_ascii();
     let (word, arguments) = split_word(trimmed).unwrap_or((trimmed, b""));
+    // Don't convert the arguments of the service's commands to text: they may be large values.
+    if !word.starts_with(b"crash")
+        && !matches!(
+            word,
+            b"add" | b"alive" | b"backup" | b"remove" | b"replace" | b"watch"
+        )
+    {
+        return service();
+    }
     let (word, arguments) = (to_text(word), to_text(arguments));
     let mut words = arguments.split_ascii_whitespace();
     let step = match &*word {

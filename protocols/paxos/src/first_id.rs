@@ -7,11 +7,12 @@
 //! cannot have a slot of its own: a failover could turn that slot into a no-op and still decide the
 //! next one.
 //!
-//! A log that began without the prefix never gets one, so earlier releases can still read it. They
+//! A log that began without the prefix gets no first id, so earlier releases can still read it. They
 //! reject a value or snapshot that has the prefix, rather than compute different ids.
 
-use crate::Paxos;
 use crate::rules::Rules;
+use crate::upgrade::NO_FIRST_ID;
+use crate::{Paxos, Protocol};
 use alloc::vec::Vec;
 use chatroom_consensus::checksum;
 use chatroom_machine::Instant;
@@ -40,7 +41,8 @@ pub(crate) fn encode(first_id: Option<u64>) -> Vec<u8> {
 /// Removes a valid prefix from `bytes`, and returns its first id.
 pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
     let mut rest = bytes.strip_prefix(b"#")?;
-    let first_id = number(&mut rest).filter(|first_id| RANGE.contains(first_id))?;
+    let first_id = number(&mut rest)
+        .filter(|first_id| RANGE.contains(first_id) || *first_id == NO_FIRST_ID)?;
     *bytes = rest;
     Some(first_id)
 }
@@ -62,7 +64,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         // Assume that a server that never connected is up to date. Otherwise one absent server
         // would make the group reuse ids.
         let is_outdated =
-            |id: u32| self.versions[id as usize].is_some_and(|version| version < VERSION);
+            |id: u32| self.versions[id as usize].is_some_and(|version| version < Self::VERSION);
         let mut readers = members.ids().chain(group.up().map(|(id, _)| id));
         let mut inherited = self.consensus.inherited(self.state.next);
         let began_without =

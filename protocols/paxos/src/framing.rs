@@ -20,6 +20,15 @@ pub enum Framing {
     Length,
 }
 
+fn send_frame(cx: &mut Cx<'_>, client: Conn, body: &[u8]) {
+    if body == b"ok" {
+        // Most replies of a busy store, in one call.
+        return cx.reply(client, b"2-ok");
+    }
+    cx.reply(client, format!("{}-", body.len()).as_bytes());
+    cx.reply(client, body);
+}
+
 impl Framing {
     /// Returns the bytes before and after a reply of `length` bytes.
     pub(crate) fn delimiters(self, length: u64) -> (String, &'static [u8]) {
@@ -50,14 +59,21 @@ impl Framing {
         cx.publish(&[before.as_bytes(), head, command, after]);
     }
 
+    /// Sends the body of a frame, which may be an error, to a client that sends frames.
+    pub(crate) fn reply_frame<S: StateMachine>(self, cx: &mut Cx<'_>, client: Conn, body: &[u8]) {
+        if body.starts_with(b"error ") {
+            self.reply::<S>(cx, client, &String::from_utf8_lossy(body));
+        } else {
+            send_frame(cx, client, body);
+        }
+    }
+
     /// Sends a reply to a client. A client that sends frames always receives a frame.
     pub(crate) fn reply<S: StateMachine>(self, cx: &mut Cx<'_>, client: Conn, text: &str) {
         if let Some(reason) = text.strip_prefix("error ") {
             cx.refuse_with(client, S::error_code(reason), reason);
         } else if cx.is_framed(client) {
-            let frame = S::frame(text);
-            cx.reply(client, format!("{}-", frame.len()).as_bytes());
-            cx.reply(client, &frame);
+            send_frame(cx, client, &S::frame(text));
         } else if self == Self::Lines && text == "ok" {
             // Most replies of a busy store, in one call.
             cx.reply(client, b"ok\n");

@@ -79,6 +79,7 @@ mod rules;
 mod snapshots;
 mod state;
 mod timers;
+mod upgrade;
 mod value;
 
 pub use change::MembershipRequest;
@@ -325,7 +326,9 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         },
     ];
 
-    const VERSION: u32 = if S::ISSUES_IDS {
+    const VERSION: u32 = if S::LATEST_RULES > 0 {
+        upgrade::VERSION
+    } else if S::ISSUES_IDS {
         first_id::VERSION
     } else if S::INDEXES_PAST {
         past_index::VERSION
@@ -393,7 +396,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             audit: Audit::default(),
             requests: Requests::default(),
             reads: Reads::default(),
-            timers: Timers::new(),
+            timers: Timers::default(),
             backup: None,
             ticks_at: None,
             next_read_pass: None,
@@ -517,6 +520,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
             // Crashes immediately, even if other commands are waiting.
             return cx.crash();
         }
+        let command = command.for_rules_of(&self.state.machine);
         if let Some(command) = self.hold_if_blocked(cx, client, command) {
             self.perform(cx, client, command, cx.now());
         }
@@ -536,7 +540,17 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn gauges(&self) -> Vec<ProtocolGauge> {
-        self.report().gauges()
+        let mut gauges = self.report().gauges();
+        gauges.extend(self.usage_gauges());
+        gauges
+    }
+
+    fn warnings(&self) -> Vec<Warning> {
+        Vec::from_iter(
+            self.machine()
+                .usage()
+                .and_then(|usage| usage.warning(S::WORD)),
+        )
     }
 
     fn unready(&self, _: u32, _: u32) -> Option<String> {

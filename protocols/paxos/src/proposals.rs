@@ -35,11 +35,11 @@ impl Proposals {
         self.queue.is_empty()
     }
 
-    /// Returns the value to propose next.
-    pub(crate) fn next(&mut self, first_id: Option<u64>) -> Option<Value> {
+    /// Returns the value to propose next. `prefix` gives the number for its `#NUMBER ` prefix, if any.
+    pub(crate) fn next(&mut self, prefix: impl FnOnce(&Batch) -> Option<u64>) -> Option<Value> {
         self.queue
             .pop_front()
-            .map(|batch| Value::with_first_id(first_id, &batch))
+            .map(|batch| Value::with_first_id(prefix(&batch), &batch))
     }
 
     /// Queues commands. Skips a command that is already proposed or decided, and one

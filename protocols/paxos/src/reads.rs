@@ -505,9 +505,14 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                     }
                     return cx.subscribe(client);
                 }
+                if cx.is_framed(client) {
+                    let frame = self.state.machine.read_frame(query);
+                    self.reads.written += frame.len() + OVERHEAD;
+                    return self.framing.reply_frame::<S>(cx, client, &frame);
+                }
                 let answer = self.state.machine.read(query);
                 self.reads.written += answer.head.len() + OVERHEAD;
-                if cx.is_framed(client) || answer.head.starts_with("error ") {
+                if answer.head.starts_with("error ") {
                     return self.reply(cx, client, &answer.head);
                 }
                 let length = answer.head.len() as u64 + (answer.to - answer.from);
@@ -523,9 +528,10 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             }
             Query::Status => {
                 let line = format!(
-                    "status {} {}{}",
+                    "status {} {}{}{}",
                     cx.status(),
                     self.report(),
+                    self.describe_usage(),
                     cx.readiness(self)
                 );
                 self.reply(cx, client, &line);

@@ -12,7 +12,7 @@ use crate::reads::Rounds;
 use crate::record::Record;
 use crate::rules::Rules;
 use crate::value::Value;
-use crate::{Cx, Paxos, injected_bugs};
+use crate::{Cx, Paxos, injected_bugs, upgrade};
 use chatroom_consensus::{ALPHA, Output};
 use chatroom_replica::state_machine::{Reply, StateMachine};
 
@@ -144,8 +144,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.inject_forged_promises(cx.now());
         let waits = !self.proposals.are_empty() || self.reads.rounds.waits();
         let first_id = self.choose_first_id(cx.now());
+        let may_upgrade = !self.proposals.are_empty() && self.may_upgrade();
+        let prefix = |batch: &_| {
+            let upgrades = may_upgrade && upgrade::is_wanted(&self.state.machine, batch);
+            first_id.or(upgrades.then_some(upgrade::NO_FIRST_ID))
+        };
         self.consensus
-            .propose(cx.now(), waits, || self.proposals.next(first_id));
+            .propose(cx.now(), waits, || self.proposals.next(prefix));
         self.run(cx);
     }
 

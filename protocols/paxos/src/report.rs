@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use chatroom_consensus::{ALPHA, Ballot, Peer};
 use chatroom_core::ProtocolGauge;
 use chatroom_replica::state_machine::StateMachine;
+use chatroom_replica::usage::{QUOTA_METRIC, USED_METRIC, Usage};
 use core::fmt;
 
 /// The status of one server of a replicated log.
@@ -176,6 +177,19 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             waiting: self.requests.len() as u64,
             behind: (0..).zip(group.peers()).map(behind).collect(),
         }
+    }
+
+    /// Returns the status field ` quota=LEVEL` if the service is running out of room.
+    pub(crate) fn describe_usage(&self) -> String {
+        let level = self.machine().usage().and_then(Usage::level);
+        level.map_or_else(String::new, |level| format!(" quota={level}"))
+    }
+
+    pub(crate) fn usage_gauges(&self) -> impl Iterator<Item = ProtocolGauge> {
+        let usage = self.machine().usage().into_iter();
+        usage
+            .flat_map(|usage| [(USED_METRIC, usage.used), (QUOTA_METRIC, usage.quota)])
+            .map(|((name, help), bytes)| ProtocolGauge::new(name, help, bytes as u64))
     }
 
     /// Returns why this server is not ready, or `None` if it is. A ready server knows a leader,

@@ -321,7 +321,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         injected_bugs::inject_double_apply(&self.rules, &mut self.proposals.streams, || {
             Entries::of(entries).next()
         });
-        let reserved = if self.may_set_first_id() {
+        let reserved = if self.may_set_first_id() || self.has_old_rules() {
             first_id::MAX_LEN
         } else {
             0

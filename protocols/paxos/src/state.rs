@@ -1,9 +1,9 @@
 //! The replicated state: the state machine, the membership, and the table that deduplicates
 //! commands.
 
-use crate::first_id;
 use crate::message::LogChecksum;
 use crate::value::{Entry, Value};
+use crate::{first_id, upgrade};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
@@ -118,12 +118,12 @@ impl<S: StateMachine> State<S> {
         if let Some(change) = value.change() {
             self.memberships.apply(window, self.next, change);
         }
-        if S::ISSUES_IDS
-            && self.index == 0
-            && let Some(first_id) = value.first_id()
-        {
-            self.first_id = Some(first_id);
-            self.machine.set_first_id(first_id);
+        if let Some(first_id) = value.first_id() {
+            if S::ISSUES_IDS && self.index == 0 && first_id != upgrade::NO_FIRST_ID {
+                self.first_id = Some(first_id);
+                self.machine.set_first_id(first_id);
+            }
+            self.machine.set_rules_version(upgrade::RULES);
         }
         self.next += 1;
         self.bytes += value.bytes().len() as u64;

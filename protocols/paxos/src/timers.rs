@@ -4,7 +4,7 @@
 
 use crate::rules::Rules;
 use crate::{Cx, Paxos};
-use alloc::collections::BTreeMap;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
 use chatroom_replica::state_machine::StateMachine;
@@ -14,8 +14,62 @@ const INTERNAL_CLIENT: Conn = Conn::new(u32::MAX, u32::MAX);
 /// The maximum number of timers that fire in one tick. The rest wait for a later tick.
 const MAX_AT_ONCE: usize = 2_048;
 
-/// When each timer is due.
-pub(crate) type Timers = BTreeMap<u64, Instant>;
+/// When each timer is due. A tick costs what has changed, however many timers there are.
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct Timers {
+    /// The due time and id of each timer. A cancelled one stays until it is due or swept.
+    queue: BTreeSet<(Instant, u64)>,
+    /// The highest id seen.
+    newest: Option<u64>,
+    /// Where the search for cancelled timers continues.
+    swept: (Instant, u64),
+}
+
+impl Timers {
+    /// Adds the timers that are new, and checks twice as many old ones for cancellation. That keeps
+    /// the queue in proportion to the running timers.
+    fn update(&mut self, now: Instant, machine: &impl StateMachine) {
+        let Some((newest, _)) = machine.timers().next_back() else {
+            *self = Self::default();
+            return;
+        };
+        let (known, before) = (self.newest, self.queue.len());
+        let new = machine
+            .timers()
+            .rev()
+            .take_while(|(timer, _)| Some(*timer) > known);
+        self.queue
+            .extend(new.map(|(timer, after)| (now + after, timer)));
+        self.newest = known.max(Some(newest));
+        let mut unswept = self.queue.range(self.swept..).copied();
+        let checked = Vec::from_iter(unswept.by_ref().take(2 * (self.queue.len() - before)));
+        self.swept = unswept.next().unwrap_or_default();
+        for cancelled in checked
+            .iter()
+            .filter(|(_, timer)| !machine.has_timer(*timer))
+        {
+            self.queue.remove(cancelled);
+        }
+    }
+
+    /// Returns the first timers that are due, and forgets the cancelled ones among them.
+    fn due(&mut self, now: Instant, machine: &impl StateMachine) -> Vec<u64> {
+        let (mut due, mut cancelled) = (Vec::new(), Vec::new());
+        for &(at, timer) in self.queue.range(..=(now, u64::MAX)) {
+            if !machine.has_timer(timer) {
+                cancelled.push((at, timer));
+            } else if due.len() < MAX_AT_ONCE {
+                due.push(timer);
+            } else {
+                break;
+            }
+        }
+        for entry in cancelled {
+            self.queue.remove(&entry);
+        }
+        due
+    }
+}
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
     pub(crate) fn has_timers(&self) -> bool {
@@ -25,18 +79,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Notes the timers that are new, and as the leader proposes the commands of those that are
     /// due.
     pub(crate) fn tick_timers(&mut self, cx: &mut Cx<'_>) {
-        let (now, known) = (cx.now(), &self.timers);
-        let timers = self.state.machine.timers();
-        let due = |(timer, after)| (timer, known.get(&timer).copied().unwrap_or(now + after));
-        self.timers = timers.map(due).collect();
+        let now = cx.now();
+        self.timers.update(now, &self.state.machine);
+        let due = self.timers.due(now, &self.state.machine);
         if self.consensus.leads().is_none() || self.requests.last_of(INTERNAL_CLIENT).is_some() {
             return;
         }
-        let due = self.timers.iter().filter(|(_, at)| **at <= now);
-        let commands = due
-            .take(MAX_AT_ONCE)
-            .map(|(timer, _)| S::timer_command(*timer));
-        for command in commands.collect::<Vec<_>>() {
+        for command in due.into_iter().map(S::timer_command) {
             if let Ok(command) = self.encode_for_peers(&command) {
                 self.handle_command(cx, INTERNAL_CLIENT, &command, now);
             }

@@ -18,6 +18,8 @@ pub mod numbers;
 mod sessions;
 #[doc(hidden)]
 pub mod state_machine;
+#[doc(hidden)]
+pub mod usage;
 
 pub use sessions::Sessions;
 #[doc(inline)]

@@ -4,6 +4,7 @@
 use crate::escape::to_text;
 use crate::numbers::{number, push_number};
 use crate::state_machine::{Answer, Origin, Reply, Request, StateMachine, write_text};
+use crate::usage::Usage;
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -125,6 +126,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     const WATCH_ARGUMENTS: bool = S::WATCH_ARGUMENTS;
     const INDEXES_PAST: bool = S::INDEXES_PAST;
     const ISSUES_IDS: bool = true;
+    const LATEST_RULES: u32 = S::LATEST_RULES;
 
     fn set_first_id(&mut self, first_id: u64) {
         self.first_id = first_id;
@@ -202,6 +204,38 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn has_no_news(&self, query: &mut String) -> bool {
         self.service.has_no_news(query)
+    }
+
+    fn read_frame(&self, query: &str) -> Vec<u8> {
+        self.service.read_frame(query)
+    }
+
+    fn rules_version(&self) -> u32 {
+        self.service.rules_version()
+    }
+
+    fn set_rules_version(&mut self, version: u32) {
+        self.service.set_rules_version(version);
+    }
+
+    fn required_rules_version(command: &[u8]) -> u32 {
+        S::required_rules_version(for_service(command))
+    }
+
+    fn wanted_rules_version(&self, command: &[u8]) -> u32 {
+        self.service.wanted_rules_version(for_service(command))
+    }
+
+    fn query_as_command(&self, query: &str) -> Option<Vec<u8>> {
+        Some([b"=", &*self.service.query_as_command(query)?].concat())
+    }
+
+    fn usage(&self) -> Option<Usage> {
+        self.service.usage()
+    }
+
+    fn has_timer(&self, timer: u64) -> bool {
+        self.service.has_timer(timer)
     }
 
     fn past(&self, query: &str) -> Option<Vec<String>> {

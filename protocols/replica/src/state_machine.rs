@@ -1,6 +1,7 @@
 //! The interface of a service on the replicated log.
 
 use crate::escape::to_text;
+use crate::usage::Usage;
 use alloc::borrow::{Cow, ToOwned};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,6 +10,9 @@ use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
 use core::fmt;
 use core::hash::Hash;
+
+/// The error for a command that needs a later [version of the rules](StateMachine::rules_version).
+pub const OLD_RULES: &str = "not every server supports this command yet";
 
 /// A deterministic service: every server applies the same commands in the same order, each once,
 /// and so has the same state.
@@ -110,6 +114,49 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// id](Self::set_first_id).
     const ISSUES_IDS: bool = false;
 
+    /// The highest [version of its rules](Self::rules_version) that the service knows.
+    #[doc(hidden)]
+    const LATEST_RULES: u32 = 0;
+
+    /// Returns the version of the rules by which commands are applied. Snapshots store it.
+    #[doc(hidden)]
+    fn rules_version(&self) -> u32 {
+        0
+    }
+
+    /// Raises the version of the rules. All servers do so at the same position of the log.
+    #[doc(hidden)]
+    fn set_rules_version(&mut self, version: u32) {
+        let _ = version;
+    }
+
+    /// Returns the version of the rules below which a command fails without an effect.
+    #[doc(hidden)]
+    #[must_use]
+    fn required_rules_version(command: &[u8]) -> u32 {
+        let _ = command;
+        0
+    }
+
+    /// Returns the version of the rules to switch to before a command, if all servers support it.
+    #[doc(hidden)]
+    fn wanted_rules_version(&self, command: &[u8]) -> u32 {
+        Self::required_rules_version(command)
+    }
+
+    /// Returns a command to send in place of a query that the current rules cannot answer.
+    #[doc(hidden)]
+    fn query_as_command(&self, query: &str) -> Option<Vec<u8>> {
+        let _ = query;
+        None
+    }
+
+    /// Returns how full the service is, if it has a quota.
+    #[doc(hidden)]
+    fn usage(&self) -> Option<Usage> {
+        None
+    }
+
     /// Sets the number, below 2<sup>61</sup>, from which the service counts the ids that it issues.
     /// Clients may still hold ids from before a restore or a loss of all state, so each new log
     /// gets its own range, in which those stale ids are unknown.
@@ -180,6 +227,16 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// Answers a query.
     fn read(&self, query: &str) -> Answer;
 
+    /// Answers a query for a client that sends frames. A service can override this to skip the text
+    /// that [`frame`](Self::frame) would convert.
+    fn read_frame(&self, query: &str) -> Vec<u8> {
+        let line = self.read(query).head;
+        if line.starts_with("error ") {
+            return line.into_bytes();
+        }
+        Self::frame(&line).into_owned()
+    }
+
     /// Supports long polling: returns `true` if the answer to `query` would only say that nothing
     /// has changed. The server then delays the answer for up to a second, and keeps calling this
     /// method. The method may rewrite `query` into an equivalent one that is cheaper to check.
@@ -228,6 +285,11 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// cancelled.
     fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
         core::iter::empty()
+    }
+
+    /// Returns whether a [timer](Self::timers) is still running. The default searches all timers.
+    fn has_timer(&self, timer: u64) -> bool {
+        self.timers().any(|(id, _)| id == timer)
     }
 
     /// Returns the command to propose when the [timer](Self::timers) with this id expires.

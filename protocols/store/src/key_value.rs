@@ -1,45 +1,49 @@
-//! A key-value store: its pairs, the commands for single keys, and its queries.
+//! A key-value store: its state, the commands for single keys, and its `StateMachine` interface.
 
 mod apply;
 mod history;
+mod host;
 mod leases;
+mod query;
 mod restoration;
+mod rules;
 mod snapshot;
+mod snapshot_v0;
 mod update;
 
-use crate::pairs::Pairs;
+use crate::pairs::{Pair, Pairs};
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use apply::{NO_LEASE, NO_ROOM, Outcome, RESTORING};
+use apply::{LONG_VALUE, NO_LEASE, NO_ROOM, RESTORING};
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
 use chatroom_replica::escape::{
-    HYPHEN, escape, escaped_len, last_word, next_word, push_word, split_word, to_text, unescape,
+    HYPHEN, escape, last_word, next_word, push_word, split_word, to_text, unescape,
 };
-use chatroom_replica::numbers::number;
 use chatroom_replica::state_machine::{
-    Answer, Consistency, Origin, Reply, Request, StateMachine, write_text,
+    Answer, Consistency, OLD_RULES, Origin, Reply, Request, StateMachine, write_text,
 };
-use core::ops::ControlFlow;
+use chatroom_replica::usage::Usage;
 use history::{History, NO_REVISION};
-use leases::{Leases, held_size};
+pub use host::Host;
+use leases::{Leases, MAX_LEASES};
+use query::{Query, ReplyBuffer, parse_watch};
+use rules::Rules;
 use update::Update;
 
-/// The maximum size of the store, in bytes after escaping. Writes beyond it fail, deterministically
-/// on all servers.
+/// The quota of a `StateMachine` in bytes, whose snapshot must fit into one storage record.
 const MAX_SIZE: usize = 40 << 20;
-/// The target size of one page of a `scan` or `watch` reply, in bytes.
-const PAGE: usize = 64 << 10;
 /// The part of an error that lists the valid commands.
 const EXPECTED: &str = "expected put K V, get K, cas K OLD NEW, delete K, scan PREFIX, cad K OLD, txn STEPS, \
-                        lease MS, hold LEASE K V, renew LEASE, revoke LEASE, revision or watch REVISION PREFIX";
+                        lease MS, hold LEASE K V, renew LEASE, revoke LEASE, ttl MS K V, stat K, commit STEPS, \
+                        revision or watch REVISION PREFIX";
 /// How many bytes a `restore` command may exceed the usual command limit by, so that even the
 /// largest pair of a backup fits.
 const RESTORE_SLACK: usize = 96;
 
-/// A key-value store. Keys and values are arbitrary bytes, up to 40 MiB in total after escaping.
+/// A key-value store. Keys and values are arbitrary bytes, up to 40 MiB in total.
 ///
 /// A key is a word. In keys and values, `%XX` stands for any byte; a value may contain spaces.
 /// Clients that send frames write both unescaped, after their lengths. `cas` replaces a value if it
@@ -49,8 +53,12 @@ const RESTORE_SLACK: usize = 96;
 /// from a revision. docs/REPLICATED.md lists the commands.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct KeyValue {
+    rules: Rules,
+    /// Each pair's tag is the revision of its last write, less `base_revision`.
     pairs: Pairs,
-    /// The size of all pairs after escaping, in bytes.
+    /// Keeps the tags short, and lets a restore raise the revisions of all keys at once.
+    base_revision: u64,
+    /// The [size](Rules::pair_size) of all pairs, in bytes.
     size: usize,
     /// Whether a transaction, lease, revision or restore command was ever applied. Until then, the
     /// state consists only of pairs, and earlier releases can read its snapshots.
@@ -141,140 +149,38 @@ fn last_key(rest: &[u8]) -> Option<Cow<'_, [u8]>> {
     last_word(rest).filter(|_| is_word)
 }
 
-/// Returns the size of a pair in bytes after escaping, including a space after key and value.
-fn size(key: &[u8], value: &[u8]) -> usize {
-    escaped_len(key) + escaped_len(value) + 2
-}
-
-/// Prefixes `key` with `number` as 16 hexadecimal digits, so that the results sort by number.
-fn numbered(number: u64, key: &[u8]) -> Vec<u8> {
-    let digit = |at: u32| b"0123456789abcdef"[(number >> (4 * at) & 15) as usize];
-    (0..16)
-        .rev()
-        .map(digit)
-        .chain(key.iter().copied())
-        .collect()
-}
-
-fn split_numbered(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let (digits, key) = bytes.split_at_checked(16)?;
-    Some((
-        u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?,
-        key,
-    ))
-}
-
-/// Parses `watch REVISION [PREFIX]`.
-fn parse_watch(query: &str) -> Option<(u64, Cow<'_, [u8]>)> {
-    let mut rest = query.strip_prefix("watch ")?.as_bytes();
-    match number(&mut rest) {
-        Some(_) if rest.contains(&b' ') => None,
-        Some(after) => Some((after, unescape(rest)?)),
-        None => Some((to_text(rest).parse().ok()?, Cow::Borrowed(&[]))),
-    }
+/// Returns the error for a line that is neither a command nor a query.
+fn unknown_command(line: &[u8]) -> String {
+    let line = to_text(line);
+    let echo: String = line.chars().take(40).collect();
+    let hint = if line.contains('%') {
+        "; a % must be followed by two hexadecimal digits, and %25 is a literal %"
+    } else {
+        ""
+    };
+    format!("{echo:?}: {EXPECTED}{hint}")
 }
 
 impl KeyValue {
     /// Returns the value of a key.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        self.pairs.get(key).map(|value| &**value)
+        self.pairs.get(key).map(|pair| pair.value)
     }
 
-    /// Returns how much of [`MAX_SIZE`] is used.
-    const fn used(&self) -> usize {
-        self.size + self.leases.size
+    /// Returns the revision of a pair's last write, or 1 if that was under [`Rules::V0`].
+    fn revision_of(&self, pair: Pair<'_>) -> u64 {
+        (self.base_revision + pair.tag).max(1)
     }
 
-    /// Returns how many bytes a key, its value and its lease attachment count against [`MAX_SIZE`].
-    fn used_by(&self, key: &[u8]) -> usize {
-        let held = self.leases.holder(key).map_or(0, |_| held_size(key));
-        self.get(key).map_or(0, |value| size(key, value)) + held
-    }
-
-    fn put(&mut self, key: &[u8], value: &[u8]) -> Outcome {
-        // Most puts fit even in the worst case, which saves looking up the old value.
-        let at_most = "%XX".len() * (key.len() + value.len()) + 2;
-        if self.used() + at_most > MAX_SIZE
-            && self.used() + size(key, value) - self.used_by(key) > MAX_SIZE
-        {
-            return Err(Self::FULL.into());
-        }
-        self.set(key, value, None);
-        Ok("ok".into())
-    }
-
-    /// Writes a pair. The caller must have checked that the store has room.
-    fn set(&mut self, key: &[u8], value: &[u8], lease: Option<u64>) {
-        match self.pairs.replace(key, value, escaped_len) {
-            Some(before) => self.size = self.size - before + escaped_len(value),
-            None => self.size += size(key, value),
-        }
-        if self.is_upgraded {
-            self.leases.assign(key, lease);
-            self.history.record(key, Some(value));
+    fn read_into<B: ReplyBuffer>(&self, query: &str) -> B {
+        match Query::parse(query) {
+            // The next write might leave the key's revision as it is.
+            Some(Query::Stat(_)) if self.rules == Rules::V0 => format!("error {OLD_RULES}").into(),
+            Some(query) => self.answer(&query),
+            None => String::from("none").into(),
         }
     }
-
-    /// Deletes a key, and returns whether it was there.
-    fn remove(&mut self, key: &[u8]) -> bool {
-        let Some(value) = self.pairs.remove(key) else {
-            return false;
-        };
-        self.size -= size(key, &value);
-        if self.is_upgraded {
-            self.leases.assign(key, None);
-            self.history.record(key, None);
-        }
-        true
-    }
-
-    fn change(&mut self, change: Change<'_>) -> Outcome {
-        match change {
-            _ if self.restoration.is_some() => Err(RESTORING.into()),
-            Change::Put(key, value) => self.put(&key, &value),
-            Change::Cas(key, old, new) if self.get(&key) == old.as_deref() => self.put(&key, &new),
-            Change::Cas(..) => Ok("differs".into()),
-            Change::Delete(key) => Ok(if self.remove(&key) { "ok" } else { "none" }.into()),
-        }
-    }
-
-    /// Returns one page of a scan as `pairs COUNT of ALL K V K V …`: the pairs whose keys start
-    /// with `prefix` and sort after `after`. Pairs outside the page are counted without being
-    /// visited.
-    fn scan(&self, prefix: &[u8], after: Option<&[u8]>) -> String {
-        let from = match after {
-            // The next possible key.
-            Some(after) if after >= prefix => [after, &[0]].concat(),
-            Some(_) | None => prefix.to_vec(),
-        };
-        let end = match end_of(prefix) {
-            Some(end) => self.pairs.rank(&end),
-            None => self.pairs.len(),
-        };
-        let of = end.saturating_sub(self.pairs.rank(&from));
-        let (mut text, mut count) = (String::new(), 0);
-        self.pairs.visit(&from, |key, value| {
-            if count == of || text.len() >= PAGE {
-                return ControlFlow::Break(());
-            }
-            count += 1;
-            for word in [key, value] {
-                text.push(' ');
-                escape(word, false, &mut text);
-            }
-            ControlFlow::Continue(())
-        });
-        format!("pairs {count} of {of}{text}")
-    }
-}
-
-/// Returns the least key that is greater than all keys with this prefix, if there is one.
-fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    Some(end)
 }
 
 impl StateMachine for KeyValue {
@@ -285,6 +191,7 @@ impl StateMachine for KeyValue {
     const BACKUPS: bool = true;
     const WATCH_ARGUMENTS: bool = true;
     const ISSUES_IDS: bool = true;
+    const LATEST_RULES: u32 = 1;
 
     fn set_first_id(&mut self, first_id: u64) {
         self.first_id = first_id;
@@ -298,6 +205,8 @@ impl StateMachine for KeyValue {
             (NO_ROOM, ErrorCode::Full),
             (NO_LEASE, ErrorCode::Expired),
             (NO_REVISION, ErrorCode::Expired),
+            (LONG_VALUE, ErrorCode::TooLong),
+            (OLD_RULES, ErrorCode::Unavailable),
             (RESTORING, ErrorCode::Unavailable),
         ];
         let found = codes.iter().find(|(begin, _)| reason.starts_with(begin));
@@ -319,6 +228,7 @@ impl StateMachine for KeyValue {
         // value may contain spaces.
         let (mut plain, most, is_changes) = match line.split_once(' ') {
             Some(("value", _)) => (1, 2, false),
+            Some(("stat", _)) => (2, 3, false),
             Some(("pairs", _)) => (4, usize::MAX, false),
             Some(("changes", _)) => (5, usize::MAX, true),
             _ => return line.as_bytes().into(),
@@ -354,7 +264,13 @@ impl StateMachine for KeyValue {
             // Replace the client's %XX escapes with raw bytes for the log.
             Some(change) if change.has_escapes() => Some(change.encode().into()),
             Some(_) => Some(Cow::Borrowed(line)),
-            None => update::from_line(line).transpose()?.map(Cow::Owned),
+            None => match update::words_of(line) {
+                Some(words) => {
+                    Update::parse_request(line, &words)?;
+                    Some(update::encode(&words).into())
+                }
+                None => None,
+            },
         };
         if change.is_some()
             && command
@@ -377,27 +293,11 @@ impl StateMachine for KeyValue {
         if let Some(command) = command {
             return Ok(Request::Command(command));
         }
-        let line = to_text(line);
-        let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
-        let is_valid = match word {
-            "get" => last_key(rest.as_bytes()).is_some(),
-            "scan" => {
-                let mut words = rest.split(' ');
-                rest.split(' ').count() <= 2 && words.all(|w| unescape(w.as_bytes()).is_some())
-            }
-            "watch" => parse_watch(&line).is_some(),
-            _ => false,
-        };
-        if is_valid {
-            return Ok(Request::Read(Consistency::Linearizable, line.into_owned()));
+        let query = to_text(line).into_owned();
+        if Query::parse(&query).is_none() {
+            return Err(unknown_command(line));
         }
-        let echo: String = line.chars().take(40).collect();
-        let hint = if line.contains('%') {
-            "; a % must be followed by two hexadecimal digits, and %25 is a literal %"
-        } else {
-            ""
-        };
-        Err(format!("{echo:?}: {EXPECTED}{hint}"))
+        Ok(Request::Read(Consistency::Linearizable, query))
     }
 
     fn apply(&mut self, origin: Origin, command: &str) -> Reply {
@@ -405,17 +305,51 @@ impl StateMachine for KeyValue {
     }
 
     fn apply_bytes(&mut self, origin: Origin, command: &[u8]) -> Reply {
-        let outcome = if let Some(change) = Change::parse(command) {
-            self.change(change)
-        } else if let Some(words) = update::decode(command)
-            && let Ok(update) = Update::parse(&words)
-        {
-            self.update(origin.index, update)
-        } else {
-            return Reply::None;
-        };
-        self.history.close();
-        Reply::Client(outcome.unwrap_or_else(|reason| format!("error {reason}").into()))
+        let reply = self.apply_command(&Host::of_state_machine(origin.index), command);
+        reply.map_or(Reply::None, Reply::Client)
+    }
+
+    fn rules_version(&self) -> u32 {
+        self.rules as u32
+    }
+
+    fn set_rules_version(&mut self, version: u32) {
+        if version >= 1 {
+            self.adopt_v1();
+        }
+    }
+
+    fn required_rules_version(command: &[u8]) -> u32 {
+        let words = update::decode(command);
+        words
+            .is_some_and(|words| Update::parse(&words).is_ok_and(|update| update.needs_v1()))
+            .into()
+    }
+
+    /// Also switches shortly before the old rules would refuse a command that the new ones allow.
+    fn wanted_rules_version(&self, command: &[u8]) -> u32 {
+        let is_near = |used: usize, limit: usize| used > limit / 10 * 9;
+        let is_tight = is_near(self.used() + "%XX".len() * command.len(), MAX_SIZE)
+            || is_near(self.leases.all.len(), MAX_LEASES);
+        Self::required_rules_version(command).max(is_tight.into())
+    }
+
+    fn query_as_command(&self, query: &str) -> Option<Vec<u8>> {
+        let key = query
+            .strip_prefix("stat ")
+            .filter(|_| self.rules == Rules::V0)?;
+        Some(update::encode(&[b"stat", &*unescape(key.as_bytes())?]))
+    }
+
+    fn usage(&self) -> Option<Usage> {
+        Some(Usage {
+            used: self.used(),
+            quota: MAX_SIZE,
+        })
+    }
+
+    fn has_timer(&self, timer: u64) -> bool {
+        self.leases.of_timer(timer).is_some()
     }
 
     fn has_no_news(&self, query: &mut String) -> bool {
@@ -436,11 +370,11 @@ impl StateMachine for KeyValue {
     }
 
     fn timers(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
-        let running = self.restoration.is_none().then(|| self.leases.timers());
+        let running = self.restoration.is_none().then(|| self.leases.by_timer());
         running
             .into_iter()
             .flatten()
-            .map(|(timer, millis)| (timer, Duration::from_millis(millis)))
+            .map(|lease| (lease.timer, Duration::from_millis(lease.millis)))
     }
 
     fn timer_command(timer: u64) -> Vec<u8> {
@@ -448,23 +382,11 @@ impl StateMachine for KeyValue {
     }
 
     fn read(&self, query: &str) -> Answer {
-        if self.restoration.is_some() {
-            return Answer::text(format!("error {RESTORING}"));
-        }
-        if let Some((after, prefix)) = parse_watch(query) {
-            return Answer::text(self.history.page(after, &prefix));
-        }
-        let (word, rest) = query.split_once(' ').unwrap_or((query, ""));
-        if word == "scan" {
-            let (prefix, after) = rest.split_once(' ').unwrap_or((rest, ""));
-            let after = unescape(after.as_bytes()).filter(|after| !after.is_empty());
-            let prefix = unescape(prefix.as_bytes()).unwrap_or_default();
-            return Answer::text(self.scan(&prefix, after.as_deref()));
-        }
-        let value = unescape(rest.as_bytes()).and_then(|key| self.get(&key));
-        let mut text = String::from(if value.is_some() { "value " } else { "none" });
-        escape(value.unwrap_or_default(), true, &mut text);
-        Answer::text(text)
+        Answer::text(self.read_into(query))
+    }
+
+    fn read_frame(&self, query: &str) -> Vec<u8> {
+        self.read_into(query)
     }
 
     fn snapshot(&self, text: &mut String) {
@@ -494,6 +416,7 @@ impl StateMachine for KeyValue {
 
 #[cfg(test)]
 mod tests {
+    mod revisions;
     mod updates;
 
     use super::*;

@@ -2,137 +2,142 @@
 //! the number of keys in a range costs no more than a lookup, however many there are. Clones share
 //! all nodes until one of them changes, so a clone costs nothing either.
 
+mod leaf;
+mod pair;
+
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
-use core::mem::take;
-use core::ops::ControlFlow;
+use leaf::Leaf;
+pub(crate) use pair::Pair;
 
 /// The maximum number of pairs in a leaf, and of children in any other node.
 const WIDTH: usize = 64;
+/// How many pairs a bulk load puts into a leaf. Full leaves would all split at the next writes.
+const LOADED: usize = WIDTH * 7 / 8;
 
 /// Values by key, in the order of the keys.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pairs {
-    root: Arc<Node>,
+    /// `None` while there are no pairs. A sharded store has thousands of empty trees.
+    root: Option<Node>,
     count: usize,
 }
 
-type Pair = (Arc<[u8]>, Arc<[u8]>);
-
 #[derive(Clone, Debug)]
 enum Node {
-    Leaf(Vec<Pair>),
+    Leaf(Arc<Leaf>),
     /// At least one child.
-    Inner(Vec<Child>),
+    Inner(Arc<Vec<Child>>),
 }
 
 #[derive(Clone, Debug)]
 struct Child {
-    /// The separator key: keys in this subtree are at least `from`, and those in earlier siblings
-    /// are less.
-    from: Arc<[u8]>,
+    /// Keys in this subtree are at least `from`, and those in earlier siblings are less. A search
+    /// ignores it in the first child.
+    from: Separator,
     /// The number of pairs in this subtree, which is at least one.
     count: usize,
-    node: Arc<Node>,
+    node: Node,
 }
 
-/// The second half of a node that was full.
-type Split = Option<Child>;
+#[derive(Clone, Debug, Default)]
+struct Separator {
+    /// Decides most comparisons without the cache miss of reading `key`.
+    head: u128,
+    key: Arc<[u8]>,
+}
 
-impl Default for Node {
-    fn default() -> Self {
-        Self::Leaf(Vec::new())
-    }
+/// Returns the first 16 bytes of a key, padded with zeros, as a number that sorts as they do.
+fn head(key: &[u8]) -> u128 {
+    let (mut head, length) = ([0; 16], key.len().min(16));
+    head[..length].copy_from_slice(&key[..length]);
+    u128::from_be_bytes(head)
 }
 
 /// Returns the index of the child that may have a key.
 fn child_of(children: &[Child], key: &[u8]) -> usize {
     count_step();
-    let after = children.partition_point(|child| *child.from <= *key);
-    after.saturating_sub(1)
-}
-
-fn find(pairs: &[Pair], key: &[u8]) -> Result<usize, usize> {
-    count_step();
-    pairs.binary_search_by(|(other, _)| (**other).cmp(key))
-}
-
-/// Removes the second half of a full node.
-fn split<T>(items: &mut Vec<T>) -> Option<Vec<T>> {
-    (items.len() > WIDTH).then(|| {
-        let second = items.split_off(items.len() / 2);
-        items.shrink_to(WIDTH);
-        second
+    let head = head(key);
+    children[1..].partition_point(|Child { from, .. }| {
+        if from.head == head {
+            *from.key <= *key
+        } else {
+            from.head < head
+        }
     })
 }
 
-/// Replaces a value, without an allocation if it has the same length and no clone shares it.
-fn overwrite(stored: &mut Arc<[u8]>, value: &[u8]) {
-    if stored.len() == value.len()
-        && let Some(stored) = Arc::get_mut(stored)
-    {
-        stored.copy_from_slice(value);
-    } else {
-        *stored = value.into();
+impl From<Leaf> for Child {
+    fn from(leaf: Leaf) -> Self {
+        let key = leaf.get(0).key;
+        Self {
+            from: Separator {
+                head: head(key),
+                key: key.into(),
+            },
+            count: leaf.len(),
+            node: Node::Leaf(leaf.into()),
+        }
     }
 }
 
+/// The result of a write to a subtree.
+#[derive(Default)]
+struct Growth {
+    /// The number of new pairs.
+    added: usize,
+    /// A new right sibling, which has the pairs that did not fit.
+    sibling: Option<Child>,
+}
+
 impl Node {
-    /// Inserts a pair. If the key exists, overwrites the value and returns `Err(read(old_value))`.
-    fn insert<T>(
-        &mut self,
-        key: &[u8],
-        value: &[u8],
-        read: impl FnOnce(&[u8]) -> T,
-    ) -> Result<Split, T> {
+    /// Returns the number of pairs of a leaf, or else of children.
+    fn width(&self) -> usize {
         match self {
-            Self::Leaf(pairs) => {
-                match find(pairs, key) {
-                    Ok(at) => {
-                        let before = read(&pairs[at].1);
-                        overwrite(&mut pairs[at].1, value);
-                        return Err(before);
-                    }
-                    Err(at) => pairs.insert(at, (key.into(), value.into())),
-                }
-                let second = split(pairs);
-                Ok(second.map(|second| Child {
-                    from: Arc::clone(&second[0].0),
-                    count: second.len(),
-                    node: Self::Leaf(second).into(),
-                }))
-            }
-            Self::Inner(children) => {
-                let at = child_of(children, key);
-                let child = &mut children[at];
-                let second = Arc::make_mut(&mut child.node).insert(key, value, read)?;
-                child.count += 1;
-                if let Some(second) = second {
-                    child.count -= second.count;
-                    children.insert(at + 1, second);
-                }
-                let second = split(children);
-                Ok(second.map(|second| Child {
-                    from: Arc::clone(&second[0].from),
-                    count: second.iter().map(|child| child.count).sum(),
-                    node: Self::Inner(second).into(),
-                }))
-            }
+            Self::Leaf(leaf) => leaf.len(),
+            Self::Inner(children) => children.len(),
         }
     }
 
-    fn remove(&mut self, key: &[u8]) -> Arc<[u8]> {
+    /// Calls `write` with the leaf to which a key belongs.
+    fn write(&mut self, key: &[u8], write: impl FnOnce(&mut Leaf) -> Growth) -> Growth {
+        let children = match self {
+            Self::Leaf(leaf) => return write(Arc::make_mut(leaf)),
+            Self::Inner(children) => Arc::make_mut(children),
+        };
+        let at = child_of(children, key);
+        let Growth { added, sibling } = children[at].node.write(key, write);
+        children[at].count += added;
+        if let Some(sibling) = sibling {
+            children[at].count -= sibling.count;
+            children.insert(at + 1, sibling);
+        }
+        let sibling = (children.len() > WIDTH).then(|| {
+            let second = children.split_off(children.len() / 2);
+            children.shrink_to_fit();
+            Child {
+                from: second[0].from.clone(),
+                count: second.iter().map(|child| child.count).sum(),
+                node: Self::Inner(second.into()),
+            }
+        });
+        Growth { added, sibling }
+    }
+
+    /// Removes a key, which must exist.
+    fn remove(&mut self, key: &[u8]) {
         match self {
-            Self::Leaf(pairs) => {
-                let at = find(pairs, key).unwrap_or_else(|at| at);
-                pairs.remove(at).1
+            Self::Leaf(leaf) => {
+                let at = leaf.find(key).expect("the caller has found the key");
+                Arc::make_mut(leaf).remove(at);
             }
             Self::Inner(children) => {
+                let children = Arc::make_mut(children);
                 let at = child_of(children, key);
                 let child = &mut children[at];
                 child.count -= 1;
-                let value = Arc::make_mut(&mut child.node).remove(key);
+                child.node.remove(key);
                 if child.count == 0 {
                     children.remove(at);
                 } else if at + 1 < children.len() {
@@ -140,28 +145,6 @@ impl Node {
                 } else if at > 0 {
                     merge(children, at - 1);
                 }
-                value
-            }
-        }
-    }
-
-    /// Calls `visit` with the pairs from `key` on until it breaks.
-    fn visit<'a>(
-        &'a self,
-        key: &[u8],
-        visit: &mut impl FnMut(&'a [u8], &'a [u8]) -> ControlFlow<()>,
-    ) -> ControlFlow<()> {
-        match self {
-            Self::Leaf(pairs) => {
-                let from = find(pairs, key).unwrap_or_else(|at| at);
-                pairs[from..].iter().try_for_each(|(key, value)| {
-                    count_step();
-                    visit(key, value)
-                })
-            }
-            Self::Inner(children) => {
-                let mut rest = children[child_of(children, key)..].iter();
-                rest.try_for_each(|child| child.node.visit(key, visit))
             }
         }
     }
@@ -169,30 +152,20 @@ impl Node {
 
 /// Joins the child at `at` with the next one if both are small.
 fn merge(children: &mut Vec<Child>, at: usize) {
-    let [first, second] = &mut children[at..=at + 1] else {
-        return;
-    };
-    let size = |node: &Node| match node {
-        Node::Leaf(pairs) => pairs.len(),
-        Node::Inner(children) => children.len(),
-    };
-    if size(&first.node) + size(&second.node) > WIDTH / 2 {
+    if children[at].node.width() + children[at + 1].node.width() > WIDTH / 2 {
         return;
     }
-    match (
-        Arc::make_mut(&mut first.node),
-        Arc::make_mut(&mut second.node),
-    ) {
-        (Node::Leaf(pairs), Node::Leaf(more)) => pairs.append(more),
+    let second = children.remove(at + 1);
+    children[at].count += second.count;
+    match (&mut children[at].node, second.node) {
+        (Node::Leaf(leaf), Node::Leaf(more)) => Arc::make_mut(leaf).copy_from(&more, 0..more.len()),
         (Node::Inner(nodes), Node::Inner(more)) => {
-            more[0].from = Arc::clone(&second.from);
-            nodes.append(more);
+            let mut more = Arc::unwrap_or_clone(more);
+            more[0].from = second.from;
+            Arc::make_mut(nodes).append(&mut more);
         }
-        // All leaves have the same depth.
-        _ => return,
+        _ => unreachable!("all leaves have the same depth"),
     }
-    first.count += second.count;
-    children.remove(at + 1);
 }
 
 impl Pairs {
@@ -200,96 +173,158 @@ impl Pairs {
         self.count
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&Arc<[u8]>> {
-        let mut node = &*self.root;
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Pair<'_>> {
+        let mut node = self.root.as_ref()?;
         loop {
             match node {
-                Node::Leaf(pairs) => return find(pairs, key).ok().map(|at| &pairs[at].1),
+                Node::Leaf(leaf) => return leaf.find(key).ok().map(|at| leaf.get(at)),
                 Node::Inner(children) => node = &children[child_of(children, key)].node,
             }
         }
     }
 
-    /// Adds a pair. Returns whether its key is new.
-    pub(crate) fn insert(&mut self, key: &[u8], value: &[u8]) -> bool {
-        self.replace(key, value, |_| ()).is_none()
+    fn write(&mut self, key: &[u8], write: impl FnOnce(&mut Leaf) -> Growth) {
+        let root = self.root.get_or_insert_with(|| Node::Leaf(Arc::default()));
+        let Growth { added, sibling } = root.write(key, write);
+        self.count += added;
+        if let Some(second) = sibling {
+            let first = Child {
+                from: Separator::default(),
+                count: self.count - second.count,
+                node: root.clone(),
+            };
+            *root = Node::Inner(Vec::from([first, second]).into());
+        }
     }
 
-    /// Inserts a pair. If the key exists, overwrites the value and returns `Some(read(old_value))`.
+    /// Inserts or overwrites a pair. Returns whether its key is new.
+    pub(crate) fn insert(&mut self, pair: Pair<'_>) -> bool {
+        self.replace(pair, |_| ()).is_none()
+    }
+
+    /// Inserts a pair. If the key exists, overwrites it and returns `Some(read(old_value))`.
     pub(crate) fn replace<T>(
         &mut self,
-        key: &[u8],
-        value: &[u8],
+        pair: Pair<'_>,
         read: impl FnOnce(&[u8]) -> T,
     ) -> Option<T> {
-        let second = match Arc::make_mut(&mut self.root).insert(key, value, read) {
-            Ok(second) => second,
-            Err(before) => return Some(before),
-        };
-        self.count += 1;
-        if let Some(second) = second {
-            let first = Child {
-                from: Arc::default(),
-                count: self.count - second.count,
-                node: take(&mut self.root),
-            };
-            self.root = Node::Inner(Vec::from([first, second])).into();
-        }
-        None
+        let mut before = None;
+        self.write(pair.key, |leaf| match leaf.find(pair.key) {
+            Ok(at) => {
+                before = Some(read(leaf.get(at).value));
+                leaf.replace(at, pair);
+                Growth::default()
+            }
+            Err(at) => {
+                leaf.insert(at, pair);
+                Growth {
+                    added: 1,
+                    sibling: (leaf.len() > WIDTH).then(|| leaf.split().into()),
+                }
+            }
+        });
+        before
     }
 
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Arc<[u8]>> {
-        self.get(key)?;
-        self.count -= 1;
-        let value = Arc::make_mut(&mut self.root).remove(key);
-        while let Node::Inner(children) = &*self.root
-            && children.len() <= 1
+    /// Appends pairs in bulk. Returns `false` without a change unless their keys ascend from the
+    /// last key of the tree.
+    pub(crate) fn append(&mut self, mut pairs: &[Pair<'_>]) -> bool {
+        let last = self.nth(self.count.saturating_sub(1));
+        if !last
+            .iter()
+            .map(|pair| pair.key)
+            .chain(pairs.iter().map(|pair| pair.key))
+            .is_sorted_by(|a, b| a < b)
         {
-            let only = children.first().map(|child| Arc::clone(&child.node));
-            self.root = only.unwrap_or_default();
+            return false;
         }
-        Some(value)
+        while let Some(first) = pairs.first() {
+            self.write(first.key, |last| {
+                let mut next = (last.len() >= LOADED).then(Leaf::default);
+                let leaf = next.as_mut().unwrap_or(last);
+                let added = pairs.len().min(LOADED - leaf.len());
+                leaf.extend(&pairs[..added]);
+                pairs = &pairs[added..];
+                Growth {
+                    added,
+                    sibling: next.map(Child::from),
+                }
+            });
+        }
+        true
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8]) {
+        self.take(key, |_| ());
+    }
+
+    /// Removes a key. Returns `Some(read(pair))` if it existed.
+    pub(crate) fn take<T>(&mut self, key: &[u8], read: impl FnOnce(Pair<'_>) -> T) -> Option<T> {
+        let before = read(self.get(key)?);
+        self.count -= 1;
+        self.root.as_mut()?.remove(key);
+        while let Some(Node::Inner(children)) = &self.root
+            && let [only] = &children[..]
+        {
+            self.root = Some(only.node.clone());
+        }
+        if self.count == 0 {
+            self.root = None;
+        }
+        Some(before)
     }
 
     /// Returns the number of keys that are less than `key`.
     pub(crate) fn rank(&self, key: &[u8]) -> usize {
-        let (mut node, mut before) = (&*self.root, 0);
+        let (mut node, mut before) = (self.root.as_ref(), 0);
         loop {
             match node {
-                Node::Leaf(pairs) => return before + find(pairs, key).unwrap_or_else(|at| at),
-                Node::Inner(children) => {
+                None => return 0,
+                Some(Node::Leaf(leaf)) => return before + leaf.find(key).unwrap_or_else(|at| at),
+                Some(Node::Inner(children)) => {
                     let at = child_of(children, key);
                     before += children[..at]
                         .iter()
                         .map(|child| child.count)
                         .sum::<usize>();
-                    node = &children[at].node;
+                    node = Some(&children[at].node);
                 }
             }
         }
     }
 
-    /// Calls `visit` with the pairs in order, beginning with the first whose key is not less than
-    /// `from`, until it breaks.
-    pub(crate) fn visit<'a>(
-        &'a self,
-        from: &[u8],
-        mut visit: impl FnMut(&'a [u8], &'a [u8]) -> ControlFlow<()>,
-    ) {
-        let _ = self.root.visit(from, &mut visit);
+    /// Returns the leaf that has the pair of a rank, and the pair's index in it.
+    fn locate(&self, mut rank: usize) -> Option<(&Leaf, usize)> {
+        count_step();
+        let mut node = self.root.as_ref().filter(|_| rank < self.count)?;
+        loop {
+            let mut children = match node {
+                Node::Leaf(leaf) => return Some((leaf, rank)),
+                Node::Inner(children) => &children[..],
+            };
+            while rank >= children[0].count {
+                rank -= children.split_off_first()?.count;
+            }
+            node = &children[0].node;
+        }
     }
 
-    /// Returns the keys that begin with `prefix`.
-    pub(crate) fn keys_with(&self, prefix: &[u8]) -> Vec<Vec<u8>> {
-        let mut keys = Vec::new();
-        self.visit(prefix, |key, _| {
-            if !key.starts_with(prefix) {
-                return ControlFlow::Break(());
-            }
-            keys.push(key.to_vec());
-            ControlFlow::Continue(())
+    pub(crate) fn nth(&self, rank: usize) -> Option<Pair<'_>> {
+        self.locate(rank).map(|(leaf, at)| leaf.get(at))
+    }
+
+    /// Returns the pairs in order, without the first `rank` of them.
+    pub(crate) fn skip(&self, mut rank: usize) -> impl Iterator<Item = Pair<'_>> + use<'_> {
+        let leaves = core::iter::from_fn(move || {
+            let (leaf, first) = self.locate(rank)?;
+            rank += leaf.len() - first;
+            Some((first..leaf.len()).map(|at| leaf.get(at)))
         });
-        keys
+        leaves.flatten().inspect(|_| count_step())
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Pair<'_>> {
+        self.skip(0)
     }
 }
 
@@ -297,10 +332,7 @@ impl Pairs {
 impl Hash for Pairs {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.count.hash(state);
-        self.visit(&[], |key, value| {
-            (key, value).hash(state);
-            ControlFlow::Continue(())
-        });
+        self.iter().for_each(|pair| pair.hash(state));
     }
 }
 
@@ -323,67 +355,96 @@ mod tests {
     use alloc::format;
     use std::hash::DefaultHasher;
 
-    fn all(pairs: &Pairs, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let mut all = Vec::new();
-        pairs.visit(from, |key, value| {
-            all.push((key.to_vec(), value.to_vec()));
-            ControlFlow::Continue(())
-        });
-        all
-    }
-
     fn hash(pairs: &Pairs) -> u64 {
         let mut hasher = DefaultHasher::new();
         pairs.hash(&mut hasher);
         hasher.finish()
     }
 
-    /// Compares with the standard library's map, while the tree grows and shrinks to nothing.
-    /// Clones stay as they were.
+    fn as_pair<'a>((key, (value, tag)): (&'a Vec<u8>, &'a (Vec<u8>, u64))) -> Pair<'a> {
+        Pair::new(key, value, *tag)
+    }
+
+    /// Compares with the standard library's map, while the tree grows, is reloaded, and shrinks to
+    /// nothing. Clones stay as they were.
     #[test]
     fn behaves_like_a_btree_map() {
-        let (mut pairs, mut model) = (Pairs::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
+        let (mut pairs, mut model) = (Pairs::default(), BTreeMap::<_, (Vec<u8>, u64)>::new());
         let mut clones = Vec::new();
         let mut random = 1_u64;
-        for round in 0..60_000_u32 {
+        for round in 0..60_000_u64 {
             random = random
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            let number = (random >> 33) % 20_000;
-            let key = format!("{number}").into_bytes();
+            let number = (random >> 33) as usize % 20_000;
+            let key = format!("{number:\0>width$}", width = number % 3 * 11).into_bytes();
             // At first most keys are added, and in the end all are removed.
-            let adds = (random >> 20) % 30_000 > u64::from(round) / 2;
-            if !adds {
-                let removed = pairs.remove(&key);
-                assert_eq!(removed.as_deref(), model.remove(&key).as_deref());
+            let (before, expected) = if (random >> 20) % 30_000 > round / 2 {
+                let value = [round as u8].repeat([0, 5, 256, 257, 300][round as usize % 5]);
+                let before = pairs.replace(Pair::new(&key, &value, round), <[u8]>::to_vec);
+                (before, model.insert(key.clone(), (value, round)))
             } else {
-                let value = format!("{round}").into_bytes();
-                let replaced = pairs.replace(&key, &value, <[u8]>::to_vec);
-                assert_eq!(
-                    replaced.as_deref(),
-                    model.insert(key.clone(), value).as_deref()
-                );
-            }
-            let value = pairs.get(&key).map(|value| &**value);
-            assert_eq!(value, model.get(&key).map(Vec::as_slice));
+                (
+                    pairs.take(&key, |pair| pair.value.to_vec()),
+                    model.remove(&key),
+                )
+            };
+            assert_eq!(before, expected.map(|(value, _)| value));
+            assert_eq!(pairs.get(&key), model.get_key_value(&key).map(as_pair));
             assert_eq!(pairs.len(), model.len());
             if round % 997 == 0 {
-                assert_eq!(pairs.rank(&key), model.range(..key.clone()).count());
-                let rest = model.range(key.clone()..);
-                assert!(all(&pairs, &key).iter().map(|(k, v)| (k, v)).eq(rest));
+                assert!(
+                    pairs
+                        .skip(pairs.rank(&key))
+                        .eq(model.range(key..).map(as_pair))
+                );
                 clones.push((pairs.clone(), hash(&pairs)));
             }
+            if round == 20_000 {
+                let (before, all) = (hash(&pairs), Vec::from_iter(model.iter().map(as_pair)));
+                pairs = Pairs::default();
+                assert!(all.chunks(75).all(|some| pairs.append(some)));
+                assert!(!pairs.append(&all[all.len() - 1..]));
+                assert_eq!(hash(&pairs), before);
+            }
         }
-        let mut again = Pairs::default();
-        for (key, value) in &model {
-            again.insert(key, value);
-        }
-        assert_eq!(hash(&again), hash(&pairs));
-        for key in model.keys() {
-            assert!(pairs.remove(key).is_some());
-        }
+        model.keys().for_each(|key| pairs.remove(key));
         assert!(clones.iter().all(|(clone, before)| hash(clone) == *before));
-        assert!(matches!(&*pairs.root, Node::Leaf(rest) if rest.is_empty()));
+        assert!(pairs.root.is_none());
         assert_eq!(pairs.rank(b"x"), 0);
+    }
+
+    #[test]
+    fn small_pairs_take_a_quarter_more_than_their_bytes_at_most() {
+        fn memory(node: &Node) -> usize {
+            match node {
+                Node::Leaf(leaf) => size_of::<Leaf>() + leaf.capacity(),
+                Node::Inner(children) => {
+                    let below: usize = children.iter().map(|child| memory(&child.node)).sum();
+                    below + children.capacity() * size_of::<Child>()
+                }
+            }
+        }
+        for stride in [1, 7_919] {
+            let mut pairs = Pairs::default();
+            for i in 0..20_000 {
+                let key = format!("k{:09}", i * stride % 20_000);
+                pairs.insert(Pair::new(key.as_bytes(), &[0; 100], i));
+            }
+            let each = memory(&pairs.root.expect("it has pairs")) / 20_000;
+            assert!(each <= 110 * 5 / 4, "{each}");
+        }
+    }
+
+    #[test]
+    fn large_value_stays_in_place_when_its_neighbours_change() {
+        let mut pairs = Pairs::default();
+        pairs.insert(Pair::new(b"large", &[0; 1_024], 0));
+        let clone = pairs.clone();
+        for key in 0..=u8::MAX {
+            pairs.insert(Pair::new(&[key], b"", 0));
+        }
+        let address = |pairs: &Pairs| pairs.get(b"large").map(|pair| pair.value.as_ptr());
+        assert_eq!(address(&pairs), address(&clone));
     }
 }

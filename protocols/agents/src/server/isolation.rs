@@ -1,8 +1,9 @@
 //! Isolates an agent that can't run: the server keeps its data, and continues to serve the others.
 
 use super::{Agents, Cx, LOG};
-use crate::agent::BucketAddress;
+use crate::agent::{BucketAddress, Key};
 use crate::event::AgentsEvent;
+use crate::format::Format;
 use crate::journal::{Owner, Recovered, ToStore};
 use crate::message::Endpoint;
 use crate::state::{Backpressure, Scope, Stop};
@@ -11,6 +12,7 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
+use chatroom_replica::state_machine::OLD_RULES;
 
 /// A replica that was not started, because its agent was disabled with `--suspend-agent`, or
 /// panicked during recovery.
@@ -113,6 +115,13 @@ impl Agents {
         let Some(address) = self.directory.address(agent, message) else {
             return Err((ErrorCode::Invalid, spec.why_unroutable(message)));
         };
+        // Earlier formats route only the commands for which `key` returns one.
+        if self.format < Format::V2
+            && spec.is_sharded_store()
+            && (spec.kind.key)(message) == Key::All
+        {
+            return Err((ErrorCode::Unavailable, OLD_RULES.into()));
+        }
         let Some(group) = self.group_of(Endpoint::Agent(address)) else {
             return Ok(address);
         };

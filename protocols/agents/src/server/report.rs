@@ -54,12 +54,13 @@ impl Agents {
             format!(" lost=[{}]", lost.join(","))
         };
         format!(
-            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}",
+            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{}",
             self.directory.names().count(),
             self.directory.table.version,
             names(true),
             names(false),
-            lacking.join(",")
+            lacking.join(","),
+            self.describe_usage(MAX_NAMES)
         )
     }
 
@@ -84,7 +85,6 @@ impl Agents {
                 label: "agent",
                 values: handled.collect(),
             },
-        ]
-        .into()
+].into_iter().chain(self.usage_gauges()).collect()
     }
 }

@@ -202,6 +202,7 @@ impl State {
             self.hold_bucket(id, effects);
         }
         let bucket = self.buckets.remove(&id)?;
+        self.forget_usage();
         self.waiting -= bucket.waiting();
         let mut timers = Vec::new();
         self.timers.retain(|(at, _), (of, message)| {
@@ -306,6 +307,7 @@ impl State {
             self.backlog.add(to, outgoing);
         }
         self.buckets.insert(id, bucket);
+        self.forget_usage();
         self.note_expiry(id);
         self.rehash_arrival(id);
         Some(())

@@ -53,10 +53,12 @@ impl State {
         message: &[u8],
         effects: &mut Effects,
     ) -> Result<(), Stop> {
+        let used = self.used();
         let Some(bucket) = self.buckets.get_mut(&id) else {
             return Ok(());
         };
         bucket.unshare(scope)?;
+        let used_by_others = used - bucket.used();
         let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
         // A server that keeps its replica computes its clients' replies itself, so they skip the
         // outbox.
@@ -79,6 +81,7 @@ impl State {
             epoch: bucket.epoch,
             index: bucket.handled,
             now,
+            used_by_others,
             port,
             sender: probed.as_ref().unwrap_or(sender),
             attributes: &self.settings.attributes,
@@ -114,6 +117,7 @@ impl State {
             });
         }
         bucket.handled += 1;
+        self.used = Some(used_by_others + bucket.used());
         let answer = if effects.outputs.is_empty() {
             None
         } else {
@@ -379,6 +383,7 @@ pub(crate) fn read(
         epoch: at.epoch,
         index: at.index,
         now: at.now,
+        used_by_others: 0,
         port: "",
         sender: &Address::new(Origin::Timer),
         attributes: &settings.attributes,

@@ -108,12 +108,12 @@ mod tests {
         writer.frame.extend(b"tail");
         let mut before = 0;
         while writer.write(1_000).is_none() {
-            assert!((1..1_200).contains(&(writer.bytes.len() - before)));
+            assert!((1..4_400).contains(&(writer.bytes.len() - before)));
             before = writer.bytes.len();
         }
         let mut expected = Vec::new();
         Agent::snapshot(&store.agent, &mut expected);
-        assert!(before + 1_200 > expected.len());
+        assert!(before + 4_400 > expected.len());
         let mut rest = writer.whole().unwrap().strip_prefix(b"head").unwrap();
         assert_eq!((rest.bytes(), rest), (Some(&*expected), &b"tail"[..]));
     }

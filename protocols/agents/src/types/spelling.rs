@@ -10,7 +10,7 @@ use crate::keys::bucket_of;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_paxos::{KeyValue, Request, StateMachine};
-use core::fmt::Write;
+use chatroom_replica::escape::{escape, escaped_len};
 
 /// The old and the new bucket of a command whose key hashes differently once it is spelled
 /// canonically.
@@ -34,7 +34,7 @@ impl Respelled {
             return None;
         }
         let verbatim = bucket_of(word);
-        let canonical = bucket_of(spell(&decode_key(command, word)?).as_bytes());
+        let canonical = canonical_bucket(&decode_key(command, word)?);
         (verbatim != canonical).then_some(Self {
             verbatim,
             canonical,
@@ -72,25 +72,14 @@ fn unescape(word: &[u8]) -> Option<Vec<u8>> {
     Some(key)
 }
 
-fn spell(key: &[u8]) -> String {
-    fn escape(bytes: &[u8], word: &mut String) {
-        for byte in bytes {
-            // Writing to a string never fails.
-            let _ = write!(word, "%{byte:02x}");
-        }
+/// Returns the bucket of a key, which is that of its canonical spelling.
+pub(super) fn canonical_bucket(key: &[u8]) -> u16 {
+    if escaped_len(key) == key.len() {
+        return bucket_of(key);
     }
-    let mut word = String::with_capacity(key.len());
-    for chunk in key.utf8_chunks() {
-        for char in chunk.valid().chars() {
-            if char == '%' || char == ' ' || char.is_control() {
-                escape(char.encode_utf8(&mut [0; 4]).as_bytes(), &mut word);
-            } else {
-                word.push(char);
-            }
-        }
-        escape(chunk.invalid(), &mut word);
-    }
-    word
+    let mut word = String::new();
+    escape(key, false, &mut word);
+    bucket_of(word.as_bytes())
 }
 
 #[cfg(test)]
@@ -113,6 +102,9 @@ mod tests {
             for command in ["put K 1", "get K", "cas K 1 2", "cad K 1", "delete K"] {
                 let respelled = Respelled::of(command.replace('K', &word).as_bytes());
                 prop_assert_eq!(respelled.map_or(as_written, |buckets| buckets.canonical), expected);
+            }
+            for command in ["put K 1", "get K", "stat K", "ttl 100 K 1", "commit rev K 1 delete K"] {
+                prop_assert_eq!(Store::bucket(command.replace('K', &word).as_bytes()), Some(expected));
             }
         }
     }

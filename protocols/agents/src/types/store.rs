@@ -1,16 +1,30 @@
 //! Adapts the state machines of `chatroom-paxos`, such as the key-value store, to run as agents.
 
-use crate::agent::{Agent, Key, Turn};
+use super::spelling::canonical_bucket;
+use crate::agent::{Agent, Key, Output, Turn};
+use crate::format::Format;
 use crate::keys::bucket_of;
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_replica::usage::parse_size;
 use chatroom_replica::{Origin, Reply, Request, StateMachine};
-use chatroom_store::KeyValue;
+use chatroom_store::{Host, KeyValue};
 use core::fmt;
 
-/// The maximum length of a command in bytes.
+/// The maximum length of a [`Machine`]'s command in bytes.
 const MAX_COMMAND: usize = 64 << 10;
+/// The maximum length of a [`Store`]'s value in bytes.
+const MAX_VALUE: usize = 1 << 20;
+/// The quota of each shard in bytes, unless the grid's file sets one.
+const DEFAULT_QUOTA: usize = 2 << 30;
+/// The payload of the timer at which a store ends leases.
+const ALARM: &[u8] = b"alarm";
+/// The first byte of a request to a store whose reply must be the body of a frame. No line begins
+/// with it, since it is not UTF-8.
+pub(crate) const FRAMED: u8 = 0xff;
 
 /// Runs a [`StateMachine`] as an agent, with the same commands. Replies go only to the sender, and
 /// a command without a reply gets `ok`.
@@ -62,6 +76,13 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
         self.set_first_id(turn);
+        // A read may run on one replica only, so it must not switch the rules.
+        if turn.format >= Format::V2
+            && self.0.rules_version() < S::LATEST_RULES
+            && Self::changes(message)
+        {
+            self.0.set_rules_version(1);
+        }
         let (index, last) = (turn.index(), self.0.timers().next_back());
         if turn.port() == Turn::TIMER {
             self.0.apply_bytes(Origin { index, server: 0 }, message);
@@ -103,13 +124,78 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
 }
 
 /// The key-value store, with the commands of [`KeyValue`]. It can be sharded by its keys, without
-/// the commands that may concern several: `scan`, `txn`, `watch`, and those of leases.
+/// the commands that may concern several: `scan`, `watch`, those of leases, and transactions of
+/// several keys. The attribute `quota` limits the size of each shard, to 2 GiB by default.
 ///
 /// All spellings of a key reach one shard. That holds for this type only: [`key`](Agent::key)
 /// returns the key as it is written, so the clients of a sharded type that wraps a store must spell
 /// keys as `scan` prints them.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Store(Machine<KeyValue>);
+
+/// Removes [`FRAMED`] from a request, and returns whether it was there.
+const fn unframe(message: &[u8]) -> (&[u8], bool) {
+    match message {
+        [FRAMED, request @ ..] => (request, true),
+        request => (request, false),
+    }
+}
+
+impl Store {
+    /// The name of the attribute that sets the quota.
+    pub(crate) const QUOTA: &'static str = "quota";
+
+    pub(crate) fn quota(attributes: &BTreeMap<Arc<str>, Arc<str>>) -> usize {
+        attributes
+            .get(Self::QUOTA)
+            .and_then(|size| parse_size(size))
+            .unwrap_or(DEFAULT_QUOTA)
+    }
+
+    pub(crate) const fn key_value(&self) -> &KeyValue {
+        &self.0.0
+    }
+
+    pub(crate) const fn key_value_mut(&mut self) -> &mut KeyValue {
+        &mut self.0.0
+    }
+
+    /// Returns a request's bucket from [`Format::V2`] on, or `None` if it may concern several.
+    pub(crate) fn bucket(message: &[u8]) -> Option<u16> {
+        KeyValue::only_key(unframe(message).0).map(|key| canonical_bucket(&key))
+    }
+
+    /// Answers a query as [`Format::V2`] does. Returns `None` for any other request.
+    pub(crate) fn query(&self, message: &[u8]) -> Option<Vec<u8>> {
+        let (request, is_framed) = unframe(message);
+        KeyValue::is_query(request).then(|| self.key_value().query(request, is_framed))
+    }
+
+    /// Handles a command or a timer.
+    fn update(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+        self.0.set_first_id(turn);
+        let host = Host {
+            index: turn.index(),
+            now: Some(turn.now()),
+            quota: Self::quota(turn.attributes),
+            used_by_others: turn.used_by_others,
+            max_value: MAX_VALUE,
+            advice: "raise the agent's `attrs.quota` with `chatroom grid apply`",
+        };
+        let store = self.key_value_mut();
+        if turn.port() != Turn::TIMER {
+            turn.reply(store.execute(&host, unframe(message).0).into_owned());
+        } else if message == ALARM {
+            store.handle_alarm(&host);
+        } else {
+            // Each lease from an earlier format has a timer of its own.
+            store.apply_command(&host, message);
+        }
+        if let Some(after) = store.next_alarm(turn.now()) {
+            turn.wake(after, ALARM);
+        }
+    }
+}
 
 /// Operations for migrating keys to their canonical buckets. Keys and values are spelled as `scan`
 /// prints them.
@@ -187,9 +273,18 @@ impl Agent for Store {
         "delete NAME",
         "scan",
     ];
+    const ATTRIBUTES: &'static [&'static str] = &[Self::QUOTA];
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
-        self.0.handle(turn, message);
+        if turn.format < Format::V2 {
+            self.0.handle(turn, message);
+        } else if let Some(reply) = self.query(message) {
+            // The reply with the largest value is longer than `Turn::reply` allows.
+            turn.outputs
+                .push(Output::Answer(turn.sender.clone(), reply));
+        } else {
+            self.update(turn, message);
+        }
     }
 
     fn snapshot(&self, out: &mut Vec<u8>) {
@@ -197,7 +292,8 @@ impl Agent for Store {
     }
 
     fn snapshot_part(&self, from: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
-        self.0.snapshot_part(from, size, out)
+        self.key_value()
+            .write_snapshot(from, out.len().saturating_add(size), out)
     }
 
     fn restore(snapshot: &[u8]) -> Option<Self> {
@@ -209,7 +305,7 @@ impl Agent for Store {
     }
 
     fn changes(message: &[u8]) -> bool {
-        Machine::<KeyValue>::changes(message)
+        !KeyValue::is_query(unframe(message).0)
     }
 
     fn key(message: &[u8]) -> Key<'_> {

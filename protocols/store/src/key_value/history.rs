@@ -1,18 +1,20 @@
 //! The store's revision counter and recent changes, which serve watches. Both are replicated state,
 //! so a client can resume a watch on any server.
 
-use super::{PAGE, numbered, size, split_numbered};
-use crate::pairs::Pairs;
+use super::query::{PAGE, ReplyBuffer};
+use super::rules::Rules;
+use crate::pairs::Pair;
+use alloc::collections::VecDeque;
 use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
-use chatroom_replica::escape::escape;
-use core::fmt::Write;
-use core::ops::ControlFlow;
+use alloc::sync::Arc;
 
-/// The maximum size of the retained changes, in bytes after escaping. Above it, the oldest
-/// revisions are compacted away.
+/// The size of the retained changes in bytes, above which the oldest revisions are compacted away.
 const MAX_SIZE: usize = 4 << 20;
+/// This many revisions are retained beyond `MAX_SIZE` while the quota has room for them. Otherwise
+/// five large values in a row would overrun every watcher.
+const MIN_REVISIONS: u64 = 64;
+/// The bytes that a change counts in addition to its key and value.
+const OVERHEAD: usize = 18;
 /// The prefix of the error message for a revision that is not retained.
 pub(super) const NO_REVISION: &str = "no revision ";
 
@@ -23,111 +25,178 @@ pub(super) struct History {
     /// All changes after this revision are kept. `None` until a client asks for a revision: a store
     /// that nobody watches does not pay for it.
     pub(super) kept_after: Option<u64>,
-    /// The retained changes, keyed by revision and key. The value is `=` and the new value for a
-    /// put, and empty for a delete.
-    pub(super) changes: Pairs,
-    /// The size of `changes` in bytes after escaping.
+    /// The retained changes, ordered by revision and key.
+    changes: VecDeque<Change>,
+    /// The size of `changes` in bytes.
     pub(super) size: usize,
     /// Whether the command that is being applied has changed a key.
-    pub(super) is_open: bool,
+    is_open: bool,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Change {
+    revision: u64,
+    key_len: usize,
+    /// The key, followed for a put by `=` and the new value.
+    bytes: Arc<[u8]>,
+}
+
+impl Change {
+    fn as_pair(&self) -> Pair<'_> {
+        let (key, value) = self.bytes.split_at(self.key_len);
+        Pair::new(key, value, self.revision)
+    }
+
+    fn size(&self, rules: Rules) -> usize {
+        rules.length(&self.bytes) + OVERHEAD
+    }
 }
 
 impl History {
+    /// Returns a history that retains nothing.
+    pub(super) fn at(revision: u64) -> Self {
+        Self {
+            revision,
+            ..Self::default()
+        }
+    }
+
     /// Starts retaining changes, unless it does already, and returns the current revision.
     pub(super) fn keep(&mut self) -> u64 {
         self.kept_after.get_or_insert(self.revision);
         self.revision
     }
 
-    /// Records a put, or a delete for `None`, in the next revision. A revision may change each key
-    /// only once.
-    pub(super) fn record(&mut self, key: &[u8], value: Option<&[u8]>) {
+    /// Returns the revision that the store has once the current command is finished.
+    pub(super) fn pending_revision(&self) -> u64 {
+        self.revision + u64::from(self.is_open)
+    }
+
+    /// Records a put, or a delete for `None`, in the next revision, whose keys must ascend.
+    pub(super) fn record(&mut self, rules: Rules, key: &[u8], value: Option<&[u8]>) {
         self.is_open = true;
         if self.kept_after.is_some() {
-            let key = numbered(self.revision + 1, key);
-            let change = value.map_or_else(Vec::new, |value| [b"=", value].concat());
-            self.size += size(&key, &change);
-            self.changes.insert(&key, &change);
+            self.push(rules, self.revision + 1, key, value);
         }
     }
 
+    fn push(&mut self, rules: Rules, revision: u64, key: &[u8], value: Option<&[u8]>) {
+        let bytes = match value {
+            Some(value) => [key, b"=", value].concat().into(),
+            None => key.into(),
+        };
+        let change = Change {
+            revision,
+            key_len: key.len(),
+            bytes,
+        };
+        self.size += change.size(rules);
+        self.changes.push_back(change);
+    }
+
     /// Finishes a command: increases the revision if a key changed, and compacts old revisions.
-    pub(super) fn close(&mut self) {
+    /// `spare` is the unused part of the quota.
+    pub(super) fn close(&mut self, rules: Rules, spare: usize) {
         self.revision += u64::from(core::mem::take(&mut self.is_open));
         while self.size > MAX_SIZE
-            && let Some(oldest) = &mut self.kept_after
+            && let Some(oldest) = self.changes.front().map(|change| change.revision)
         {
-            *oldest += 1;
-            let prefix = numbered(*oldest, b"");
-            for key in self.changes.keys_with(&prefix) {
-                let change = self.changes.remove(&key).unwrap_or_default();
-                self.size -= size(&key, &change);
+            if rules == Rules::V1
+                && self.revision - oldest < MIN_REVISIONS
+                && self.size - MAX_SIZE <= spare
+            {
+                return;
+            }
+            self.kept_after = Some(oldest);
+            while let Some(change) = self
+                .changes
+                .front()
+                .filter(|change| change.revision == oldest)
+            {
+                self.size -= change.size(rules);
+                self.changes.pop_front();
             }
         }
     }
 
-    fn has(&self, revision: u64) -> bool {
+    pub(super) fn recount(&mut self, rules: Rules) {
+        self.size = self.changes.iter().map(|change| change.size(rules)).sum();
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.changes.len()
+    }
+
+    /// Returns the changes without the first `count`, as snapshots store them: the tag is the
+    /// revision, and the value is empty for a delete and has the prefix `=` for a put.
+    pub(super) fn skip(&self, count: usize) -> impl Iterator<Item = Pair<'_>> {
+        self.changes.iter().skip(count).map(Change::as_pair)
+    }
+
+    /// Appends a change from a snapshot. Returns `false` if it is out of order or range.
+    pub(super) fn restore(&mut self, rules: Rules, change: Pair<'_>) -> bool {
+        let last = self.changes.back().map(Change::as_pair);
+        let is_next = last.is_none_or(|last| (last.tag, last.key) < (change.tag, change.key));
+        self.push(
+            rules,
+            change.tag,
+            change.key,
+            change.value.strip_prefix(b"="),
+        );
+        is_next && self.has(change.tag) && self.kept_after != Some(change.tag)
+    }
+
+    pub(super) fn has(&self, revision: u64) -> bool {
         self.kept_after
             .is_some_and(|oldest| (oldest..=self.revision).contains(&revision))
     }
 
-    /// Calls `visit` for each change after the revision `after` whose key starts with `prefix`.
-    fn visit(
-        &self,
-        after: u64,
-        prefix: &[u8],
-        mut visit: impl FnMut(u64, &[u8], Option<&[u8]>) -> ControlFlow<()>,
-    ) {
-        let first = numbered(after + 1, b"");
-        self.changes
-            .visit(&first, |key, change| match split_numbered(key) {
-                Some((revision, key)) if key.starts_with(prefix) => {
-                    visit(revision, key, change.strip_prefix(b"="))
-                }
-                Some(_) | None => ControlFlow::Continue(()),
-            });
+    /// Returns the retained changes after a revision, each as its revision, key and new value.
+    pub(super) fn after(&self, revision: u64) -> impl Iterator<Item = (u64, &[u8], Option<&[u8]>)> {
+        self.skip(
+            self.changes
+                .partition_point(|change| change.revision <= revision),
+        )
+        .map(|change| (change.tag, change.key, change.value.strip_prefix(b"=")))
     }
 
     /// Returns whether the revision `after` is retained and no key with `prefix` has changed since.
     pub(super) fn is_quiet(&self, after: u64, prefix: &[u8]) -> bool {
-        let mut is_quiet = self.has(after);
-        if is_quiet && after < self.revision {
-            self.visit(after, prefix, |_, _, _| {
-                is_quiet = false;
-                ControlFlow::Break(())
-            });
-        }
-        is_quiet
+        self.has(after)
+            && (after == self.revision
+                || !self.after(after).any(|(_, key, _)| key.starts_with(prefix)))
     }
 
     /// Returns the answer to `watch`: whole revisions, as many as fit.
-    pub(super) fn page(&self, after: u64, prefix: &[u8]) -> String {
+    pub(super) fn page<B: ReplyBuffer>(&self, after: u64, prefix: &[u8]) -> B {
         if !self.has(after) {
             let kept = match self.kept_after {
                 Some(oldest) => format!("the store has {oldest} to {}", self.revision),
                 None => "the store keeps none yet".into(),
             };
-            return format!(
+            return B::from(format!(
                 "error {NO_REVISION}{after}: {kept}: ask for the revision, scan, and watch from there"
-            );
+            ));
         }
-        let (mut text, mut count) = (String::new(), 0);
+        let (mut page, mut count) = (B::default(), 0);
         let (mut last, mut next) = (after, self.revision);
-        self.visit(after, prefix, |revision, key, value| {
-            if revision != last && text.len() >= PAGE {
+        for (revision, key, value) in self
+            .after(after)
+            .filter(|(_, key, _)| key.starts_with(prefix))
+        {
+            if revision != last && page.as_ref().len() >= PAGE {
                 next = revision - 1;
-                return ControlFlow::Break(());
+                break;
             }
             (last, count) = (revision, count + 1);
-            let kind = if value.is_some() { "put" } else { "delete" };
-            // Writing to a string never fails.
-            let _ = write!(text, " {revision} {kind}");
-            for word in [Some(key), value].into_iter().flatten() {
-                text.push(' ');
-                escape(word, false, &mut text);
+            page.push_number(revision);
+            page.push_text(if value.is_some() { " put" } else { " delete" });
+            page.push_data(key);
+            if let Some(value) = value {
+                page.push_data(value);
             }
-            ControlFlow::Continue(())
-        });
-        format!("changes {next} {count}{text}")
+        }
+        page.prepend(&format!("changes {next} {count}"));
+        page
     }
 }

@@ -1,12 +1,13 @@
 //! Generates the commands that restore a backup into a new group of servers.
 
 use super::KeyValue;
+use super::history::History;
 use super::update::{MAX_STEPS, NUMBERS};
+use crate::pairs::Pair;
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_replica::escape::push_word;
-use core::ops::ControlFlow;
 
 /// The size up to which pairs share a command, in bytes.
 const BATCH: usize = 16 << 10;
@@ -21,6 +22,21 @@ impl KeyValue {
         self.restoration.is_some()
     }
 
+    /// Raises all revisions and future lease ids after a restore from a snapshot, so that they
+    /// exceed those that clients have seen since it was taken. Watchers must scan again.
+    #[doc(hidden)]
+    pub fn advance_ids(&mut self, by: u64) {
+        self.adopt_v1();
+        let by = by.min(
+            NUMBERS
+                .end()
+                .saturating_sub(self.history.revision.max(self.leases.last)),
+        );
+        self.history = History::at(self.history.revision + by);
+        self.base_revision += by;
+        self.leases.last += by;
+    }
+
     /// Returns the commands that copy this store into an empty one, each as a list of words. First
     /// send `restore`, which is answered with `restore NUMBER`. Then send each command prefixed
     /// with those two words.
@@ -31,15 +47,15 @@ impl KeyValue {
     pub fn restoration(&self) -> Vec<Vec<Vec<u8>>> {
         let text = |number: u64| number.to_string().into_bytes();
         let mut steps = Vec::new();
-        let leases: Vec<_> = self.leases.all.iter().collect();
+        let leases: Vec<_> = self.leases.iter().collect();
         for some in leases.chunks(MAX_STEPS) {
             let words = some
                 .iter()
-                .flat_map(|(id, lease)| [**id, lease.millis].map(text));
+                .flat_map(|lease| [lease.id, lease.millis].map(text));
             steps.push([b"leases".to_vec()].into_iter().chain(words).collect());
         }
         let (mut count, mut size, mut encoded) = (MAX_STEPS, 0, Vec::new());
-        self.pairs.visit(&[], |key, value| {
+        for Pair { key, value, .. } in self.pairs.iter() {
             let mut words = match self.leases.holder(key) {
                 Some(id) => vec![b"hold".to_vec(), text(id)],
                 None => vec![b"put".to_vec()],
@@ -55,8 +71,7 @@ impl KeyValue {
             if let Some(step) = steps.last_mut() {
                 step.append(&mut words);
             }
-            ControlFlow::Continue(())
-        });
+        }
         let next = self.history.revision.max(self.leases.last) + ID_GAP;
         let (keys, next) = (self.pairs.len() as u64, next.min(*NUMBERS.end()));
         steps.push(vec![b"end".to_vec(), text(keys), text(next)]);

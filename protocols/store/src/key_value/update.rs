@@ -3,7 +3,6 @@
 
 use super::leases::TTL_RANGE;
 use alloc::borrow::Cow;
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -32,6 +31,8 @@ pub(super) enum Update<'a> {
     /// Expires the lease with this timer id, unless it was renewed. Only servers send this command.
     Expire(u64),
     Revision,
+    /// The query `stat`, which a server sends through the log to switch the rules.
+    Stat(&'a [u8]),
     BeginRestoration,
     /// A step of the restore from backup that has this id.
     Restore(u64, Restore<'a>),
@@ -49,10 +50,20 @@ pub(super) enum Restore<'a> {
 
 #[derive(Debug, Default)]
 pub(super) struct Transaction<'a> {
-    /// Keys, and the values that they must have.
-    pub(super) conditions: Vec<(&'a [u8], Option<&'a [u8]>)>,
+    /// Keys, and what must hold for each.
+    pub(super) conditions: Vec<(&'a [u8], Condition<'a>)>,
     /// The writes to make if all conditions hold. No key occurs twice.
     pub(super) writes: Vec<Write<'a>>,
+    /// Whether the command is `commit` rather than `txn`.
+    pub(super) returns_revision: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Condition<'a> {
+    /// `None` stands for an absent key.
+    Value(Option<&'a [u8]>),
+    /// The revision of the key's last write; 0 for an absent key.
+    Revision(u64),
 }
 
 #[derive(Debug)]
@@ -60,7 +71,30 @@ pub(super) struct Write<'a> {
     pub(super) key: &'a [u8],
     /// `None` deletes the key.
     pub(super) value: Option<&'a [u8]>,
-    pub(super) lease: Option<u64>,
+    pub(super) lifetime: Lifetime,
+}
+
+/// How long a key lasts unless it is written again.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Lifetime {
+    Unlimited,
+    Lease(u64),
+    Millis(u64),
+}
+
+impl Transaction<'_> {
+    /// Returns the key that all steps name, unless they name several, or a lease, which other keys
+    /// may share.
+    pub(super) fn only_key(&self) -> Option<&[u8]> {
+        let read = self.conditions.iter().map(|(key, _)| *key);
+        let mut keys = read.chain(self.writes.iter().map(|write| write.key));
+        let has_lease = self
+            .writes
+            .iter()
+            .any(|write| matches!(write.lifetime, Lifetime::Lease(_)));
+        keys.next()
+            .filter(|first| !has_lease && keys.all(|key| key == *first))
+    }
 }
 
 /// The words of a command that are not parsed yet.
@@ -91,7 +125,7 @@ impl<'a> Rest<'a> {
             .filter(|number| range.contains(number))
             .ok_or_else(|| {
                 let (least, most) = range.into_inner();
-                if most == *NUMBERS.end() {
+                if most >= *NUMBERS.end() {
                     format!("{}: expected {name}", echo(word))
                 } else {
                     format!("{}: expected {name} from {least} to {most}", echo(word))
@@ -107,26 +141,48 @@ impl<'a> Rest<'a> {
         self.number("milliseconds", TTL_RANGE)
     }
 
+    fn condition(&mut self, step: &[u8]) -> Result<Condition<'a>, String> {
+        Ok(match step {
+            b"is" => Condition::Value(Some(self.word("a value")?)),
+            b"rev" => Condition::Revision(self.number("a revision", 0..=u64::MAX)?),
+            _ => Condition::Value(None),
+        })
+    }
+
+    fn write(&mut self, step: &[u8]) -> Result<Write<'a>, String> {
+        Ok(Write {
+            lifetime: match step {
+                b"hold" => Lifetime::Lease(self.lease()?),
+                b"ttl" => Lifetime::Millis(self.ttl()?),
+                _ => Lifetime::Unlimited,
+            },
+            key: self.key()?,
+            value: (step != b"delete")
+                .then(|| self.word("a value"))
+                .transpose()?,
+        })
+    }
+
     fn transaction(&mut self) -> Result<Transaction<'a>, String> {
-        const STEP: &str =
-            "is K V or absent K, and after these put K V, hold LEASE K V or delete K";
-        let (mut all, mut written) = (Transaction::default(), BTreeSet::new());
+        const STEP: &str = "is K V, rev K REVISION or absent K, and after these put K V, ttl MS K V, \
+                            hold LEASE K V or delete K";
+        let mut all = Transaction::default();
         for _ in 0..MAX_STEPS {
-            let step = self.word(STEP)?;
-            let lease = (step == b"hold").then(|| self.lease()).transpose()?;
-            let (is_condition, has_value) = match step {
-                b"is" | b"absent" if written.is_empty() => (true, step == b"is"),
-                b"put" | b"hold" | b"delete" => (false, step != b"delete"),
-                _ => return Err(format!("{}: expected {STEP}", echo(step))),
-            };
-            let key = self.key()?;
-            let value = has_value.then(|| self.word("a value")).transpose()?;
-            if is_condition {
-                all.conditions.push((key, value));
-            } else if written.insert(key) {
-                all.writes.push(Write { key, value, lease });
-            } else {
-                return Err(format!("{} is written twice: expected once", echo(key)));
+            match self.word(STEP)? {
+                step @ (b"is" | b"rev" | b"absent") if all.writes.is_empty() => {
+                    all.conditions.push((self.key()?, self.condition(step)?));
+                }
+                step @ (b"put" | b"ttl" | b"hold" | b"delete") => {
+                    let write = self.write(step)?;
+                    if all.writes.iter().any(|earlier| earlier.key == write.key) {
+                        return Err(format!(
+                            "{} is written twice: expected once",
+                            echo(write.key)
+                        ));
+                    }
+                    all.writes.push(write);
+                }
+                step => return Err(format!("{}: expected {STEP}", echo(step))),
             }
             if self.0.is_empty() {
                 return Ok(all);
@@ -161,10 +217,37 @@ impl<'a> Rest<'a> {
 }
 
 impl<'a> Update<'a> {
+    /// Returns whether the command is unknown under `Rules::V0`.
+    pub(super) fn needs_v1(&self) -> bool {
+        let (Self::Transaction(all) | Self::Restore(_, Restore::Pairs(all))) = self else {
+            return matches!(self, Self::Stat(_));
+        };
+        all.returns_revision
+            || all
+                .conditions
+                .iter()
+                .any(|(_, condition)| matches!(condition, Condition::Revision(_)))
+            || all
+                .writes
+                .iter()
+                .any(|write| matches!(write.lifetime, Lifetime::Millis(_)))
+    }
+
+    /// Parses the [words](words_of) of a client's line. An error begins with the command's name.
+    pub(super) fn parse_request(line: &[u8], words: &'a [Cow<'a, [u8]>]) -> Result<Self, String> {
+        let name = split_word(line).map_or(line, |(name, _)| name);
+        Self::parse(words).map_err(|why| format!("{}: {why}", to_text(name)))
+    }
+
     pub(super) fn parse(words: &'a [Cow<'a, [u8]>]) -> Result<Self, String> {
         let rest = &mut Rest(words);
         let update = match rest.word("a command")? {
             b"txn" => Self::Transaction(rest.transaction()?),
+            b"commit" => Self::Transaction(Transaction {
+                returns_revision: true,
+                ..rest.transaction()?
+            }),
+            b"stat" => Self::Stat(rest.word("a key")?),
             b"lease" => Self::Lease(rest.ttl()?),
             b"renew" => Self::Renew(rest.lease()?),
             b"revoke" => Self::Revoke(rest.lease()?),
@@ -200,7 +283,10 @@ pub(super) fn decode(command: &[u8]) -> Option<Words<'_>> {
 
 /// Encodes a command for the log.
 pub(super) fn encode(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    let mut command = MARK.to_vec();
+    // A length prefix and the space after a word take at most 12 bytes.
+    let length: usize = words.iter().map(|word| word.as_ref().len() + 12).sum();
+    let mut command = Vec::with_capacity(MARK.len() + length);
+    command.extend_from_slice(MARK);
     for word in words {
         push_word(word.as_ref(), &mut command);
         command.push(b' ');
@@ -208,31 +294,48 @@ pub(super) fn encode(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     command
 }
 
-/// Converts a client's line to a command for the log. Returns `None` if the line is not a
+/// Splits a client's line into the words of a command. Returns `None` if the line is not a
 /// transaction or a lease, revision or restore command.
-pub(super) fn from_line(line: &[u8]) -> Option<Result<Vec<u8>, String>> {
+pub(super) fn words_of(line: &[u8]) -> Option<Words<'_>> {
     let (name, mut rest) = split_word(line).unwrap_or((line, b""));
     let (rest, word) = (&mut rest, |word: &'static [u8]| Some(Cow::Borrowed(word)));
-    let ended = [line, b" "].concat();
-    let words = match name {
-        // As in `put`, the last argument of `cad` and `hold` may contain spaces.
+    match name {
+        // As in `put`, the last argument of `cad`, `hold` and `ttl` may contain spaces.
         b"cad" if split_word(rest).is_some() => {
             let key = next_word(rest);
             let (is, old) = (word(b"is"), last_word(rest));
             let words = [word(b"txn"), is, key.clone(), old, word(b"delete"), key];
             words.into_iter().collect()
         }
-        b"hold" => {
-            let (lease, key) = (next_word(rest), next_word(rest));
-            let words = [word(b"txn"), word(b"hold"), lease, key, last_word(rest)];
+        b"hold" | b"ttl" => {
+            let (lifetime, key) = (next_word(rest), next_word(rest));
+            let words = [
+                word(b"txn"),
+                Some(name.into()),
+                lifetime,
+                key,
+                last_word(rest),
+            ];
             words.into_iter().collect()
         }
-        b"txn" | b"lease" | b"renew" | b"revoke" | b"revision" | b"restore" => split(&ended),
+        b"txn" | b"commit" | b"lease" | b"renew" | b"revoke" | b"revision" | b"restore" => {
+            split_line(line)
+        }
         _ => None,
-    };
-    let words: Words<'_> = words?;
-    Some(match Update::parse(&words) {
-        Ok(_) => Ok(encode(&words)),
-        Err(why) => Err(format!("{}: {why}", to_text(name))),
-    })
+    }
+}
+
+/// Splits words that have spaces between them.
+fn split_line(mut line: &[u8]) -> Option<Words<'_>> {
+    let mut words = Vec::new();
+    loop {
+        let mut rest = line;
+        let Some(word) = next_word(&mut rest) else {
+            // A malformed word also fails as the last one.
+            words.push(last_word(line)?);
+            return Some(words);
+        };
+        words.push(word);
+        line = rest;
+    }
 }

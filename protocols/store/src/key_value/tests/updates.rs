@@ -7,7 +7,7 @@ use chatroom_replica::Sessions;
 use proptest::prelude::*;
 
 /// Executes a line as a server does.
-fn ask<S: StateMachine>(store: &mut S, line: impl AsRef<[u8]>) -> String {
+pub(super) fn ask<S: StateMachine>(store: &mut S, line: impl AsRef<[u8]>) -> String {
     match S::parse_bytes(line.as_ref(), 64 << 10) {
         Ok(Request::Command(command)) => match store.apply_bytes(ORIGIN, &command) {
             Reply::Client(line) => line.into_owned(),
@@ -20,7 +20,7 @@ fn ask<S: StateMachine>(store: &mut S, line: impl AsRef<[u8]>) -> String {
 
 /// Executes lines of the form `COMMAND => REPLY`. A reply that ends with `…` is the beginning of
 /// one.
-fn dialogue(store: &mut impl StateMachine, lines: &str) {
+pub(super) fn dialogue(store: &mut impl StateMachine, lines: &str) {
     for line in lines.lines() {
         let (line, wanted) = line.trim_start().split_once(" => ").expect("two parts");
         let reply = ask(store, line);
@@ -31,21 +31,21 @@ fn dialogue(store: &mut impl StateMachine, lines: &str) {
     }
 }
 
-fn code(reply: &str) -> Option<ErrorCode> {
+pub(super) fn code(reply: &str) -> Option<ErrorCode> {
     reply
         .strip_prefix("error ")
         .map(Sessions::<KeyValue>::error_code)
 }
 
 /// Returns the store that the smallest parts of its snapshot make.
-fn through_snapshot(store: &KeyValue) -> KeyValue {
+pub(super) fn through_snapshot(store: &KeyValue) -> KeyValue {
     let (mut from, mut all) = (Vec::new(), Vec::new());
     while !store.write_snapshot(&mut from, all.len() + 8, &mut all) {}
     KeyValue::restore_bytes(&all).expect("it is one")
 }
 
 /// Returns the lines of a restoration, after the first.
-fn steps(backup: &KeyValue) -> Vec<Vec<u8>> {
+pub(super) fn steps(backup: &KeyValue) -> Vec<Vec<u8>> {
     let lines = backup.restoration().into_iter().map(|words| {
         let mut line = b"restore 0".to_vec();
         for word in words {
@@ -80,8 +80,8 @@ fn transactions_write_all_or_nothing() {
 fn mistakes_name_the_word_and_what_was_expected() {
     let many = "txn".to_string() + &" absent a".repeat(129);
     let lines = format!(
-        r#"txn => txn: expected is K V or absent K, and after these put K V…
-         txn put a 1 is a 1 => txn: "is": expected is K V or absent K, and after these…
+        r#"txn => txn: expected is K V, rev K REVISION or absent K, and after these put K V…
+         txn put a 1 is a 1 => txn: "is": expected is K V, rev K REVISION or absent K, and after these…
          txn put a => txn: expected a value at its end
          txn put a 1 delete a => txn: "a" is written twice: expected once
          txn delete %- => txn: an empty word: expected a key
@@ -258,7 +258,9 @@ fn nobody_sees_half_a_restoration() {
 }
 
 fn any_line() -> impl Strategy<Value = String> {
-    const FORMS: [&str; 9] = [
+    const FORMS: [&str; 11] = [
+        "ttl 100 K V",
+        "commit rev K N put K V",
         "put K V",
         "delete K",
         "cas K - V",
@@ -282,11 +284,16 @@ proptest! {
     /// changes.
     #[test]
     fn snapshots_backups_and_watchers_have_the_whole_store(
-        lines in prop::collection::vec(any_line(), 1..40)
+        lines in prop::collection::vec(any_line(), 1..40),
+        switch_at in 0..40_usize,
     ) {
         let (mut store, mut copy) = (KeyValue::default(), KeyValue::default());
         let (mut seen, mut revision) = (BTreeMap::new(), "0".to_string());
-        for line in ["revision".into()].iter().chain(&lines) {
+        for (index, line) in ["revision".into()].iter().chain(&lines).enumerate() {
+            if index == switch_at {
+                store.set_rules_version(1);
+                copy.set_rules_version(1);
+            }
             prop_assert_eq!(ask(&mut store, line), ask(&mut copy, line));
             copy = through_snapshot(&copy);
             let page = ask(&mut copy, format!("watch {revision}"));
@@ -311,7 +318,10 @@ proptest! {
         for step in steps(&store) {
             prop_assert_eq!(ask(&mut restored, step), "ok");
         }
-        for line in ["scan", "revoke 1", "revoke 2", "scan"] {
+        prop_assert_eq!(restored.timers().count(), store.timers().count());
+        let named = store.leases.iter().filter(|lease| !lease.is_private);
+        let revocations = Vec::from_iter(named.map(|lease| format!("revoke {}", lease.id)));
+        for line in revocations.iter().flat_map(|line| ["scan", line]).chain(["scan"]) {
             prop_assert_eq!(ask(&mut restored, line), ask(&mut store, line));
         }
     }

@@ -1,0 +1,90 @@
+//! How much of its quota a service uses, and when operators are warned.
+
+use chatroom_core::Warning;
+
+/// The name and help text of the metric for [`Usage::used`].
+pub const USED_METRIC: (&str, &str) = ("used_bytes", "Bytes that count against the quota");
+/// The name and help text of the metric for [`Usage::quota`].
+pub const QUOTA_METRIC: (&str, &str) = ("quota_bytes", "Bytes beyond which writes are refused");
+/// What [`parse_size`] accepts, for error messages.
+pub const EXPECTED_SIZE: &str = "expected a size such as 4096, 64KiB, 512MiB or 2GiB";
+
+const WARN_PERCENT: u64 = 80;
+/// Writes are refused before the last byte is used, so a service counts as full from here.
+const FULL_PERCENT: u64 = 99;
+
+/// How much of its quota a service uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// The bytes that count against the quota.
+    pub used: usize,
+    /// The bytes beyond which writes are refused.
+    pub quota: usize,
+}
+
+impl Usage {
+    fn percent(self) -> u64 {
+        (self.used as u64 * 100)
+            .checked_div(self.quota as u64)
+            .unwrap_or(100)
+    }
+
+    /// Returns the word by which `status` warns, if there is a reason to.
+    #[must_use]
+    pub fn level(self) -> Option<&'static str> {
+        match self.percent() {
+            ..WARN_PERCENT => None,
+            WARN_PERCENT..FULL_PERCENT => Some("nearly-full"),
+            FULL_PERCENT.. => Some("full"),
+        }
+    }
+
+    /// Returns the warning for the log of a server, if there is a reason for one.
+    #[must_use]
+    pub fn warning(self, name: &str) -> Option<Warning> {
+        self.level().map(|_| Warning::NearlyFull {
+            name: name.into(),
+            percent: WARN_PERCENT,
+            quota: self.quota,
+        })
+    }
+}
+
+/// Parses a number of bytes with an optional binary unit.
+#[must_use]
+pub fn parse_size(text: &str) -> Option<usize> {
+    let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    let shift = match unit.trim_ascii_start() {
+        "" | "B" => 0,
+        "KiB" => 10,
+        "MiB" => 20,
+        "GiB" => 30,
+        _ => return None,
+    };
+    digits.parse::<usize>().ok()?.checked_mul(1 << shift)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_begin_at_80_percent() {
+        let levels = [79, 80, 99, 150].map(|used| Usage { used, quota: 100 }.level());
+        assert_eq!(
+            levels,
+            [None, Some("nearly-full"), Some("full"), Some("full")]
+        );
+    }
+
+    #[test]
+    fn sizes_have_binary_units() {
+        assert_eq!(
+            ["7", "3 KiB", "2GiB"].map(parse_size),
+            [7, 3 << 10, 2 << 30].map(Some)
+        );
+        for text in ["", "GiB", "-1", "1.5GiB", "2GB", "99999999999999GiB"] {
+            assert_eq!(parse_size(text), None, "{text}");
+        }
+    }
+}
