@@ -152,6 +152,8 @@ pub(crate) struct Mesh {
     bytes: bool,
     /// The version of the protocol's messages.
     pub(crate) messages: u32,
+    /// The version of messages from which a peer may have a grid of another size.
+    mixes_sizes_since: Option<u32>,
     /// Whether the `hello` contains this server's limits.
     pub(crate) announces_limits: bool,
     times: Times,
@@ -201,6 +203,7 @@ pub(crate) struct WireOptions {
     pub(crate) version: u32,
     pub(crate) bytes: bool,
     pub(crate) resumes: bool,
+    pub(crate) mixes_sizes_since: Option<u32>,
 }
 
 impl Mesh {
@@ -218,6 +221,7 @@ impl Mesh {
             word: wire_options.word,
             bytes: wire_options.bytes,
             messages: wire_options.version,
+            mixes_sizes_since: wire_options.mixes_sizes_since,
             announces_limits: true,
             rollback: stores.then(RollbackDetector::default),
             times: config.times.clone(),

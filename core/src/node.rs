@@ -112,6 +112,7 @@ impl<P: Protocol> Node<P> {
             version: P::VERSION,
             bytes: P::BYTES,
             resumes: P::RESUMES,
+            mixes_sizes_since: P::MIXES_SIZES_SINCE,
         };
         // A host of services needs no rollback detection, because each service has its own.
         let has_files = !P::VOLUMES.is_empty() && !P::HOSTS;

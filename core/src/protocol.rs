@@ -62,6 +62,11 @@ pub trait Protocol: Sized {
     /// servers is fixed at the start.
     const RESIZES: bool = false;
 
+    /// The [`VERSION`](Self::VERSION) from which two servers link even if they disagree on the
+    /// number of servers, as during a rolling restart that adds one. Set this only if no quorum
+    /// depends on that number.
+    const MIXES_SIZES_SINCE: Option<u32> = None;
+
     /// Whether a server may start with files written in a grid of another size. If false, a server
     /// with a non-zero [`Config::incarnation`] refuses to start when the grid's size has changed.
     const GROWS: bool = true;

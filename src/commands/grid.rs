@@ -20,8 +20,10 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a retry, and between two polls of a change's progress.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a change runs before `apply` prints what it is waiting for, and the minimum interval
-/// between such reports.
+/// How long `apply` keeps waiting for a change while no server answers. Servers that restart with
+/// gigabytes take minutes.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The interval between two reports of a change's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 const HELP: &str = "\
@@ -46,7 +48,7 @@ pub(crate) enum Change {
     /// Print the steps that `apply` would take, without changing the running grid.
     #[command(after_long_help = HELP)]
     Plan(Target),
-    /// Change the agents of a running grid to match a file, and wait until the change is complete.
+    /// Change the agents and servers of a running grid to match a file, and wait until that is done.
     ///
     /// The servers carry out the change, even if this command is interrupted or a server restarts
     /// meanwhile.
@@ -170,6 +172,8 @@ struct Operator {
     file: GridFile,
     /// The request lines for `--reset`. Cleared once the grid has accepted the change.
     resets: String,
+    /// Whether requests state the number of servers, which earlier releases do not understand.
+    states_size: bool,
     dialler: Dialler,
     servers: Vec<SocketAddr>,
     connection: Option<BufReader<Stream>>,
@@ -196,6 +200,7 @@ impl Operator {
         let reset = |name: &String| format!("@grid want reset {}\n", name.escape_default());
         Ok(Self {
             resets: target.reset.iter().map(reset).collect(),
+            states_size: true,
             file: GridFile::read(&target.file)?,
             dialler,
             servers,
@@ -271,11 +276,25 @@ impl Operator {
         }
     }
 
+    /// Returns the request lines that describe the desired grid.
+    fn orders(&self) -> String {
+        let size = self
+            .states_size
+            .then(|| format!("@grid want servers {}\n", self.file.servers()));
+        size.unwrap_or_default() + &self.file.orders() + &self.resets
+    }
+
     /// Returns the version of the grid's configuration, and the steps that lead from it to the
     /// file's agents.
     fn plan(&mut self) -> Result<(u64, Vec<String>), Failure> {
-        let mut reply =
-            self.request_with_retries(&(self.file.orders() + &self.resets + "@grid plan\n"))?;
+        let mut reply = match self.request_with_retries(&(self.orders() + "@grid plan\n")) {
+            Ok(reply) => reply,
+            Err(failure) if self.states_size && failure.message().starts_with("\"servers ") => {
+                self.states_size = false;
+                return self.plan();
+            }
+            Err(failure) => return Err(failure),
+        };
         let version = numbers(&reply, "plan").first().copied().unwrap_or_default();
         Ok((version, reply.split_off(1)))
     }
@@ -283,7 +302,7 @@ impl Operator {
     /// Starts the change if the grid's configuration is still at version `from`. Returns the new
     /// version, or `None` if the configuration has changed meanwhile.
     fn apply(&mut self, from: u64) -> Result<Option<u64>, Failure> {
-        let orders = self.file.orders() + &self.resets;
+        let orders = self.orders();
         let reply = self.request(&format!("{orders}@grid apply {from}\n"));
         let reply = reply.map_err(
             |(RequestError::Transient(failure) | RequestError::Permanent(failure))| failure,
@@ -314,21 +333,30 @@ impl Operator {
         }
     }
 
-    /// Waits until the change that began at `version` is complete, and prints what delays it.
+    /// Waits until the change that began at `version` is complete, and prints its progress.
     fn wait_for(&mut self, version: u64) -> Result<(), Failure> {
-        let (mut shown, mut quiet_until) = (Vec::new(), Instant::now() + PROGRESS_INTERVAL);
+        let started = Instant::now();
+        let (mut answered, mut reported) = (started, started);
         loop {
-            let mut reply = self.request_with_retries("@grid show\n")?;
-            if numbers(&reply, "table")
-                .get(1)
-                .is_some_and(|settled| *settled > version)
-            {
-                return Ok(());
-            }
-            let waits = reply.split_off(1);
-            if Instant::now() >= quiet_until && waits != shown {
-                waits.iter().try_for_each(print_line)?;
-                (shown, quiet_until) = (waits, Instant::now() + PROGRESS_INTERVAL);
+            let progress = match self.request("@grid show\n") {
+                Ok(reply) if numbers(&reply, "table").get(1) > Some(&version) => return Ok(()),
+                Ok(mut reply) => {
+                    answered = Instant::now();
+                    reply.split_off(1)
+                }
+                Err(RequestError::Transient(failure)) if answered.elapsed() < OUTAGE_TIMEOUT => {
+                    vec![failure.message().to_owned()]
+                }
+                Err(RequestError::Transient(failure) | RequestError::Permanent(failure)) => {
+                    return Err(failure);
+                }
+            };
+            if reported.elapsed() >= PROGRESS_INTERVAL {
+                reported = Instant::now();
+                print_line(format_args!("after {} s:", started.elapsed().as_secs()))?;
+                for line in progress {
+                    print_line(format_args!("  {line}"))?;
+                }
             }
             sleep(RETRY_INTERVAL);
         }

@@ -160,12 +160,14 @@ def run(grid: Agents, rate: int, values: int, agents: int) -> None:
         finish(change)
 
     def take_back() -> None:
+        grid.kill(3)
         grid.kill(4)
         change = grid.begin(store=store([2, 3, 4]))
-        grid.until(STAYS, "@grid show", lambda answer: "without a link to server 4" in answer)
+        grid.until(STAYS, "@grid show", lambda answer: "without a link to servers 3, 4" in answer)
         change.kill()
         change.communicate()
         grid.apply(store=store([0, 1, 2]))
+        grid.start(3)
         grid.start(4)
 
     def shorten_chain() -> None:

@@ -41,6 +41,8 @@ pub(crate) struct AgentTables {
     agents: Vec<AgentSpec>,
     /// The zone of each server, by id.
     zones: Vec<String>,
+    /// The servers with `removed = true`.
+    removed: Vec<u32>,
     /// The line number of each setting, by agent and setting as a
     /// [`Mistake`](chatroom_agents::Mistake) names them. An empty setting stands for the table's
     /// header.
@@ -53,9 +55,11 @@ impl AgentTables {
         source: &Source<'_>,
         tables: &Spanned<DeValue<'_>>,
         zones: Vec<String>,
+        removed: Vec<u32>,
     ) -> Result<Self, Failure> {
         let mut read = Self {
             zones,
+            removed,
             ..Self::default()
         };
         let Some(found) = tables.get_ref().as_table() else {
@@ -133,17 +137,22 @@ impl AgentTables {
     /// Returns whether both files define the same agents in the same zones, ignoring line numbers.
     pub(crate) fn equals(&self, other: &Self) -> bool {
         let has_agents = !(self.is_empty() && other.is_empty());
-        self.agents == other.agents && (self.zones == other.zones || !has_agents)
+        self.agents == other.agents
+            && (self.zones == other.zones && self.removed == other.removed || !has_agents)
     }
 
     pub(crate) fn unchecked(&self, types: &[AgentType]) -> Composition {
-        Composition {
+        let mut composition = Composition {
             types: types.to_vec(),
             agents: self.agents.clone(),
             zones: self.zones.clone(),
             own_zone: String::new(),
             has_table: true,
+        };
+        for server in &self.removed {
+            composition.remove_server(*server);
         }
+        composition
     }
 
     /// Validates the agents against the program's agent `types`, and returns their composition.

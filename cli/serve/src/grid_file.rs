@@ -41,7 +41,7 @@ const NOT_IN_FILE: [&str; 8] = [
 ];
 /// Keys of the file and of a server that are not options.
 const TOP_KEYS: [&str; 3] = ["name", "server", "agent"];
-const SERVER_KEYS: [&str; 4] = ["id", "address", "tls-name", "zone"];
+const SERVER_KEYS: [&str; 5] = ["id", "address", "tls-name", "zone", "removed"];
 
 /// The maximum size of the file, in bytes: 4 KiB for each server of the largest grid.
 const MAX_FILE: usize = 4 << 20;
@@ -65,6 +65,8 @@ struct Server {
     tls_name: Option<DnsName<'static>>,
     /// The server's failure domain; empty if the file sets none.
     zone: String,
+    /// Whether the server gets no replicas of agents, and is listed only to keep ids consecutive.
+    is_removed: bool,
     options: Vec<FileOption>,
 }
 
@@ -184,8 +186,10 @@ impl GridFile {
             ));
         }
         let zones = servers.iter().map(|server| server.zone.clone()).collect();
+        let removed = servers.iter().filter(|server| server.is_removed);
+        let removed = removed.map(|server| server.id).collect();
         let agents = table.get("agent");
-        let agents = agents.map(|tables| AgentTables::read(source, tables, zones));
+        let agents = agents.map(|tables| AgentTables::read(source, tables, zones, removed));
         Ok(Self {
             path: source.path.to_owned(),
             name,
@@ -457,12 +461,17 @@ impl Source<'_> {
                 self.invalid_value("zone", value, "expected a name, such as \"east\"")
             })
         });
+        let is_removed = table.get("removed").map(|value| {
+            let flag = value.get_ref().as_bool();
+            flag.ok_or_else(|| self.invalid_value("removed", value, "expected true or false"))
+        });
         Ok(Server {
             id: number,
             line: self.line(span),
             address: address.transpose()?,
             tls_name: tls_name.transpose()?,
             zone: zone.transpose()?.unwrap_or_default().to_owned(),
+            is_removed: is_removed.transpose()?.unwrap_or_default(),
             options: self.options(table, &SERVER_KEYS)?,
         })
     }
@@ -817,7 +826,8 @@ mod tests {
             "id": { "type": "integer", "minimum": 0, "maximum": MAX_SERVERS - 1 },
             "address": { "type": "string", "description": "The address at which peers dial this server" },
             "tls-name": { "type": "string", "description": "The DNS name that identifies this server in a certificate without a SPIFFE id" },
-            "zone": { "type": "string", "description": "The server's failure domain. The replicas of an agent are placed in different zones" },
+            "removed": { "type": "boolean", "description": "Whether the server has left a grid of agents, so that it gets no replicas" },
+            "zone": { "type": "string", "description": "The server's failure domain. The replicas of an agent are spread evenly over the zones" },
         }));
         let agent = SETTINGS.iter().map(|(name, expected)| {
             let kind = match *name {

@@ -262,16 +262,12 @@ pub(crate) fn agents(serve: &Serve, only_check: bool) -> Result<ExitCode, Failur
         ));
     }
     composition.own_zone = serve.options.zone.clone().unwrap_or_default();
-    let fixed = Some("the replicas of its agents are on the servers that it started with");
     let has_groups = composition.services(0).is_some();
     let id = if has_groups { serve.site()?.id } else { 0 };
     let Some(services) = composition.services(id) else {
-        let service = Service::<Agents> {
-            fixed,
-            ..Service::new(composition)
-        };
-        return serve.serve(service, only_check);
+        return serve.serve(Service::<Agents>::new(composition), only_check);
     };
+    let fixed = Some("its group agents need the number of servers that they started with");
     if serve.options.record.is_some() {
         return Err(Failure::usage(
             "--record: a server with group agents can't be recorded",

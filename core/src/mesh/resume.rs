@@ -71,7 +71,11 @@ impl Mesh {
         if !self.grid.is_empty() && *name != *self.grid {
             return Some(CloseReason::OtherGrid);
         }
-        (hello.servers != self.servers).then_some(CloseReason::OtherSize)
+        let may_differ = self.id < hello.servers
+            && self
+                .mixes_sizes_since
+                .is_some_and(|version| hello.messages >= version);
+        (hello.servers != self.servers && !may_differ).then_some(CloseReason::OtherSize)
     }
 
     /// Handles a `hello` on a link that claimed the id `peer`. Returns whether its sender is

@@ -1,5 +1,6 @@
 # kubectl apply -k docs/deploy/kubernetes-agents: like docs/deploy/kubernetes-kv, but the servers run the
-# agents in grid.toml, with replicas in different zones. docs/CHANGING.md says how to change them.
+# agents in grid.toml, with replicas spread over the zones, if there are any. docs/CHANGING.md says how to
+# change the agents, and docs/SERVERS.md how to add and remove servers.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../kubernetes-kv]
@@ -23,6 +24,7 @@ patches:
         value:
           - maxSkew: 1
             topologyKey: topology.kubernetes.io/zone
-            whenUnsatisfiable: DoNotSchedule
+            # DoNotSchedule would rule out every node that has no zone label.
+            whenUnsatisfiable: ScheduleAnyway
             labelSelector:
               matchLabels: {app: chatroom}

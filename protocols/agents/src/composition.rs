@@ -14,6 +14,8 @@ use core::fmt;
 pub const MAX_AGENTS: usize = 1 << 16;
 /// The maximum length of names in bytes.
 const MAX_NAME: usize = 63;
+/// Stands for the zone of a server that was removed from the grid. No real zone has this name.
+pub(crate) const REMOVED: &str = "\0removed";
 
 /// The configuration of the agents of a grid (a cluster of servers): their types, routes, replicas
 /// and shards. All servers start with the same one, apart from `own_zone`.
@@ -199,12 +201,18 @@ impl Composition {
         }
     }
 
-    /// Returns the failure domain of a server.
-    pub(crate) fn zone(&self, server: u32) -> String {
-        match self.zones.get(server as usize) {
-            Some(zone) if !zone.is_empty() => zone.clone(),
-            Some(_) | None => format!("server {server}"),
-        }
+    /// Marks a server as removed from the grid, so that it gets no replicas. Its id stays taken,
+    /// and the mark replaces its entry in `zones`.
+    pub fn remove_server(&mut self, server: u32) {
+        let count = self.zones.len().max(server as usize + 1);
+        self.zones.resize(count, String::new());
+        self.zones[server as usize] = REMOVED.into();
+    }
+
+    pub(crate) fn is_removed(&self, server: u32) -> bool {
+        self.zones
+            .get(server as usize)
+            .is_some_and(|zone| zone == REMOVED)
     }
 
     /// Validates the composition for a grid of `servers` servers, and returns all errors.
@@ -213,8 +221,7 @@ impl Composition {
         // No route leads to a group agent.
         let reached = self.agents.iter().filter(|agent| !self.is_group(agent));
         let names: BTreeSet<_> = reached.map(|agent| &*agent.name).collect();
-        let zones: Vec<_> = (0..servers).map(|id| self.zone(id)).collect();
-        let all: BTreeSet<_> = zones.iter().map(|zone| &**zone).collect();
+        let members: BTreeSet<_> = (0..servers).filter(|id| !self.is_removed(*id)).collect();
         let mut seen = BTreeSet::new();
         let mut found = Vec::new();
         for agent in &self.agents {
@@ -237,7 +244,7 @@ impl Composition {
                 let problem = "a chain needs stored replicas and a table: expected \"paxos\"";
                 check.add("by", "\"chain\"", problem.into());
             }
-            check_replicas(&mut check, agent, &zones, &all);
+            check_replicas(&mut check, agent, servers, &members);
             found.append(&mut check.found);
         }
         if self.agents.len() > MAX_AGENTS {
@@ -348,41 +355,26 @@ fn shown<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     }
 }
 
-/// Checks the numbers of shards and voters, and that there are enough servers and zones for them.
-/// `zones` has each server's failure domain, and `all` is the set of these domains.
-fn check_replicas(
-    check: &mut Check<'_>,
-    agent: &AgentSpec,
-    zones: &[String],
-    all: &BTreeSet<&str>,
-) {
+/// Checks the numbers of shards and voters. `members` are those of the grid's `servers` that have
+/// not been removed.
+fn check_replicas(check: &mut Check<'_>, agent: &AgentSpec, servers: u32, members: &BTreeSet<u32>) {
     let shards = agent.shards.unwrap_or(1);
     if shards == 0 || shards > BUCKETS.into() {
         check.add("shards", shards, format!("expected 1 to {BUCKETS}"));
     }
-    if let Some(server) = agent.servers.iter().find(|id| **id as usize >= zones.len()) {
-        let problem = format!("there is no such server: expected 0 to {}", zones.len() - 1);
+    if let Some(server) = agent.servers.iter().find(|id| **id >= servers) {
+        let problem = format!("there is no such server: expected 0 to {}", servers - 1);
         check.add("servers", server, problem);
     }
-    let given = agent.servers.iter();
-    let given: Vec<_> = given.filter_map(|id| zones.get(*id as usize)).collect();
-    let own: BTreeSet<_> = given.iter().map(|zone| &***zone).collect();
-    let (may, zones) = if agent.servers.is_empty() {
-        (zones.len(), all)
+    let may = if agent.servers.is_empty() {
+        members.len()
     } else {
-        (given.len(), &own)
+        agent.servers.intersection(members).count()
     };
     let problem = if agent.voters == 0 {
         "expected at least 1".into()
     } else if agent.voters as usize > may {
         format!("only {may} servers may have a replica")
-    } else if agent.voters as usize > zones.len() {
-        let names: Vec<_> = zones.iter().take(20).copied().collect();
-        format!(
-            "two replicas would be in one zone: the servers are in {} ({})",
-            zones.len(),
-            names.join(", ")
-        )
     } else {
         return;
     };
@@ -428,10 +420,7 @@ mod tests {
                 |agent| agent.voters = 0,
                 "agent.a: voters = 0: expected at least 1",
             ),
-            (
-                |agent| agent.voters = 3,
-                "agent.a: voters = 3: two replicas would be in one zone: the servers are in 2 (east, west)",
-            ),
+            (|agent| agent.voters = 3, ""),
             (
                 |agent| agent.voters = 4,
                 "agent.a: voters = 4: only 3 servers may have a replica",

@@ -41,6 +41,11 @@ pub(crate) enum Item<'a> {
     Done { version: u64, groups: Vec<GroupId> },
     /// The grid has adopted this format version. It precedes all items that use the format.
     Format(Format),
+    /// The number of servers in the sender's grid file.
+    Listed(u32),
+    /// The leader of `group`, which has sessions with `links` servers, asks the receiver to take
+    /// over.
+    Offer { group: GroupId, links: u32 },
 }
 
 /// The handshake in which a server describes itself to a peer.
@@ -86,6 +91,15 @@ impl<'a> Item<'a> {
                 out.push(3);
                 out.number(*group);
                 out.number(*size);
+            }
+            Self::Listed(servers) => {
+                out.push(40);
+                out.number((*servers).into());
+            }
+            Self::Offer { group, links } => {
+                out.push(41);
+                out.number(*group);
+                out.number((*links).into());
             }
             Self::Follows(group) => {
                 out.push(4);
@@ -165,6 +179,11 @@ impl<'a> Item<'a> {
             },
             8 => Self::Elects(from.number()?, from.flag()?),
             9 => Self::Format(Format::read(from)?),
+            40 => Self::Listed(from.small()?),
+            41 => Self::Offer {
+                group: from.number()?,
+                links: from.small()?,
+            },
             20 => Self::Stranded {
                 version: from.number()?,
                 group: from.number()?,

@@ -1,6 +1,7 @@
 //! [`Agents`], the protocol that hosts a server's replicas and serves its clients. This file has
 //! its state and its entry points, and each submodule implements one of its jobs.
 
+mod balance;
 mod chains;
 mod clients;
 mod inbound;
@@ -9,7 +10,9 @@ pub mod injected_bugs;
 mod isolation;
 mod links;
 mod losses;
+mod membership;
 mod operator;
+mod progress;
 mod reads;
 mod rehash;
 mod replicas;
@@ -47,12 +50,14 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use balance::{Balancer, Offers};
 use chatroom_core::{
     CloseReason, Config, Context, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal,
     ServiceList, Times,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
 use isolation::Parked;
+use membership::Membership;
 use shutdown::Shutdown;
 use versions::{Versions, owner};
 
@@ -96,6 +101,8 @@ pub struct Agents {
     file: Composition,
     directory: Arc<Directory>,
     versions: Versions,
+    membership: Membership,
+    balancer: Balancer,
     /// The local replicas by group index; `None` for groups without one.
     replicas: Vec<Option<Replica>>,
     /// The group index of each local replica, by its id in the journal.
@@ -146,6 +153,11 @@ pub struct Agents {
 #[derive(Debug, Default)]
 struct Peer {
     is_up: bool,
+    /// When the peer last connected or disconnected.
+    since: Instant,
+    /// The number of servers in the peer's grid file, once it has told.
+    listed: Option<u32>,
+    offers: Offers,
     /// The peer's latest hello. Until one arrives, this server sends it only its own hello.
     hello: Option<Hello>,
     /// The latest table version exchanged with the peer. `table` collects the chunks of one that it
@@ -179,6 +191,8 @@ impl Protocol for Agents {
     const WORD: &'static str = "agents";
     const VERSION: u32 = Format::LATEST as u32;
     const BYTES: bool = true;
+    const RESIZES: bool = true;
+    const MIXES_SIZES_SINCE: Option<u32> = Some(Format::V2 as u32);
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = &[Volume {
         name: "agents",
@@ -212,6 +226,8 @@ impl Protocol for Agents {
             file: config.protocol.clone(),
             directory: Arc::new(directory),
             versions: Versions::default(),
+            membership: Membership::default(),
+            balancer: Balancer::default(),
             owners: BTreeMap::new(),
             holders: BTreeMap::new(),
             sizes: BTreeMap::new(),
@@ -282,6 +298,7 @@ impl Protocol for Agents {
 
     fn start(&mut self, cx: &mut Cx<'_>) {
         self.started = cx.now();
+        self.follow_file(cx);
         if self.refusal.reason().is_none() {
             self.recover(cx);
         }
@@ -321,15 +338,20 @@ impl Protocol for Agents {
     }
 
     fn peer_up(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        self.follow_file(cx);
         self.peers[peer as usize] = Peer {
             is_up: true,
+            since: cx.now(),
             ..Peer::default()
         };
         self.send_hello(cx, peer);
     }
 
-    fn peer_down(&mut self, _: &mut Cx<'_>, peer: u32) {
-        self.peers[peer as usize] = Peer::default();
+    fn peer_down(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        self.peers[peer as usize] = Peer {
+            since: cx.now(),
+            ..Peer::default()
+        };
         self.versions.has_news = true;
         self.pair_all(peer);
         for group in 0..self.routes.len() {
@@ -381,6 +403,9 @@ impl Protocol for Agents {
         }
         if !self.runs_agents() {
             return Some("it waits for the table of agents".into());
+        }
+        if let Some(problem) = self.membership_problem() {
+            return Some(problem);
         }
         let (name, reason) = self.lacking().find(|(_, reason)| *reason != DIVERGED)?;
         Some(format!("agent {name}: {reason}"))
@@ -441,6 +466,9 @@ impl Protocol for Agents {
         if self.ticks_at.is_some_and(|at| at <= now) {
             self.tick(cx);
         }
+        if self.balancer.due.take_if(|at| *at <= now).is_some() {
+            self.balance_leaders(cx);
+        }
         if self.works_at.take_if(|at| *at <= now).is_some() {
             self.work(cx);
         }
@@ -458,6 +486,7 @@ impl Protocol for Agents {
         let alarm = self.alarms.first().map(|(at, _)| *at);
         alarm
             .into_iter()
+            .chain(self.balancer.due)
             .chain(self.ticks_at)
             .chain(self.works_at)
             .min()

@@ -11,17 +11,19 @@
 //!    voters and moves its buckets.
 //! 3. [`Stage::Settled`]: replicas, groups and agents that are no longer needed are deleted.
 
+mod absence;
 mod chain;
 mod change;
 mod codec;
 mod outline;
+mod placement;
 mod register;
 mod steps;
 
 pub(crate) use chain::{Chain, Servers};
 pub use outline::Placement;
 pub(crate) use register::{REPLACEMENT, Register, put, register_disk};
-pub(crate) use steps::servers;
+pub(crate) use steps::{amount, servers};
 
 use crate::codec::Write;
 use crate::composition::{AgentSpec, Composition};
@@ -32,12 +34,11 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
+use placement::{first_table_spec, place_replicas, table_spec};
 
 /// The name and type name of the metadata agent, which replicates the table. The dot makes it
 /// invalid as the name of any other agent.
 pub(crate) const TABLE: &str = ".table";
-/// The number of replicas of the metadata agent, if the grid has that many zones.
-const VOTERS: usize = 3;
 
 /// One version of a grid's metadata: its agents, their configuration, and the placement of their
 /// replicas and buckets. Each stage of a reconfiguration creates a new version.
@@ -50,10 +51,13 @@ pub struct Table {
     pub(crate) settled: u64,
     /// The desired agents during [`Stage::Preparing`]; empty otherwise.
     goal: Vec<AgentSpec>,
+    /// The zone of every server that the grid has ever had, or [`REMOVED`](crate::composition::REMOVED).
     pub(crate) zones: Vec<String>,
     pub(crate) agents: Vec<TableEntry>,
     /// The ids of the removed agents. Messages to them are acknowledged and dropped.
     pub(crate) removed: BTreeSet<u64>,
+    /// The servers that the running reconfiguration does not wait for, each with its disk id.
+    pub(crate) absent: BTreeMap<u32, u64>,
 }
 
 /// The stage of a reconfiguration: new groups bootstrap, then voters and buckets move.
@@ -93,8 +97,8 @@ pub(crate) struct Group {
     pub(crate) version: u64,
     /// The buckets that the group held when it was created.
     pub(crate) buckets: Range<u16>,
-    /// Every server that has ever had a replica. The index is the replica id, and replica 0 is the
-    /// preferred leader.
+    /// Every server that has ever had a replica. The index is the replica id, and replica 0
+    /// campaigns first.
     pub(crate) replicas: Vec<ReplicaHost>,
     /// How many of the first `replicas` bootstrap the log. It becomes 0 once voters or buckets may
     /// have changed: an empty replica must then get its state from a peer.
@@ -121,45 +125,6 @@ pub(crate) struct ReplicaHost {
     /// The table version that gave the server its replica, or `None` if the replica was deleted. A
     /// recreated replica counts as a different voter, because it has forgotten its promises.
     pub(crate) since: Option<u64>,
-}
-
-/// Chooses the servers for a shard's replicas by rendezvous hashing, at most one per zone. So
-/// adding an agent moves no other ordinary agent's replicas, and adding a server moves few.
-fn place_replicas(zones: &[String], spec: &AgentSpec, shard: usize) -> Vec<u32> {
-    let score = |server: u32| {
-        let mut bytes = spec.name.clone().into_bytes();
-        bytes.extend((shard as u32).to_le_bytes());
-        bytes.extend(server.to_le_bytes());
-        hash(&bytes)
-    };
-    let may = (0..zones.len() as u32).filter(|id| spec.may_use(*id));
-    let mut ranked: Vec<_> = may.map(|id| (score(id), id)).collect();
-    ranked.sort_unstable_by(|a, b| b.cmp(a));
-    one_per_zone(zones, ranked.into_iter().map(|(_, id)| id))
-        .take(spec.voters as usize)
-        .collect()
-}
-
-/// Returns the first of these servers in each zone.
-fn one_per_zone(zones: &[String], servers: impl Iterator<Item = u32>) -> impl Iterator<Item = u32> {
-    let mut seen = BTreeSet::new();
-    servers.filter(move |id| zones[*id as usize].is_empty() || seen.insert(&zones[*id as usize]))
-}
-
-/// Returns the configuration of the metadata agent. It prefers the lowest server ids that other
-/// agents may use, so when every agent is moved off a server, the metadata replica moves too,
-/// provided that the servers in use span enough zones.
-fn own_spec(agents: &[AgentSpec], zones: &[String]) -> AgentSpec {
-    let mut servers: Vec<_> = (0..zones.len() as u32).collect();
-    servers.sort_by_cached_key(|id| !agents.iter().any(|agent| agent.may_use(*id)));
-    let servers: BTreeSet<_> = one_per_zone(zones, servers.into_iter())
-        .take(VOTERS)
-        .collect();
-    AgentSpec {
-        voters: servers.len() as u32,
-        servers,
-        ..AgentSpec::new(TABLE, TABLE)
-    }
 }
 
 impl Group {
@@ -289,7 +254,7 @@ impl Table {
         zones.resize(servers as usize, String::new());
         let own = composition
             .has_table
-            .then(|| own_spec(&composition.agents, &zones));
+            .then(|| first_table_spec(&composition.agents, &zones));
         let specs = composition.agents.iter().chain(&own);
         Self {
             agents: specs.map(|spec| TableEntry::new(spec, &zones, 0)).collect(),

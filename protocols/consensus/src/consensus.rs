@@ -301,6 +301,12 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
         (self.election.next_attempt, self.election.failed_ballots) = (now, 0);
     }
 
+    /// Raises [`Config::servers`] to `servers`, if it is lower. The members stay the same.
+    pub fn add_servers(&mut self, servers: u32) {
+        let count = self.group.peers.len().max(servers as usize);
+        self.group.peers.resize(count, Peer::default());
+    }
+
     /// Reports that the next `count` records from [`Output::Store`] are durable, in order. This
     /// releases the replies that waited for them.
     pub fn handle_stored(&mut self, count: usize) {

@@ -4,7 +4,7 @@
 use super::{Log, Outputs, RESEND_TIMEOUT, Replica, ReplicaEnv, ToReplica, send};
 use crate::codec::CHUNK_SIZE;
 use crate::envelope::{Content, Envelope};
-use crate::keys::hash;
+use crate::keys::{hash, mix};
 use crate::message::{BucketChunk, Endpoint, Entry};
 use crate::state::ALL_RECEIVED;
 use crate::table::Stage;
@@ -50,7 +50,31 @@ impl Reconfiguration {
     }
 }
 
+impl ReplicaEnv<'_> {
+    /// Returns the disk id with which a replica will vote, if the reconfiguration goes on without
+    /// its server.
+    fn absent_disk(&self, replica_id: u32) -> Option<u64> {
+        let host = self.scope.group.replicas.get(replica_id as usize)?;
+        let disk = self.scope.directory.table.absent.get(&host.server)?;
+        Some(mix(*disk, host.since?))
+    }
+}
+
 impl Replica {
+    /// Makes room for replica ids below `servers`.
+    pub(crate) fn add_servers(&mut self, servers: u32) {
+        if let Some(consensus) = self.consensus() {
+            consensus.add_servers(servers);
+        }
+    }
+
+    /// Tries to replace the group's leader, unless this replica would have to catch up first.
+    pub(crate) fn take_over(&mut self, now: Instant) {
+        if let Some(consensus) = self.consensus().filter(|consensus| !consensus.is_behind()) {
+            consensus.take_over(now);
+        }
+    }
+
     /// Returns whether the voters in force are those that the group's assignment asks for. If it
     /// drops replicas, a voter change must also have been committed after it.
     pub(super) fn has_its_voters(&self) -> bool {
@@ -84,6 +108,8 @@ impl Replica {
         };
         state.has_begun()
             && self.orphans(env).next().is_none()
+            // A group that has started without some voters adds them before it gets data.
+            && (!scope.group.is_spare || env.chain.is_some() || self.has_its_voters())
             && (scope.directory.table.stage == Stage::Preparing || is_carried_out())
     }
 
@@ -151,7 +177,7 @@ impl Replica {
     }
 
     /// Proposes the assigned voters once all new ones, and a majority of the whole set, have caught
-    /// up, so that they don't slow commits.
+    /// up, so that they don't slow commits. Does not wait for those that the table lists as absent.
     pub(super) fn change_voters(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if !self.leads() || self.has_its_voters() {
             return;
@@ -185,7 +211,9 @@ impl Replica {
                     outputs,
                 );
             }
-            let Some(known) = latest.disk(replica_id).or(has_caught_up.then_some(disk)) else {
+            let known = latest.disk(replica_id).or(has_caught_up.then_some(disk));
+            let Some(known) = known.or_else(|| env.absent_disk(replica_id).filter(|_| !peer.up))
+            else {
                 return;
             };
             members.insert(replica_id, known);

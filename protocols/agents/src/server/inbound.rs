@@ -29,6 +29,8 @@ impl Agents {
                 Item::Replica(id, message) => self.deliver(cx, peer, id, message)?,
                 Item::Envelope { hops, envelope } => self.envelopes.push_back((hops, envelope)),
                 Item::Format(format) => self.adopt_format(cx, format),
+                Item::Listed(servers) => session.listed = Some(servers),
+                Item::Offer { group, links } => self.handle_offer(cx, peer, group, links),
                 Item::Hello(hello) => {
                     self.gateway.last_hello_at = cx.now();
                     self.handle_hello(cx, peer, hello);
@@ -41,6 +43,7 @@ impl Agents {
                         session.leading.insert(id);
                         if self.routes[group].replace(peer) != Some(peer) {
                             self.reachable.insert(Endpoint::Group(id));
+                            self.schedule_balancing(cx.now());
                         }
                     }
                 }

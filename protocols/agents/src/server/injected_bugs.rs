@@ -221,6 +221,8 @@ impl Flawed {
                 | Item::Hello(_)
                 | Item::Leads { .. }
                 | Item::Follows(_)
+                | Item::Listed(_)
+                | Item::Offer { .. }
                 | Item::Elects(..)
                 | Item::Stranded { .. }
                 | Item::Table { .. }
@@ -391,6 +393,8 @@ impl Protocol for Flawed {
     const WORD: &'static str = Agents::WORD;
     const VERSION: u32 = Agents::VERSION;
     const BYTES: bool = true;
+    const RESIZES: bool = Agents::RESIZES;
+    const MIXES_SIZES_SINCE: Option<u32> = Agents::MIXES_SIZES_SINCE;
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = Agents::VOLUMES;
     type Event = AgentsEvent;

@@ -6,18 +6,18 @@ use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::reply::Reply;
 use crate::spec_text::{escape, unescape};
-use crate::table::{Table, put, servers};
+use crate::table::{Table, put};
 use crate::trace;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
+use chatroom_core::{ErrorCode, MAX_SERVERS};
 use chatroom_machine::Conn;
 
 /// The maximum size in bytes of the lines that describe a change, and of a placement table.
 const MAX_TABLE: usize = 4 << 20;
 /// How many mistakes or groups an answer names at most.
-const MAX_NAMED: usize = 20;
+pub(super) const MAX_NAMED: usize = 20;
 /// The prefix of the `@grid want` item that restarts an agent's lost groups with an empty state.
 const RESET: &str = "reset ";
 
@@ -25,8 +25,9 @@ const RESET: &str = "reset ";
 /// separated by tabs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order<'a> {
-    /// `@grid want WHAT`: adds `agent SETTINGS`, `zone SERVER NAME` or `reset AGENT` to this
-    /// connection's desired configuration, which the next `plan` or `apply` consumes. Has no reply.
+    /// `@grid want WHAT`: adds `servers COUNT`, `remove SERVER`, `zone SERVER NAME`,
+    /// `agent SETTINGS` or `reset AGENT` to this connection's desired configuration, which the next
+    /// `plan` or `apply` consumes. `COUNT` defaults to that of the server's file. Has no reply.
     Want(&'a str),
     /// `@grid plan`: replies `plan VERSION`, then the steps that lead from that table version to
     /// the desired configuration. Changes nothing.
@@ -78,12 +79,33 @@ impl Composition {
             .iter()
             .enumerate()
             .filter(|(_, zone)| !zone.is_empty());
-        let zones = zones.map(|(id, zone)| format!("@grid want zone {id} {}\n", escape(zone)));
+        let zones = zones.map(|(id, zone)| {
+            if self.is_removed(id as u32) {
+                format!("@grid want remove {id}\n")
+            } else {
+                format!("@grid want zone {id} {}\n", escape(zone))
+            }
+        });
         let agents = self
             .agents
             .iter()
             .map(|agent| format!("@grid want agent {agent}\n"));
         zones.chain(agents).collect()
+    }
+
+    /// Applies a `@grid want` item that is about servers. Returns `None` if it is invalid.
+    fn set_servers(&mut self, item: &str) -> Option<()> {
+        let mut words = item.splitn(3, ' ');
+        let (what, number) = (words.next()?, words.next()?.parse::<u32>().ok()?);
+        match (what, words.next()) {
+            ("servers", None) if (1..=MAX_SERVERS).contains(&number) => {
+                self.zones.resize(number as usize, String::new());
+            }
+            ("remove", None) if (number as usize) < self.zones.len() => self.remove_server(number),
+            ("zone", Some(name)) => *self.zones.get_mut(number as usize)? = unescape(name)?,
+            _ => return None,
+        }
+        Some(())
     }
 }
 
@@ -135,40 +157,11 @@ impl Agents {
         self.reply(cx, replies);
     }
 
-    fn show(&self) -> String {
-        let table = &self.directory.table;
-        let mut answer = format!("table {} {}", table.version, table.settled);
-        let is_down = |id: &u32| *id != self.id && !self.peers[*id as usize].is_up;
-        for (id, mut missing) in self.unfinished().take(MAX_NAMED) {
-            let Some(group) = self.directory.find_group(id) else {
-                continue;
-            };
-            if let Some(loss) = self.loss_of(group) {
-                answer += &format!("\t{loss}");
-                continue;
-            }
-            let name = self.directory.name_of(group);
-            let down: Vec<_> = self
-                .directory
-                .group(group)
-                .hosts()
-                .filter(is_down)
-                .collect();
-            missing.retain(|id| !down.contains(id));
-            answer += &if down.is_empty() {
-                format!("\t{name} waits for {}", servers(missing))
-            } else {
-                format!("\t{name} waits, without a link to {}", servers(down))
-            };
-        }
-        answer
-    }
-
     /// Parses a client's `@grid want` items into the desired composition.
     fn goal(&self, lines: &str) -> Result<Composition, String> {
         let mut goal = Composition {
             types: self.file.types.clone(),
-            zones: alloc::vec![String::new(); self.peers.len()],
+            zones: alloc::vec![String::new(); self.membership.listed as usize],
             has_table: true,
             ..Composition::default()
         };
@@ -180,24 +173,13 @@ impl Agents {
         for line in lines.lines().filter(|line| !line.starts_with(RESET)) {
             if let Some(spec) = line.strip_prefix("agent ") {
                 goal.agents.push(spec.parse::<AgentSpec>()?);
-                continue;
-            }
-            let zone = line
-                .strip_prefix("zone ")
-                .and_then(|rest| rest.split_once(' '));
-            let zone = zone.and_then(|(id, name)| {
-                Some((
-                    goal.zones.get_mut(id.parse::<usize>().ok()?)?,
-                    unescape(name)?,
-                ))
-            });
-            let Some((zone, name)) = zone else {
-                let (line, last) = (crate::agent::echo(line.as_bytes()), self.peers.len() - 1);
+            } else if goal.set_servers(line).is_none() {
+                let (line, last) = (crate::agent::echo(line.as_bytes()), goal.zones.len() - 1);
                 return Err(format!(
-                    "{line}: expected agent SETTINGS, reset AGENT, or zone SERVER NAME for a server up to {last}"
+                    "{line}: expected agent SETTINGS, reset AGENT, servers COUNT up to {MAX_SERVERS}, or \
+                     remove SERVER or zone SERVER NAME for a server up to {last}"
                 ));
-            };
-            *zone = name;
+            }
         }
         // Group agents are configured by each server's file, not by the table.
         let mut goal = goal.without_groups();
@@ -276,7 +258,7 @@ impl Agents {
             ));
         }
         let goal = self.goal(&lines).map_err(|why| (ErrorCode::Invalid, why))?;
-        let count = self.peers.len() as u32;
+        let count = goal.zones.len() as u32;
         let mut next = self
             .directory
             .table
@@ -285,6 +267,7 @@ impl Agents {
                 let mistakes = mistakes.iter().take(MAX_NAMED).map(ToString::to_string);
                 (ErrorCode::Invalid, mistakes.collect::<Vec<_>>().join("\t"))
             })?;
+        self.check_servers(&next)?;
         let resets: Vec<_> = lines
             .lines()
             .filter_map(|line| line.strip_prefix(RESET))

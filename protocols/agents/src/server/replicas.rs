@@ -16,7 +16,7 @@ use chatroom_machine::Duration;
 
 /// If a sync takes at least this long, snapshots are stored in one go, because a sync per chunk
 /// would take too long.
-const SLOW_DISK: Duration = Duration::from_millis(100);
+pub(super) const SLOW_DISK: Duration = Duration::from_millis(100);
 /// A leader announces its state's size again when that has changed by a quarter plus this many
 /// bytes.
 const SIZE_SLACK: u64 = 8 << 10;
@@ -163,6 +163,7 @@ impl Agents {
         if before != leader && leader.is_some() {
             self.versions.has_news |= directory.register_group() == Some(group);
             self.reachable.insert(Endpoint::Group(id));
+            self.schedule_balancing(env.now);
         }
     }
 

@@ -16,6 +16,7 @@ impl Agents {
     /// Routes envelopes and runs replicas until no work is left or [`MAX_STEPS`] is reached. Then
     /// starts the checkpoints that are due, and sends the frames.
     pub(super) fn process_pending(&mut self, cx: &mut Cx<'_>) {
+        self.follow_file(cx);
         self.negotiate_format(cx);
         for _ in 0..MAX_STEPS {
             self.dispatch(cx);

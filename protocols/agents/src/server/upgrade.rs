@@ -30,7 +30,9 @@ impl Agents {
             if self.peers[server as usize].is_up {
                 cx.version_of(server) >= Format::LATEST as u32
             } else {
-                server == self.id || has_waited && self.runs_agents() && !has_replica(server)
+                server == self.id
+                    || self.file.is_removed(server) && !has_replica(server)
+                    || has_waited && self.runs_agents() && !has_replica(server)
             }
         };
         if (0..self.peers.len() as u32).all(agrees) {
@@ -51,6 +53,7 @@ impl Agents {
                 self.announce_format(cx, peer);
             }
         }
+        self.versions.has_news = true;
         self.dirty.extend(self.owners.values());
     }
 

@@ -8,6 +8,7 @@ use super::losses::{DiskHistory, Losses};
 use super::{Agents, Cx, DISK, LOG, TABLE_RECORD};
 use crate::agent::{Agent, BucketAddress};
 use crate::codec::{CHUNK_SIZE, Read, Write};
+use crate::composition::REMOVED;
 use crate::directory::Directory;
 use crate::event::AgentsEvent;
 use crate::frame::{Hello, Item};
@@ -217,15 +218,9 @@ impl Agents {
     /// Switches to `table`, keeping the replicas that it still assigns to this server. Returns the
     /// journal ids of the dropped replicas.
     fn set_table(&mut self, cx: &mut Cx<'_>, table: Table) -> Vec<Owner> {
-        let (table, servers) = (Arc::new(table), self.peers.len());
-        let directory = match table.zones.len() {
-            needed if needed > servers => Err(format!(
-                "the grid's table of agents is for {needed} servers, and this server's file has {servers}: \
-                 give it the file that the others have"
-            )),
-            _ => Directory::new(Arc::clone(&table), &self.file.types),
-        };
-        let directory = match directory {
+        self.add_peers(table.zones.len());
+        let table = Arc::new(table);
+        let directory = match Directory::new(Arc::clone(&table), &self.file.types) {
             Ok(directory) => Arc::new(directory),
             Err(why) => {
                 self.refusal.refuse(why);
@@ -278,6 +273,8 @@ impl Agents {
         // Elections that are still running will be announced again.
         self.peers[self.id as usize].electing.clear();
         crate::trace::emit(cx, AgentsEvent::Table(table));
+        self.follow_table(cx, &before.table);
+        self.schedule_balancing(cx.now());
         deleted
     }
 
@@ -390,6 +387,8 @@ impl Agents {
         }
         self.peers[peer as usize].hello = Some(hello);
         self.announce_format(cx, peer);
+        self.announce_file(cx, peer);
+        self.schedule_balancing(cx.now());
         // The peer repeats its announcements of leaders and elections after each hello.
         self.peers[peer as usize].leading.clear();
         self.peers[peer as usize].electing.clear();
@@ -568,8 +567,11 @@ impl Agents {
         {
             let mut snapshot = Vec::new();
             bucket.agent.snapshot(&mut snapshot);
-            // The register is empty until the first version is committed.
-            Register::restore(&snapshot).and_then(|register| self.install(cx, &register.table));
+            if let Some(register) = Register::restore(&snapshot) {
+                self.membership.disks = register.disks();
+                // The register is empty until the first version is committed.
+                self.install(cx, &register.table);
+            }
         }
         for (request, reply) in core::mem::take(&mut self.gateway.own) {
             let versions = &mut self.versions;
@@ -628,7 +630,8 @@ impl Agents {
     }
 
     /// Proposes the next table version, if this server leads the metadata agent and one is due: the
-    /// first table, the next stage of a reconfiguration, or a chain repair.
+    /// first table, the next stage of a reconfiguration, a chain repair, a reconfiguration that
+    /// goes on without a server, or other voters for the metadata agent.
     fn advance(&mut self, cx: &mut Cx<'_>) {
         let (table, group) = (&self.directory.table, self.directory.register_group());
         if self.versions.request.is_some()
@@ -638,6 +641,8 @@ impl Agents {
         }
         let next = if table.version == 0 {
             let mut goal = self.file.clone();
+            let servers = table.zones.len();
+            goal.zones.resize(servers, String::new());
             self.add_zones(&mut goal.zones);
             // A peer that has not connected yet may have a table that all metadata replicas have
             // lost.
@@ -645,11 +650,13 @@ impl Agents {
             let is_early = !self.is_ephemeral && cx.now().since(self.started) < dialling;
             // Zones that come from the environment are known only for connected servers.
             if (is_early || !self.file.own_zone.is_empty())
-                && self.hellos().count() + 1 < self.peers.len()
+                && table
+                    .servers()
+                    .any(|id| id != self.id && self.peers[id as usize].hello.is_none())
             {
                 return;
             }
-            if let Some(mistake) = goal.mistakes(self.peers.len() as u32).first() {
+            if let Some(mistake) = goal.mistakes(servers as u32).first() {
                 self.refusal.refuse(mistake.to_string());
                 return cx.crash();
             }
@@ -660,6 +667,10 @@ impl Agents {
             && let Some(repaired) = table.repair_chains(self)
         {
             repaired
+        } else if let Some(excused) = self.excuse_absent_servers(cx.now()) {
+            excused
+        } else if let Some(improved) = self.improve_table_voters() {
+            improved
         } else {
             return;
         };
@@ -673,8 +684,7 @@ impl Agents {
     }
 
     /// Fills the empty entries of `zones` with the zone that each server reports, or last reported.
-    pub(super) fn add_zones(&self, zones: &mut Vec<String>) {
-        zones.resize(self.peers.len(), String::new());
+    pub(super) fn add_zones(&self, zones: &mut [String]) {
         for (id, zone) in zones
             .iter_mut()
             .enumerate()
@@ -683,14 +693,16 @@ impl Agents {
             let reported = if id == self.id as usize {
                 Some(&self.file.own_zone)
             } else {
-                self.peers[id].hello.as_ref().map(|hello| &hello.zone)
+                self.peers
+                    .get(id)
+                    .and_then(|peer| Some(&peer.hello.as_ref()?.zone))
             };
             let last = self
                 .directory
                 .table
                 .zones
                 .get(id)
-                .filter(|_| !self.file.own_zone.is_empty());
+                .filter(|zone| *zone != REMOVED && !self.file.own_zone.is_empty());
             *zone = reported.or(last).cloned().unwrap_or_default();
         }
     }

@@ -1,7 +1,7 @@
 //! Validates a reconfiguration, and computes the placement table version for each of its stages.
 
-use super::{Group, GroupId, ReplicaHost, Stage, Table, TableEntry, own_spec, place_replicas};
-use crate::composition::{AgentSpec, Composition, Mistake};
+use super::{Group, GroupId, ReplicaHost, Stage, Table, TableEntry, place_replicas, table_spec};
+use crate::composition::{AgentSpec, Composition, Mistake, REMOVED};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -49,7 +49,12 @@ impl TableEntry {
 
     /// Returns why the agent can't change to `spec`, as (setting, value, reason), or `None` if it
     /// can.
-    fn obstacle(&self, spec: &AgentSpec, goal: &Composition) -> Option<(&str, String, String)> {
+    fn obstacle(
+        &self,
+        spec: &AgentSpec,
+        goal: &Composition,
+        zones: &[String],
+    ) -> Option<(&str, String, String)> {
         const ANEW: &str = "remove the agent with one change, and add it with the next";
         let was = &self.spec;
         let shards = spec
@@ -81,6 +86,13 @@ impl TableEntry {
         {
             let why =
                 format!("the voters, shards and servers of such an agent can't change: {ANEW}");
+            return Some(("durable", "false".into(), why));
+        }
+        let mut hosts = self.groups.iter().flat_map(Group::hosts);
+        if !spec.durable
+            && let Some(server) = hosts.find(|id| zones[*id as usize] == REMOVED)
+        {
+            let why = format!("such an agent can't move off server {server}: {ANEW}");
             return Some(("durable", "false".into(), why));
         }
         if spec.kind == was.kind {
@@ -186,8 +198,12 @@ impl Table {
         (next.version, next.stage) = (self.version + 1, Stage::Preparing);
         next.zones.clone_from(&goal.zones);
         next.zones.resize(servers as usize, String::new());
+        // Groups still name the servers that are no longer listed.
+        next.zones
+            .resize(self.zones.len().max(servers as usize), REMOVED.into());
+        next.absent.clear();
         next.goal.clone_from(&goal.agents);
-        next.goal.push(own_spec(&goal.agents, &next.zones));
+        next.goal.push(table_spec(&goal.agents, &next.zones));
         // Drop the empty groups that an earlier, unfinished reconfiguration had prepared.
         next.agents.retain(|agent| !agent.is_spare());
         for agent in &mut next.agents {
@@ -204,7 +220,7 @@ impl Table {
                     .push(TableEntry::new(spec, &next.zones, next.version));
                 continue;
             };
-            if let Some((setting, value, problem)) = agent.obstacle(spec, goal) {
+            if let Some((setting, value, problem)) = agent.obstacle(spec, goal, &next.zones) {
                 let (agent, setting) = (spec.name.clone(), setting.into());
                 mistakes.push(Mistake {
                     agent,
@@ -307,6 +323,7 @@ impl Table {
 
     fn settle(&mut self) {
         (self.stage, self.settled) = (Stage::Settled, self.version);
+        self.absent.clear();
         let leaving = self.agents.iter().filter(|agent| agent.is_leaving);
         let leaving: BTreeSet<_> = leaving.map(|agent| agent.id).collect();
         self.agents.retain(|agent| !agent.is_leaving);

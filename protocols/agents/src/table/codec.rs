@@ -4,6 +4,7 @@ use super::{Chain, Group, ReplicaHost, Stage, Table, TableEntry};
 use crate::codec::{Read, Write};
 use crate::composition::AgentSpec;
 use crate::keys::BUCKETS;
+use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -31,6 +32,13 @@ impl Table {
         write_texts(&mut out, &self.zones);
         out.list(&self.agents, |out, agent| agent.write(out));
         out.numbers(&Vec::from_iter(self.removed.iter().copied()));
+        // Since format 2. Earlier releases reject a table with this list.
+        if !self.absent.is_empty() {
+            out.list(&Vec::from_iter(&self.absent), |out, (server, disk)| {
+                out.number((**server).into());
+                out.number(**disk);
+            });
+        }
         out
     }
 
@@ -44,6 +52,11 @@ impl Table {
             zones: texts(from)?,
             agents: from.list(TableEntry::read)?,
             removed: from.numbers()?.into_iter().collect(),
+            absent: if from.is_empty() {
+                BTreeMap::new()
+            } else {
+                BTreeMap::from_iter(from.list(|from| Some((from.small()?, from.number()?)))?)
+            },
         };
         let groups = table.agents.iter().flat_map(|agent| &agent.groups);
         let mut replicas = groups.flat_map(|group| &group.replicas);

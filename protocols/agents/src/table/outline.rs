@@ -24,9 +24,10 @@ impl Table {
     /// result's `types` is empty.
     #[must_use]
     pub fn composition(&self) -> Composition {
+        let listed = self.servers().last().map_or(0, |last| last as usize + 1);
         Composition {
             agents: self.wanted().cloned().collect(),
-            zones: self.zones.clone(),
+            zones: self.zones[..listed].into(),
             ..Composition::default()
         }
     }

@@ -61,6 +61,14 @@ fn version(mut table: &[u8]) -> u64 {
 }
 
 impl Register {
+    /// Returns the disk id that each server has registered last.
+    pub(crate) fn disks(&self) -> BTreeMap<u32, u64> {
+        let registrations = self.drafts.range(!chatroom_core::MAX_SERVERS..);
+        registrations
+            .filter_map(|(key, ids)| Some((!key, u64::from_le_bytes(*ids.last_chunk()?))))
+            .collect()
+    }
+
     /// Returns whether `message` has registered a disk that differs from its server's first one.
     fn is_replacement(&self, mut message: &[u8]) -> Option<bool> {
         let from = &mut message;
@@ -138,6 +146,7 @@ mod tests {
             register.is_replacement(&message).unwrap()
         });
         assert_eq!(answers, [false, false, false, true, true, true, false]);
+        assert_eq!(register.disks(), [(0, 10), (1, 8)].into());
     }
 
     #[test]

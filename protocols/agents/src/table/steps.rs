@@ -16,7 +16,7 @@ pub(crate) fn servers(ids: impl IntoIterator<Item = u32>) -> String {
     format!("server{plural} {}", ids.join(", "))
 }
 
-fn amount(bytes: u64) -> String {
+pub(crate) fn amount(bytes: u64) -> String {
     match bytes {
         0..100_000 => "under 100 kB".into(),
         100_000..10_000_000 => format!("about {} kB", bytes / 1_000),
@@ -124,6 +124,8 @@ impl Table {
             .map(|agent| (&*agent.spec.name, agent))
             .collect();
         let mut steps = Vec::new();
+        let added = self.servers().filter(|id| !before.has_server(*id));
+        steps.extend(added.map(|id| format!("add server {id}")));
         let first = |table: &Self| table.wanted().next().map(|spec| spec.name.clone());
         if let Some(name) = first(self).filter(|_| first(self) != first(before)) {
             steps.push(format!("send clients that name no agent to {name}"));
@@ -148,6 +150,8 @@ impl Table {
                 }
             }
         }
+        let removed = before.servers().filter(|id| !self.has_server(*id));
+        steps.extend(removed.map(|id| format!("remove server {id}")));
         for (name, agent) in by_name.into_iter().filter(|(name, _)| *name != TABLE) {
             let bytes = amount(agent.groups.iter().map(|group| size(group.id)).sum());
             steps.push(format!("delete {name} with its state, {bytes}"));

@@ -1,0 +1,173 @@
+//! Servers that join the grid, leave it, or are down during a reconfiguration.
+//!
+//! A server's file says which peers it can reach, and the table of agents says which servers get
+//! replicas. Quorums depend on the table alone, so servers whose files differ in length work
+//! together, and each can get a new file at its own time.
+
+use super::{Agents, Cx, Peer};
+use crate::composition::Composition;
+use crate::event::AgentsEvent;
+use crate::format::Format;
+use crate::frame::Item;
+use crate::table::{Servers, Table, servers};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+use chatroom_machine::{Duration, Instant};
+
+/// How long a server must have been down before a reconfiguration goes on without it.
+const ABSENCE: Duration = Duration::from_millis(1_000);
+
+/// What a server knows about the set of servers, besides its sessions.
+#[derive(Debug, Default)]
+pub(super) struct Membership {
+    /// The number of servers in this server's file.
+    pub(super) listed: u32,
+    /// The disk id that each server last registered. Known only with a metadata replica.
+    pub(super) disks: BTreeMap<u32, u64>,
+    /// The servers that the table requires this one to reach: those with a replica.
+    hosts: BTreeSet<u32>,
+    /// The voters that the metadata agent should have, if it has others.
+    better_table_voters: Option<Vec<u32>>,
+}
+
+impl Agents {
+    /// Makes room for sessions with `count` servers. None is ever dropped, because logs may still
+    /// name servers that have left.
+    pub(super) fn add_peers(&mut self, count: usize) {
+        if count > self.peers.len() {
+            self.peers.resize_with(count, Peer::default);
+            for replica in self.replicas.iter_mut().flatten() {
+                replica.add_servers(count as u32);
+            }
+        }
+    }
+
+    /// Adopts the number of servers of a reloaded file.
+    pub(super) fn follow_file(&mut self, cx: &mut Cx<'_>) {
+        if self.membership.listed != cx.servers() {
+            self.membership.listed = cx.servers();
+            self.add_peers(cx.servers() as usize);
+            for peer in 0..cx.servers() {
+                self.announce_file(cx, peer);
+            }
+        }
+    }
+
+    pub(super) fn announce_file(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        // The item is neither stored nor passed on, so only its receiver must support it.
+        if cx.version_of(peer) >= Format::V2 as u32 {
+            self.push(cx, peer, &Item::Listed(cx.servers()));
+        }
+    }
+
+    /// Takes note of the servers of a table that was just installed in place of `before`.
+    pub(super) fn follow_table(&mut self, cx: &mut Cx<'_>, before: &Table) {
+        let table = &self.directory.table;
+        let groups = table.agents.iter().flat_map(|agent| &agent.groups);
+        self.membership.hosts = groups.flat_map(|group| group.hosts()).collect();
+        self.membership.better_table_voters = table.better_table_voters();
+        let fragile = |spec| {
+            let (zone, count) = table.shared_zone(spec)?;
+            (2 * count >= spec.voters).then_some((spec, zone, count))
+        };
+        // One warning will do, since thousands of agents may have the same cause.
+        if table.settled != before.settled
+            && let Some((spec, zone, count)) = table.wanted().find_map(fragile)
+        {
+            let text = format!(
+                "{count} of its {} voters are in the zone {zone}, so it would not survive that \
+                 zone's failure: that takes servers in three zones",
+                spec.voters
+            );
+            let agent = spec.name.as_str().into();
+            cx.emit(AgentsEvent::Warning { agent, text });
+        }
+    }
+
+    /// Returns why the set of servers keeps this one from being ready, if it does.
+    pub(super) fn membership_problem(&self) -> Option<String> {
+        let unlisted = self.membership.hosts.range(self.membership.listed..);
+        if unlisted.clone().next().is_some() {
+            return Some(format!(
+                "there are replicas on {}, which this server's file lacks",
+                servers(unlisted.copied())
+            ));
+        }
+        let is_moving = self.directory.table.is_settled() && self.can_improve_table_voters();
+        is_moving.then(|| "the table of agents does not have all its voters yet".into())
+    }
+
+    /// Checks that all servers can carry out a change to the servers and zones of `next`.
+    pub(super) fn check_servers(&self, next: &Table) -> Result<(), (ErrorCode, String)> {
+        let needed = next.servers().last().map_or(0, |last| last + 1);
+        for server in next.servers() {
+            let listed = if server == self.id {
+                Some(self.membership.listed)
+            } else {
+                self.peers.get(server as usize).and_then(|peer| peer.listed)
+            };
+            if let Some(listed) = listed.filter(|listed| *listed < needed) {
+                let why = format!(
+                    "the change needs {needed} servers, and the file of server {server} has \
+                     {listed}: give it the new file, and send it SIGHUP or restart it"
+                );
+                // The server may be reloading its file right now.
+                return Err((ErrorCode::Unavailable, why));
+            }
+        }
+        // An earlier release may compute the next stage, and would place the replicas differently.
+        if self.format < Format::V2
+            && (next.servers().count() < next.zones.len()
+                || next.wanted().any(|spec| next.shared_zone(spec).is_some()))
+        {
+            let why = "no server can be removed, and no voters can share a zone, until all servers run this release";
+            return Err((ErrorCode::Rejected, why.into()));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the metadata agent should have other voters, and all of them are running.
+    fn can_improve_table_voters(&self) -> bool {
+        self.format >= Format::V2
+            && (self.membership.better_table_voters.as_ref())
+                .is_some_and(|voters| voters.iter().all(|id| self.disk(*id).is_some()))
+            && !self.is_ephemeral
+            && !self.hellos().any(|(_, hello)| hello.is_ephemeral)
+    }
+
+    /// Returns the table version that starts to move the metadata agent to the voters that it
+    /// should have. It began with at most three, chosen before the servers reported their zones.
+    pub(super) fn improve_table_voters(&self) -> Option<Table> {
+        let table = &self.directory.table;
+        if !table.is_settled() || !self.can_improve_table_voters() {
+            return None;
+        }
+        let goal = Composition {
+            types: self.file.types.clone(),
+            has_table: true,
+            ..table.composition()
+        };
+        table.prepare(&goal, goal.zones.len() as u32).ok()
+    }
+
+    /// Returns the table version that lets a reconfiguration go on without the servers that are
+    /// down, if it waits for them.
+    pub(super) fn excuse_absent_servers(&self, now: Instant) -> Option<Table> {
+        if self.format < Format::V2 || self.directory.table.is_settled() {
+            return None;
+        }
+        let is_absent = |peer: &Peer| {
+            !peer.is_up && now.since(peer.since.max(self.started)) >= self.times.patience(ABSENCE)
+        };
+        let mut down = self.membership.disks.clone();
+        down.retain(|id, _| *id != self.id && self.peers.get(*id as usize).is_some_and(is_absent));
+        if down.is_empty() {
+            return None;
+        }
+        let unfinished = self.unfinished().map(|(group, _)| group).collect();
+        self.directory.table.excuse(&unfinished, &down)
+    }
+}
