@@ -51,6 +51,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations: {summary: a has a replica that could not take over from its leader}
+  - name: A removed server is not missed
+    interval: 10s
+    input_series:
+      - {series: 'chatroom_peer_up{instance="a", peer="1"}', values: "0x20"}
+      - {series: 'chatroom_peer_removed{instance="a", peer="1"}', values: "1x20"}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: ChatroomNoMajority, exp_alerts: []}
+      - {eval_time: 2m, alertname: ChatroomPeerMissing, exp_alerts: []}
   - name: Half of a grid of two is no majority
     interval: 10s
     input_series:

@@ -10,7 +10,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
       - alert: ChatroomNoMajority
-        expr: 2 * (1 + sum by (instance) (chatroom_peer_up)) <= 1 + count by (instance) (chatroom_peer_up)
+        expr: 2 * (1 + sum by (instance) (chatroom_peer_up unless chatroom_peer_removed)) <= 1 + count by (instance) (chatroom_peer_up unless chatroom_peer_removed)
         for: 10s
         labels: {severity: critical}
         annotations:
@@ -35,7 +35,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a replica that could not take over from its leader"
       - alert: ChatroomPeerMissing
-        expr: chatroom_peer_up == 0
+        expr: chatroom_peer_up == 0 unless chatroom_peer_removed
         for: 1m
         labels: {severity: warning}
         annotations:

@@ -342,7 +342,11 @@ fn connections_without_a_valid_certificate_are_refused() {
             let names = text.split(|c| !is_name(c));
             // A chat has neither a quorum nor replicas: see tests/operations/metrics.rs and
             // tests/operations/readiness.rs.
-            let replicated = ["chatroom_quorum", "chatroom_lacking"];
+            let replicated = [
+                "chatroom_quorum",
+                "chatroom_lacking",
+                "chatroom_peer_removed",
+            ];
             let of_all = |name: &&str| name.starts_with("chatroom_") && !replicated.contains(name);
             for name in names.filter(of_all) {
                 assert!(

@@ -101,7 +101,13 @@ const FLAWS: [(Flaw, &str); 41] = [
     (Flaw::ReadOvertakes, Reference::READS),
 ];
 
-const DEFECTS: &[(Defect, &str)] = &[];
+const DEFECTS: &[(Defect, &str)] = &[
+    (Defect::AbsentAwaited, PROGRESS),
+    (Defect::AbsentMisnamed, PROGRESS),
+    (Defect::RemovalIgnored, "drained"),
+    (Defect::NeverBalanced, "balanced"),
+    (Defect::LeadersFlap, "balanced"),
+];
 
 /// Returns the property that the plan violates with the injected bug, and without it.
 fn violated(broken: &AgentServers<Flawed>, plan: &Plan) -> [Option<&'static str>; 2] {

@@ -19,6 +19,9 @@ pub struct Dependency {
     pub servers: Vec<u32>,
     /// How many of the group's servers may be down without stopping it.
     pub tolerates: usize,
+    /// How many may be down, also during a reconfiguration, provided that all servers once ran
+    /// together long enough to bootstrap their groups and register their disks.
+    pub tolerates_once_started: usize,
     /// Whether the group waits for the first table of agents, or is being reconfigured.
     pub is_changing: bool,
     /// The step at which the last table version that changed this group was first reported.
@@ -76,10 +79,13 @@ impl Reference {
         let mut found = Vec::new();
         let version = self.directory.table.version;
         if !self.directory.table.is_settled() {
+            let awaited = self.directory.table.awaited();
+            let awaited = awaited.filter_map(|group| self.directory.find_group(group.id));
+            let needed = awaited.chain(self.directory.register_group());
             found.push(Pending {
                 since: self.versions.get(&version).map_or(0, |(step, _)| *step),
                 delay: Duration::ZERO,
-                groups: self.describe((0..self.directory.groups.len()).collect(), None),
+                groups: self.describe(needed.collect(), None),
                 server: None,
                 text: format!("the change in version {version} of the table is unfinished"),
             });
@@ -260,11 +266,18 @@ impl Reference {
         // A replica that has forgotten its promises may not have its vote back.
         let is_whole = has_begun && !is_changing && known.forgot.is_empty();
         let is_durable = self.is_kept(agent);
+        let needs_only_majority =
+            is_durable && group.chain.is_none() && known.servers.is_disjoint(&self.lost_disks);
         Dependency {
             agent: agent.id,
             servers: group.hosts().collect(),
             tolerates: if is_whole {
                 group.voters.len().saturating_sub(1) / 2
+            } else {
+                0
+            },
+            tolerates_once_started: if needs_only_majority {
+                (known.voters - 1) / 2
             } else {
                 0
             },

@@ -144,6 +144,16 @@ injected_bugs! {
     #[non_exhaustive]
     enum Defect;
 
+    /// A change waits for a minority that is down.
+    AbsentAwaited: "absent-awaited",
+    /// A server that is down becomes a voter with a disk that it never had.
+    AbsentMisnamed: "absent-misnamed",
+    /// A server that the operator removes keeps its replicas.
+    RemovalIgnored: "removal-ignored",
+    /// Leaders stay where restarts have left them.
+    NeverBalanced: "never-balanced",
+    /// A server takes over groups that nobody has offered to it.
+    LeadersFlap: "leaders-flap",
 }
 
 /// The options of [`Flawed`].
@@ -489,6 +499,11 @@ impl Protocol for Flawed {
         {
             return;
         }
+        if self.defect == Some(Defect::RemovalIgnored)
+            && matches!(command, Command::Order(super::Order::Want(what)) if what.starts_with("remove "))
+        {
+            return;
+        }
         self.agents.command(cx, client, command);
     }
 
@@ -505,6 +520,7 @@ impl Protocol for Flawed {
     }
 
     fn flush(&mut self, cx: &mut Cx<'_>) {
+        self.inject_membership_bug(cx);
         match self.bug {
             Some(Flaw::LocalClock) => {
                 let now = cx.now().since(Instant::ZERO).as_micros();

@@ -12,9 +12,9 @@ use crate::frame::Item;
 use crate::table::{Servers, Table, servers};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use chatroom_core::ErrorCode;
+use chatroom_core::{ErrorCode, NamedGauge};
 use chatroom_machine::{Duration, Instant};
 
 /// How long a server must have been down before a reconfiguration goes on without it.
@@ -98,6 +98,19 @@ impl Agents {
         }
         let is_moving = self.directory.table.is_settled() && self.can_improve_table_voters();
         is_moving.then(|| "the table of agents does not have all its voters yet".into())
+    }
+
+    /// Returns the metric that tells alerts which peers may stay down.
+    pub(super) fn removed_peers(&self) -> NamedGauge {
+        let table = &self.directory.table;
+        let removed = (0..table.zones.len() as u32)
+            .filter(|id| !table.has_server(*id) && !self.membership.hosts.contains(id));
+        NamedGauge {
+            name: "peer_removed",
+            help: "1 for each server that was removed from the grid, and has no replicas left",
+            label: "peer",
+            values: removed.map(|id| (id.to_string(), 1)).collect(),
+        }
     }
 
     /// Checks that all servers can carry out a change to the servers and zones of `next`.

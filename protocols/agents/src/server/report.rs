@@ -85,6 +85,7 @@ impl Agents {
                 label: "agent",
                 values: handled.collect(),
             },
+self.removed_peers(),
 ].into_iter().chain(self.usage_gauges()).collect()
     }
 }

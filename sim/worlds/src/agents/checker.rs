@@ -5,7 +5,8 @@ use super::availability::{Availability, NOT_ANSWERED, TRUE_ERRORS};
 use super::clients::{Exchange, ONE_REPLY, Pipeline, Request};
 use super::history::History;
 use super::locks::Locks;
-use super::scenario::is_deployed;
+use super::scenario::{Scenario, is_deployed};
+use super::servers::Servers;
 use super::writes::Writes;
 use chatroom_agents::{Address, AgentsEvent, Answer, Composition, Fault, Reference};
 use chatroom_core::{CloseReason, ErrorCode, NodeEvent};
@@ -33,6 +34,8 @@ pub struct Judge {
     locks: Locks,
     writes: Writes,
     history: History,
+    /// Only in the scenario in which servers join and leave.
+    servers: Option<Servers>,
     /// The agent of clients that choose none. `None` for a user's agents, whose replies have no
     /// known form.
     first_agent: Option<String>,
@@ -138,6 +141,8 @@ impl Judge {
             locks: Locks::default(),
             writes: Writes::default(),
             history: History::default(),
+            servers: matches!(Scenario::of(plan), Ok(Some(Scenario::Servers)))
+                .then(Servers::default),
             first_agent: known_agents.map(|known| known.agents[0].name.clone()),
             deploys,
             has_two_handlers: false,
@@ -181,6 +186,9 @@ impl Judge {
                 .availability
                 .check_wait(&request, end, &mut self.sometimes);
             self.unless_handlers_differ(&request, checked)?;
+        }
+        if let Some(servers) = &self.servers {
+            servers.check_end(end, &self.availability.faults, &mut self.sometimes)?;
         }
         Ok(())
     }
@@ -252,6 +260,9 @@ impl Judge {
         event: &AgentsEvent,
     ) -> Result<(), Violation> {
         self.count(event);
+        if let Some(servers) = &mut self.servers {
+            servers.emitted(step, now, who.host.0.into(), event);
+        }
         self.availability.note_time(step, now);
         if self.has_two_handlers
             && !matches!(
@@ -300,6 +311,9 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
         let link = self.links.get(&client).copied().unwrap_or(u64::MAX);
         let connection = self.connections.entry(link).or_default();
         connection.awaits_codes |= line == b"codes";
+        if let Some(servers) = &mut self.servers {
+            servers.client_sent(&String::from_utf8_lossy(line));
+        }
         if let Some(first_agent) = &self.first_agent {
             let (server, agent) = (
                 client.host.0.into(),
@@ -329,6 +343,9 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
             return Ok(());
         }
         let (step, received, reply) = (context.step, context.now, &*String::from_utf8_lossy(line));
+        if let Some(servers) = &mut self.servers {
+            servers.client_received(step, reply);
+        }
         let link = self.links.get(&client).copied().unwrap_or(u64::MAX);
         let connection = self.connections.entry(link).or_default();
         let announced = if self.has_two_handlers {

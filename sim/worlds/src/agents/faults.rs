@@ -1,5 +1,7 @@
 //! When each server and each link was faulty, by the plan and the simulator's clock.
 
+use super::scenario::initial_servers;
+use crate::slow;
 use chatroom_agents::Dependency;
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::names::Host;
@@ -10,6 +12,8 @@ use std::ops::Range;
 const STARTUP: Instant = Instant::from_micros(100_000);
 /// How long a fault outlasts its end in the plan, while delayed and retransmitted bytes arrive.
 const AFTERMATH: Duration = Duration::from_millis(400);
+/// How long a new grid needs all of its servers, with fast links and disks.
+const BOOTSTRAP: Duration = Duration::from_millis(990);
 const NEVER: Instant = Instant::from_micros(2 * MAX_MOMENT);
 
 /// The faults of one run.
@@ -23,6 +27,10 @@ pub(super) struct Faults {
     jumps: Vec<(Instant, Duration)>,
     /// The largest drift of any clock, in parts per million.
     drift: u64,
+    /// The number of servers with which the grid begins.
+    initial_servers: u32,
+    /// How long they need to bootstrap their groups and register their disks.
+    warm_up: Duration,
 }
 
 /// How long the effect of a change lasts.
@@ -86,6 +94,8 @@ impl Faults {
             others: Vec::new(),
             jumps: Vec::new(),
             drift: 0,
+            initial_servers: initial_servers(plan).unwrap_or(plan.hosts).into(),
+            warm_up: BOOTSTRAP + slow::allowance(plan).times(3),
         };
         let heal = plan.phases.heal;
         let next = |change: &Change, from: Instant| {
@@ -146,6 +156,13 @@ impl Faults {
         self.outages[server as usize].iter().any(covers)
     }
 
+    /// Returns whether the grid's first start was free of faults.
+    fn has_started(&self) -> bool {
+        let start = Instant::ZERO..Instant::ZERO + self.warm_up;
+        !(0..self.initial_servers).any(|server| self.was_down(server, &start))
+            && !self.others.iter().any(|(_, time)| overlap(time, &start))
+    }
+
     /// Returns the kind of fault that may have made `groups`, or the client's `server`, unavailable
     /// `during` an interval. A minority of replicas that stays down throughout is no excuse.
     pub(super) fn exemption(
@@ -163,9 +180,14 @@ impl Faults {
                     .iter()
                     .filter(|id| !self.stayed_down(**id, during)),
             );
+            let tolerates = if self.has_started() {
+                group.tolerates.max(group.tolerates_once_started)
+            } else {
+                group.tolerates
+            };
             if group.is_lost {
                 return Some("exempt: the group lost most of its disks");
-            } else if running.len() - before + group.tolerates < group.servers.len() {
+            } else if running.len() - before + tolerates < group.servers.len() {
                 return Some("exempt: a server that the group needs stayed down");
             }
         }

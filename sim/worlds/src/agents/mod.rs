@@ -14,6 +14,7 @@ mod generate;
 mod history;
 mod locks;
 mod scenario;
+mod servers;
 mod writes;
 
 pub use chain::{chain, changed_chain, shop};
@@ -87,6 +88,8 @@ pub struct AgentWorld<P: Protocol> {
     /// incarnations that do.
     deployed: P::Options,
     deploys: u64,
+    /// The number of servers in the file with which the first hosts first start.
+    initial_servers: u16,
     defect: Option<Injection<P>>,
     limits: Limits,
     is_ephemeral: bool,
@@ -156,7 +159,13 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> World for AgentWorld<P> {
     type Machine = Node<P>;
 
     fn spawn(&self, args: &Spawn) -> Node<P> {
-        let mut config = Config::new(args.host.0.into(), args.hosts.into());
+        let is_initial = args.incarnation == 0 && args.host.0 < self.initial_servers;
+        let servers = if is_initial {
+            self.initial_servers
+        } else {
+            args.hosts
+        };
+        let mut config = Config::new(args.host.0.into(), servers.into());
         // No two processes start at the same moment.
         let incarnation = u64::from(args.incarnation + 1) << 32;
         config.incarnation = incarnation + (u64::from(args.host.0) << 16);
@@ -246,7 +255,8 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             .notes
             .get("durability")
             .is_some_and(|note| note == "memory");
-        let reference = Reference::new(&composition, plan.hosts.into(), is_ephemeral);
+        let initial_servers = scenario::initial_servers(plan)?;
+        let reference = Reference::new(&composition, initial_servers.into(), is_ephemeral);
         let reference = match reference {
             Ok(reference) => reference,
             Err(mistake) => return fault(0, mistake.to_string()),
@@ -257,6 +267,7 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             options: (self.options)(composition, self.flaw),
             deployed: (self.options)(deployed, self.flaw),
             deploys,
+            initial_servers,
             defect: self.defect,
             limits: scenario::limits(plan)?,
             is_ephemeral,

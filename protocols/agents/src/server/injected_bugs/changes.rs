@@ -1,6 +1,6 @@
 //! Injected bugs in reconfiguration: bucket moves, voter changes and type upgrades.
 
-use super::{Agents, Cx, Flaw, Flawed};
+use super::{Agents, Cx, Defect, Flaw, Flawed};
 use crate::envelope::{Content, Envelope};
 use crate::keys::hash;
 use crate::message::{BucketChunk, Endpoint, Entry};
@@ -62,6 +62,27 @@ impl Flawed {
             _ => {}
         }
         packed.to_bytes()
+    }
+
+    /// Injects the bugs about absent servers and the balance of leaders. Called before each flush.
+    pub(super) fn inject_membership_bug(&mut self, cx: &Cx<'_>) {
+        let agents = &mut self.agents;
+        if self.defect == Some(Defect::AbsentAwaited) {
+            agents.membership.disks.clear();
+        } else if self.defect == Some(Defect::AbsentMisnamed) {
+            agents
+                .membership
+                .disks
+                .values_mut()
+                .for_each(|disk| *disk = 1);
+        } else if self.defect == Some(Defect::NeverBalanced) {
+            agents.balancer.due = None;
+        } else if self.defect == Some(Defect::LeadersFlap)
+            && agents.balancer.due.is_none()
+            && let Some(leader) = agents.leader(0).filter(|leader| *leader != agents.id)
+        {
+            agents.handle_offer(cx, leader, agents.directory.group(0).id, 0);
+        }
     }
 
     /// Corrupts the reconfiguration state as the injected bug demands. Called before each flush.

@@ -1,6 +1,8 @@
 //! Generates the plans of scenarios. Most have a few faults that are seconds apart: between the
 //! dense faults of other plans no lock runs out undisturbed, and little has to be available.
 
+mod servers;
+
 use super::{DEPLOYS, LAG, MAX_MESSAGE, SCENARIO, Scenario, VARIANT};
 use crate::agents::generate::with_error_codes;
 use chatroom_core::MASTERS;
@@ -40,7 +42,7 @@ impl Scenario {
         let hosts = if self == Self::Flood {
             5
         } else {
-            3 + u16::from(choice.on("hosts").chance(300))
+            3 + u16::from(self == Self::Servers) + u16::from(choice.on("hosts").chance(300))
         };
         let mut families = Families::of(Profile::Calm, choice);
         let mut plan = generate_for(hosts, seed, profile, |_, drawn, _| {
@@ -62,6 +64,7 @@ impl Scenario {
         match self {
             Self::Locks => script.add_locks(choice),
             Self::Keys => script.add_keys(families, choice),
+            Self::Servers => script.add_server_changes(families, choice),
             Self::Flood => script.add_flood(families, choice),
             Self::Deploy => script.add_payments(choice),
         }

@@ -19,6 +19,8 @@ const SCENARIO: &str = "scenario";
 const DEPLOYS: &str = "deploys";
 /// The note with the number of bytes that a peer may lag before its link is closed.
 const LAG: &str = "peer-lag";
+/// The note with the number of servers with which the grid begins, if other hosts join later.
+const INITIAL_SERVERS: &str = "initial-servers";
 /// The maximum request size in bytes, in plans that have the note [`LAG`].
 const MAX_MESSAGE: usize = 2_000;
 
@@ -32,6 +34,8 @@ pub(super) enum Scenario {
     Locks,
     /// Clients create and read keys in several spellings, and a disk is lost.
     Keys,
+    /// An operator adds a server, changes agents while one is down, and removes one.
+    Servers,
     /// Clients send and read more than the servers' limits, also for an agent that is down.
     Flood,
     /// Servers restart with a new release of an agent's handler, which behaves differently.
@@ -43,13 +47,14 @@ impl Scenario {
         match self {
             Self::Locks => "locks",
             Self::Keys => "keys",
+            Self::Servers => "servers",
             Self::Flood => "flood",
             Self::Deploy => "deploy",
         }
     }
 
-    /// Returns the scenario of a seed. Three seeds in eight have one, but none with the profile
-    /// `bytes`.
+    /// Returns the scenario of a seed. About half of the seeds have one, but none with the
+    /// profile `bytes`.
     pub(super) fn draw(seed: u64, profile: Profile) -> Option<Self> {
         match Choice::seed(seed).on(SCENARIO).below(16) {
             _ if profile == Profile::Bytes => None,
@@ -57,6 +62,7 @@ impl Scenario {
             3 => Some(Self::Keys),
             4 => Some(Self::Flood),
             5 => Some(Self::Deploy),
+            15 => Some(Self::Servers),
             _ => None,
         }
     }
@@ -65,11 +71,17 @@ impl Scenario {
         let Some(name) = plan.notes.get(SCENARIO) else {
             return Ok(None);
         };
-        let all = [Self::Locks, Self::Keys, Self::Flood, Self::Deploy];
+        let all = [
+            Self::Locks,
+            Self::Keys,
+            Self::Servers,
+            Self::Flood,
+            Self::Deploy,
+        ];
         match all.into_iter().find(|scenario| scenario.name() == name) {
             None => fault(
                 0,
-                format!("note {SCENARIO} {name:?}: expected locks, keys, flood or deploy"),
+                format!("note {SCENARIO} {name:?}: expected locks, keys, servers, flood or deploy"),
             ),
             found => Ok(found),
         }
@@ -123,6 +135,20 @@ impl Scenario {
                 replicated("store", "kv"),
             ],
             Self::Keys => vec![sharded(2), single],
+            Self::Servers => {
+                let anywhere = |spec, voters| AgentSpec {
+                    voters,
+                    servers: [].into(),
+                    by_chain: false,
+                    ..spec
+                };
+                let locks = AgentSpec {
+                    shards: Some(1),
+                    ..AgentSpec::new("locks", "locks")
+                };
+                let voters = if varies("locks", "alone", 300) { 1 } else { 3 };
+                vec![anywhere(sharded(7), 3), anywhere(locks, voters)]
+            }
             Self::Flood => vec![
                 sharded(if varies("store", "many", 300) { 12 } else { 1 }),
                 single,
@@ -164,6 +190,12 @@ fn number(plan: &Plan, note: &str, range: RangeInclusive<u64>) -> Result<Option<
 /// Returns a bit for each incarnation that runs the changed handler.
 pub(super) fn deploys(plan: &Plan) -> Result<u64, PlanError> {
     number(plan, DEPLOYS, 0..=u64::MAX).map(Option::unwrap_or_default)
+}
+
+/// Returns the number of servers with which the grid begins.
+pub(super) fn initial_servers(plan: &Plan) -> Result<u16, PlanError> {
+    let count = number(plan, INITIAL_SERVERS, 1..=plan.hosts.into())?;
+    Ok(count.map_or(plan.hosts, |count| count as u16))
 }
 
 pub(super) fn is_deployed(deploys: u64, incarnation: u32) -> bool {

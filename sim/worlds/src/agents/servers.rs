@@ -1,0 +1,140 @@
+//! Checks where replicas and leaders end up after an operator has added and removed servers.
+
+use super::faults::Faults;
+use chatroom_agents::{AgentsEvent, Table};
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::observer::Violation;
+use chatroom_sim::sometimes::Sometimes;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Property: once a change is complete, the servers that it removed have no replicas.
+const DRAINED: &str = "drained";
+/// Property: in a quiet grid, leaders stay where they are, and no server leads two groups more than
+/// another voter of one of them.
+const BALANCED: &str = "balanced";
+
+/// How long after the last fault or reconfiguration leaders may still move.
+pub(super) const SETTLING: Duration = Duration::from_millis(10_000);
+
+#[derive(Debug)]
+struct Election {
+    server: u32,
+    step: u64,
+    at: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Servers {
+    /// The latest table, and when it appeared.
+    table: Arc<Table>,
+    changed_at: Instant,
+    /// The last election of each group, by `AGENT/SHARD`.
+    elections: BTreeMap<String, Election>,
+    /// The servers that the operator's last request lists, without those that it removes.
+    wanted: Vec<u32>,
+    /// The step at which the operator read that this request was accepted, and the table version.
+    applied: Option<(u64, u64)>,
+}
+
+impl Servers {
+    pub(super) fn client_sent(&mut self, line: &str) {
+        let number = |prefix| line.strip_prefix(prefix)?.parse::<u32>().ok();
+        if let Some(count) = number("@grid want servers ") {
+            (self.wanted, self.applied) = ((0..count).collect(), None);
+        } else if let Some(removed) = number("@grid want remove ") {
+            self.wanted.retain(|server| *server != removed);
+        }
+    }
+
+    pub(super) fn client_received(&mut self, step: u64, line: &str) {
+        if let Some(Ok(version)) = line.strip_prefix("applied ").map(str::parse) {
+            self.applied = Some((step, version));
+        }
+    }
+
+    pub(super) fn emitted(&mut self, step: u64, at: Instant, server: u32, event: &AgentsEvent) {
+        if let AgentsEvent::Leading { agent, shard } = event {
+            let election = Election { server, step, at };
+            self.elections.insert(format!("{agent}/{shard}"), election);
+        } else if let AgentsEvent::Table(table) = event
+            && table.version() > self.table.version()
+        {
+            (self.table, self.changed_at) = (Arc::clone(table), at);
+        }
+    }
+
+    pub(super) fn check_end(
+        &self,
+        end: Instant,
+        faults: &Faults,
+        counts: &mut Sometimes,
+    ) -> Result<(), Violation> {
+        if !self.table.is_settled() {
+            return Ok(());
+        }
+        self.check_drained(counts)?;
+        let disturbances = faults.transitions().filter(|at| *at <= end);
+        let settled_at = disturbances.fold(self.changed_at, Instant::max) + SETTLING;
+        if settled_at < end {
+            counts.hit("checked the balance of leaders");
+            self.check_balance(settled_at, |server| !faults.was_down(server, &(end..end)))?;
+        }
+        Ok(())
+    }
+
+    fn check_drained(&self, counts: &mut Sometimes) -> Result<(), Violation> {
+        let is_complete = |(_, version): &(u64, u64)| *version < self.table.version();
+        let Some((step, _)) = self
+            .applied
+            .filter(is_complete)
+            .filter(|_| !self.wanted.is_empty())
+        else {
+            return Ok(());
+        };
+        counts.hit("changed the set of servers");
+        self.table.placements().try_for_each(|group| {
+            let (name, hosts, wanted) = (group.name, group.hosts, &self.wanted);
+            let is_drained = hosts.iter().all(|host| wanted.contains(host));
+            Violation::unless(is_drained, DRAINED, [step], || {
+                format!(
+                    "{name} has replicas on {hosts:?}, though the operator kept only {wanted:?}"
+                )
+            })
+        })
+    }
+
+    fn check_balance(
+        &self,
+        settled_at: Instant,
+        is_up: impl Fn(u32) -> bool,
+    ) -> Result<(), Violation> {
+        let led = self.table.placements().filter_map(|group| {
+            let running = Vec::from_iter(group.voters.iter().copied().filter(|id| is_up(*id)));
+            let election = self.elections.get(&group.name)?;
+            (2 * running.len() > group.voters.len()).then_some((group.name, running, election))
+        });
+        let led = Vec::from_iter(led);
+        let count = |server: u32| {
+            led.iter()
+                .filter(|(.., election)| election.server == server)
+                .count()
+        };
+        for (name, running, Election { server, step, at }) in &led {
+            Violation::unless(*at <= settled_at, BALANCED, [*step], || {
+                format!(
+                    "{name} changed its leader at {at}, more than {SETTLING} after the last fault or change"
+                )
+            })?;
+            for voter in running {
+                let (more, fewer) = (count(*server), count(*voter));
+                Violation::unless(more < fewer + 2, BALANCED, [*step], || {
+                    format!(
+                        "server {server} leads {more} groups, among them {name}, whose voter {voter} leads {fewer}"
+                    )
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
