@@ -5,12 +5,6 @@ use chatroom_serve::failure::Failure;
 use clap::Args;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
-use std::time::Duration;
-
-/// The timeout for a dial.
-pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The timeout for a dial after no server answered in time, because all may be far away.
-pub(crate) const MAX_DIAL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The servers to connect to.
 #[derive(Clone, Debug, Args)]
@@ -56,25 +50,10 @@ pub(crate) fn connect_by(
     dialler: &Dialler,
     servers: &[SocketAddr],
 ) -> Result<(Stream, SocketAddr), Failure> {
-    let mut refusals = Vec::new();
-    for timeout in [DIAL_TIMEOUT, MAX_DIAL_TIMEOUT] {
-        let mut is_slow = false;
-        refusals.clear();
-        for server in servers {
-            match dialler.connect(*server, timeout) {
-                Ok(stream) => return Ok((stream, *server)),
-                Err(e) => {
-                    is_slow |= matches!(e.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock);
-                    refusals.push(format!("{server}: {e}"));
-                }
-            }
-        }
-        if !is_slow {
-            break;
-        }
-    }
-    Err(Failure::denied(
-        format!("no server answers: {}", refusals.join("; ")),
-        "use the client port of a server: for `chatroom serve 0 1 10000`, it is 127.0.0.1:10000",
-    ))
+    Stream::connect_any(servers, dialler.0.as_ref()).map_err(|error| {
+        Failure::denied(
+            error.message,
+            "use the client port of a server: for `chatroom serve 0 1 10000`, it is 127.0.0.1:10000",
+        )
+    })
 }

@@ -1,7 +1,6 @@
 //! The connection of a chat to its grid: a thread that connects to one server after another.
 
 use crate::commands::connection::{Dialler, Stream};
-use crate::commands::servers::{DIAL_TIMEOUT, MAX_DIAL_TIMEOUT};
 use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
 use std::sync::mpsc::SyncSender;
@@ -27,29 +26,20 @@ pub(crate) enum ConnectionEvent {
 
 /// Starts a thread that connects to `servers` in turn, until the receiver is dropped.
 pub(crate) fn spawn<T: From<ConnectionEvent> + Send + 'static>(
-    servers: Vec<SocketAddr>,
+    mut servers: Vec<SocketAddr>,
     dialler: Dialler,
     to: SyncSender<T>,
 ) {
     thread::spawn(move || {
-        let mut timeout = DIAL_TIMEOUT;
         loop {
-            let mut answered = false;
-            for server in &servers {
-                if let Ok(stream) = dialler.connect(*server, timeout) {
-                    answered = true;
-                    if read(stream, *server, &to).is_none() {
-                        return;
-                    }
+            if let Ok((stream, server)) = Stream::connect_any(&servers, dialler.0.as_ref()) {
+                if read(stream, server, &to).is_none() {
+                    return;
                 }
-            }
-            // All servers may be far away.
-            timeout = if answered {
-                DIAL_TIMEOUT
+                // The server that has just failed is tried last.
+                let failed = servers.iter().position(|other| *other == server);
+                servers.rotate_left(failed.map_or(0, |index| index + 1));
             } else {
-                (timeout * 2).min(MAX_DIAL_TIMEOUT)
-            };
-            if !answered {
                 if to.send(ConnectionEvent::Unreachable.into()).is_err() {
                     return;
                 }

@@ -2,8 +2,7 @@
 
 use crate::socket::Socket;
 use crate::words::{frame, number};
-use crate::{Error, ErrorCode, Tls};
-use chatroom_tls::rustls::{ClientConnection, Stream};
+use crate::{Error, ErrorCode, Stream, Tls};
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
 
@@ -26,8 +25,7 @@ pub(crate) enum Service {
 
 #[derive(Debug)]
 pub(crate) struct Connection {
-    socket: Socket,
-    tls: Option<ClientConnection>,
+    stream: Stream,
     service: Service,
     has_codes: bool,
     /// Whether the server announces a reply of several lines with `@lines COUNT`.
@@ -51,11 +49,8 @@ impl Connection {
         deadline: Instant,
     ) -> Result<Self, Error> {
         let began = Instant::now();
-        let mut socket = Socket::connect(address, deadline)?;
-        let tls = tls.map(|tls| tls.handshake(&mut socket)).transpose()?;
         let mut new = Self {
-            socket,
-            tls: tls.map(|(session, _)| session),
+            stream: Stream::new(Socket::connect(address, deadline)?, tls)?,
             service: service.clone(),
             has_codes: false,
             counts_lines: false,
@@ -136,23 +131,18 @@ impl Connection {
     /// Returns whether the connection seems open and has no unread data, so that the next reply
     /// would belong to the next request.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.input.is_empty() && self.socket.is_quiet()
+        self.input.is_empty() && self.stream.socket.is_quiet()
     }
 
     /// Sets the deadline of what is received from now on.
     pub(crate) const fn wait_until(&mut self, deadline: Instant) {
-        self.socket.deadline = deadline;
+        self.stream.socket.deadline = Some(deadline);
     }
 
     /// Sends requests. The deadline also holds for their replies.
     pub(crate) fn send(&mut self, requests: &[u8], deadline: Instant) -> io::Result<()> {
         self.wait_until(deadline);
-        let Some(tls) = &mut self.tls else {
-            return self.socket.write_all(requests);
-        };
-        let mut stream = Stream::new(tls, &mut self.socket);
-        stream.write_all(requests)?;
-        stream.flush()
+        self.stream.write_all(requests)
     }
 
     /// Returns the next reply. An `error` reply becomes an `Err`.
@@ -199,10 +189,7 @@ impl Connection {
             if let Some(reply) = self.take_reply()? {
                 return Ok(reply);
             }
-            let count = match &mut self.tls {
-                Some(tls) => Stream::new(tls, &mut self.socket).read(&mut self.chunk)?,
-                None => self.socket.read(&mut self.chunk)?,
-            };
+            let count = self.stream.read(&mut self.chunk)?;
             if count == 0 {
                 let message = "the server closed the connection";
                 return Err(Error::new(ErrorCode::Unavailable, message));

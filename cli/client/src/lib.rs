@@ -26,6 +26,7 @@ mod error;
 mod link;
 mod socket;
 mod store;
+mod stream;
 mod tls;
 mod txn;
 mod watch;
@@ -37,6 +38,9 @@ pub use chatroom_core::ErrorCode;
 pub use config::Config;
 pub use error::Error;
 pub use store::{Lease, Pair, Scan, Store};
+// For the subcommands of `chatroom` that speak the protocol themselves.
+#[doc(hidden)]
+pub use stream::Stream;
 pub use tls::Tls;
 pub use txn::Txn;
 pub use watch::{Change, Watch};

@@ -1,16 +1,22 @@
 //! A TCP connection with a deadline for name resolution, connecting, reading and writing.
 
-use socket2::{Domain, Type};
+use socket2::{Domain, TcpKeepalive, Type};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-#[derive(Debug)]
+/// After this much silence the system probes the connection, and then once a second. So a waiting
+/// watch notices a dead host without a request to the server.
+const KEEPALIVE: Duration = Duration::from_secs(5);
+
+/// A connection. Clones share it, and each has its own deadline.
+#[derive(Clone, Debug)]
 pub(crate) struct Socket {
-    stream: TcpStream,
-    pub(crate) deadline: Instant,
+    pub(crate) stream: Arc<TcpStream>,
+    /// Without a deadline, the timeouts of `stream` apply.
+    pub(crate) deadline: Option<Instant>,
 }
 
 fn left(deadline: Instant) -> io::Result<Duration> {
@@ -36,7 +42,16 @@ fn dial(address: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
     // The system may choose a source port on which a server wants to listen later.
     socket.set_reuse_address(cfg!(unix))?;
     socket.connect_timeout(&address.into(), timeout)?;
+    // If nothing listens on a local port, the system may choose it as the source port too.
+    if socket.local_addr()?.as_socket() == Some(address) {
+        socket.set_linger(Some(Duration::ZERO))?;
+        return Err(ErrorKind::ConnectionRefused.into());
+    }
     socket.set_tcp_nodelay(true)?;
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE);
+    #[cfg(any(target_os = "linux", target_os = "macos", windows))]
+    let keepalive = keepalive.with_interval(Duration::from_secs(1));
+    socket.set_tcp_keepalive(&keepalive)?;
     Ok(socket.into())
 }
 
@@ -48,7 +63,12 @@ impl Socket {
         let mut failure = ErrorKind::AddrNotAvailable.into();
         while let Some(address) = found.next() {
             match dial(address, left(deadline)? / (found.len() as u32 + 1)) {
-                Ok(stream) => return Ok(Self { stream, deadline }),
+                Ok(stream) => {
+                    return Ok(Self {
+                        stream: Arc::new(stream),
+                        deadline: Some(deadline),
+                    });
+                }
                 Err(error) => failure = error,
             }
         }
@@ -62,15 +82,20 @@ impl Socket {
             && peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 
-    /// Repeats a blocking call, which is given its timeout, until the deadline.
+    /// Repeats a blocking call until the deadline.
     fn until_deadline(
         &self,
-        mut call: impl FnMut(&TcpStream, Option<Duration>) -> io::Result<usize>,
+        set_timeout: fn(&TcpStream, Option<Duration>) -> io::Result<()>,
+        mut call: impl FnMut(&TcpStream) -> io::Result<usize>,
     ) -> io::Result<usize> {
         use ErrorKind::{Interrupted, TimedOut, WouldBlock};
+        let Some(deadline) = self.deadline else {
+            return call(&self.stream);
+        };
         loop {
             // Linux lets the timeouts of sockets expire up to an eighth late.
-            match call(&self.stream, Some(left(self.deadline)? / 8 * 7)) {
+            set_timeout(&self.stream, Some(left(deadline)? / 8 * 7))?;
+            match call(&self.stream) {
                 Err(error) if matches!(error.kind(), Interrupted | TimedOut | WouldBlock) => {}
                 outcome => return outcome,
             }
@@ -80,8 +105,7 @@ impl Socket {
 
 impl Read for Socket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.until_deadline(|mut stream, timeout| {
-            stream.set_read_timeout(timeout)?;
+        self.until_deadline(TcpStream::set_read_timeout, |mut stream| {
             stream.read(buffer)
         })
     }
@@ -89,8 +113,7 @@ impl Read for Socket {
 
 impl Write for Socket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.until_deadline(|mut stream, timeout| {
-            stream.set_write_timeout(timeout)?;
+        self.until_deadline(TcpStream::set_write_timeout, |mut stream| {
             stream.write(bytes)
         })
     }
