@@ -23,7 +23,8 @@ const MAX_VALUE: u64 = 16 << 20;
 /// Read, write and watch the replicated key-value store.
 ///
 /// A command is retried on other servers until it is answered or times out, and takes effect at
-/// most once. `scan` and `watch` write %XX for control characters, for % and for spaces in keys.
+/// most once. `stat`, `scan` and `watch` write %XX for control characters, for % and for spaces in
+/// keys.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -40,6 +41,29 @@ EXIT STATUS
 pub(crate) struct Kv {
     #[command(subcommand)]
     action: Action,
+    /// Use the `kv` agent with this name, instead of servers that run `--protocol kv`.
+    #[arg(long, global = true, value_name = "NAME")]
+    agent: Option<String>,
+}
+
+#[derive(Debug, Args)]
+struct WriteOptions {
+    /// Delete the key after this time, such as 30s, unless it was written again.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    ttl: Option<Duration>,
+    /// Only if the key was last written at this revision, or with 0 if it has no value.
+    #[arg(long, value_name = "REVISION")]
+    if_revision: Option<u64>,
+    /// Print the revision of the write. For a lock, that is its fencing token.
+    #[arg(long)]
+    print_revision: bool,
+}
+
+/// What a key's value must be for a write.
+enum Condition<'a> {
+    Any,
+    Absent,
+    Equal(&'a [u8]),
 }
 
 #[derive(Debug, Subcommand)]
@@ -54,6 +78,13 @@ enum Action {
         #[command(flatten)]
         client: ClientOptions,
     },
+    /// Print `REVISION VALUE`: when a key was last written, and its value.
+    Stat {
+        /// The key.
+        key: OsString,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
     /// Set the value of a key.
     Put {
         /// The key.
@@ -61,9 +92,8 @@ enum Action {
         /// The value. Without one, all of standard input is the value.
         #[arg(allow_negative_numbers = true)]
         value: Option<OsString>,
-        /// Delete the key after this time, such as 30s, unless it was written again.
-        #[arg(long, value_name = "TIME", value_parser = duration)]
-        ttl: Option<Duration>,
+        #[command(flatten)]
+        options: WriteOptions,
         #[command(flatten)]
         client: ClientOptions,
     },
@@ -79,9 +109,8 @@ enum Action {
         /// The key must have no value.
         #[arg(long)]
         absent: bool,
-        /// Delete the key after this time, such as 30s, unless it was written again.
-        #[arg(long, value_name = "TIME", value_parser = duration)]
-        ttl: Option<Duration>,
+        #[command(flatten)]
+        options: WriteOptions,
         #[command(flatten)]
         client: ClientOptions,
     },
@@ -92,6 +121,9 @@ enum Action {
         /// Only if it has this value.
         #[arg(long = "if", value_name = "OLD", allow_hyphen_values = true)]
         old: Option<OsString>,
+        /// Only if it was last written at this revision.
+        #[arg(long, value_name = "REVISION", conflicts_with = "old")]
+        if_revision: Option<u64>,
         #[command(flatten)]
         client: ClientOptions,
     },
@@ -138,7 +170,7 @@ impl From<Failure> for Stop {
 
 impl Kv {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
-        match self.action.run() {
+        match self.action.run(self.agent.as_deref()) {
             Ok(true) => Ok(ExitCode::SUCCESS),
             Ok(false) => Ok(DIFFERS.into()),
             Err(Stop::Store(error)) if error.code == ErrorCode::Uncertain => {
@@ -158,14 +190,18 @@ impl Kv {
 
 impl Action {
     /// Returns whether the key had the expected value.
-    fn run(self) -> Result<bool, Stop> {
+    fn run(self, agent: Option<&str>) -> Result<bool, Stop> {
         let (Self::Get { client, .. }
+        | Self::Stat { client, .. }
         | Self::Put { client, .. }
         | Self::Cas { client, .. }
         | Self::Delete { client, .. }
         | Self::Scan { client, .. }
         | Self::Watch { client, .. }) = &self;
-        let mut store = Store::new(client.config()?);
+        let mut store = match agent {
+            Some(name) => Store::with_agent(client.config()?, name)?,
+            None => Store::new(client.config()?),
+        };
         match self {
             Self::Get { key, raw, .. } => {
                 let Some(value) = store.get(key.as_bytes())? else {
@@ -181,38 +217,53 @@ impl Action {
                 }
             }
             Self::Put {
-                key, value, ttl, ..
+                key,
+                value,
+                options,
+                ..
             } => {
                 let value =
                     value.map_or_else(read_value, |value| Ok(value.into_encoded_bytes()))?;
-                match ttl.map(|time| lease(&mut store, time)).transpose()? {
-                    Some(lease) => store.hold(lease, key.as_bytes(), value)?,
-                    None => store.put(key.as_bytes(), value)?,
-                }
+                return options.write(&mut store, key.as_bytes(), Condition::Any, &value);
             }
             Self::Cas {
                 key,
                 values,
                 absent,
-                ttl,
+                options,
                 ..
             } => {
                 let (old, new) = match (&values[..], absent) {
-                    ([old, new], false) => (Some(old.as_bytes()), new.as_bytes()),
-                    ([new], true) => (None, new.as_bytes()),
+                    ([old, new], false) => (Condition::Equal(old.as_bytes()), new.as_bytes()),
+                    ([new], true) => (Condition::Absent, new.as_bytes()),
                     _ => {
                         let why =
                             format!("{values:?} after the key: expected OLD NEW, or --absent NEW");
                         return Err(Failure::usage(why, "quote a value that has spaces").into());
                     }
                 };
-                return Ok(cas(&mut store, key.as_bytes(), old, new, ttl)?);
+                return options.write(&mut store, key.as_bytes(), old, new);
             }
-            Self::Delete { key, old, .. } => {
-                return Ok(match old {
-                    Some(old) => store.delete_if(key.as_bytes(), old.as_bytes())?,
-                    None => store.delete(key.as_bytes())?,
+            Self::Delete {
+                key,
+                old,
+                if_revision,
+                ..
+            } => {
+                let key = key.as_bytes();
+                return Ok(match (old, if_revision) {
+                    (Some(old), _) => store.delete_if(key, old.as_bytes())?,
+                    (None, Some(revision)) => {
+                        store.txn(&Txn::new().if_revision(key, revision).delete(key))?
+                    }
+                    (None, None) => store.delete(key)?,
                 });
+            }
+            Self::Stat { key, .. } => {
+                let Some(stat) = store.stat(key.as_bytes())? else {
+                    return Ok(false);
+                };
+                print_line(format!("{} {}", stat.revision, escaped(&stat.value, "%")).as_bytes())?;
             }
             Self::Scan { prefix, .. } => {
                 for pair in store.scan(prefix.unwrap_or_default().as_bytes()) {
@@ -245,37 +296,41 @@ impl Action {
     }
 }
 
-fn lease(store: &mut Store, time: Duration) -> Result<chatroom_client::Lease, Error> {
-    store.lease(time).map_err(|mut error| {
-        // A lease without keys has no visible effect, so the outcome is not uncertain.
-        if error.code == ErrorCode::Uncertain {
-            error.code = ErrorCode::Unavailable;
+impl WriteOptions {
+    /// Sets a key if it meets the condition and the options. Returns whether it did.
+    fn write(
+        &self,
+        store: &mut Store,
+        key: &[u8],
+        condition: Condition<'_>,
+        value: &[u8],
+    ) -> Result<bool, Stop> {
+        // The first release has no transactions.
+        let is_plain = self.ttl.is_none() && self.if_revision.is_none() && !self.print_revision;
+        let mut txn = match condition {
+            Condition::Any if is_plain => return Ok(store.put(key, value).map(|()| true)?),
+            Condition::Absent if is_plain => return Ok(store.create(key, value)?),
+            Condition::Equal(old) if is_plain => return Ok(store.cas(key, old, value)?),
+            Condition::Any => Txn::new(),
+            Condition::Absent => Txn::new().if_absent(key),
+            Condition::Equal(old) => Txn::new().if_equal(key, old),
+        };
+        if let Some(revision) = self.if_revision {
+            txn = txn.if_revision(key, revision);
         }
-        error
-    })
-}
-
-fn cas(
-    store: &mut Store,
-    key: &[u8],
-    old: Option<&[u8]>,
-    new: &[u8],
-    ttl: Option<Duration>,
-) -> Result<bool, Error> {
-    let (txn, time) = match (old, ttl) {
-        (Some(old), None) => return store.cas(key, old, new),
-        (None, None) => return store.create(key, new),
-        (Some(old), Some(time)) => (Txn::new().if_equal(key, old), time),
-        (None, Some(time)) => (Txn::new().if_absent(key), time),
-    };
-    let lease = lease(store, time)?;
-    let is_set = store.txn(&txn.hold(lease, key, new))?;
-    if !is_set {
-        // A script that polls for a lock would pile up leases. If revoking fails, the lease
-        // expires.
-        let _ = store.revoke(lease);
+        txn = match self.ttl {
+            Some(ttl) => txn.put_with_ttl(key, value, ttl),
+            None => txn.put(key, value),
+        };
+        if !self.print_revision {
+            return Ok(store.txn(&txn)?);
+        }
+        let Some(revision) = store.commit(&txn)? else {
+            return Ok(false);
+        };
+        print_line(revision.to_string().as_bytes())?;
+        Ok(true)
     }
-    Ok(is_set)
 }
 
 fn read_value() -> Result<Vec<u8>, Failure> {

@@ -2,13 +2,23 @@
 
 use crate::chat::one_line;
 use crate::connection::Service;
-use crate::link::{Link, Retry};
+use crate::pipeline::Pipeline;
+use crate::requests::Kind;
 use crate::{Config, Error, ErrorCode};
 use std::time::Duration;
 
-/// A client of one agent of a grid.
-#[derive(Debug)]
-pub struct Agent(Link);
+/// A client of one agent of a grid. Clones share a connection, and have their requests in flight
+/// together.
+#[derive(Clone, Debug)]
+pub struct Agent(Pipeline);
+
+pub(crate) fn agent_name(name: &str) -> Result<String, Error> {
+    if name.is_empty() || name.contains(char::is_whitespace) {
+        let why = format!("agent {name:?}: expected a name of one word");
+        return Err(Error::new(ErrorCode::Invalid, why));
+    }
+    Ok(name.to_owned())
+}
 
 impl Agent {
     /// Returns a client of the agent with this name, which connects at its first call.
@@ -16,11 +26,10 @@ impl Agent {
     /// # Errors
     /// The name is not one word.
     pub fn new(config: Config, name: &str) -> Result<Self, Error> {
-        if name.is_empty() || name.contains(char::is_whitespace) {
-            let why = format!("agent {name:?}: expected a name of one word");
-            return Err(Error::new(ErrorCode::Invalid, why));
-        }
-        Ok(Self(Link::new(config, Service::Agent(name.to_owned()))))
+        Ok(Self(Pipeline::new(
+            config,
+            Service::Agent(agent_name(name)?),
+        )))
     }
 
     /// Sets the timeout of each later call.
@@ -40,17 +49,22 @@ impl Agent {
     /// may have several lines.
     ///
     /// # Errors
-    /// Agents do not deduplicate client requests, so a message is never retried: if no reply
-    /// arrives, the code is [`ErrorCode::Uncertain`]. A reply that begins with `error` is
-    /// [`ErrorCode::Rejected`]. A server command (`codes`, `status`, `agent NAME`) is `Invalid`.
+    /// The message is retried in a session, so that it takes effect once. To a server without
+    /// sessions it is sent only once. If no reply arrives, the code is [`ErrorCode::Uncertain`]. A
+    /// reply that begins with `error` is [`ErrorCode::Rejected`], unless it has a code. A server
+    /// command (`codes`, `status`, `agent NAME`) is `Invalid`.
     pub fn ask(&mut self, message: &str) -> Result<String, Error> {
         let message = one_line(message)?.trim_matches([' ', '\t', '\r', '\x0b', '\x0c']);
         if message.starts_with("agent ") || ["codes", "status"].contains(&message) {
             let why = format!("{message:?} is a command of the server: expected a message");
             return Err(Error::new(ErrorCode::Invalid, why));
         }
-        let (mut call, line) = (self.0.call(), format!("{message}\n"));
-        let answer = self.0.ask(&mut call, line.as_bytes(), Retry::Never)?;
+        let kind = if message.starts_with("@grid") {
+            Kind::Unrepeatable
+        } else {
+            Kind::Write
+        };
+        let answer = self.0.ask(kind, message.into())?;
         Ok(String::from_utf8_lossy(&answer).into_owned())
     }
 }

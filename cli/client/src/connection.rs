@@ -1,9 +1,11 @@
 //! A connection to one server: the initial handshake, and the parsing of replies.
 
+use crate::requests::Expected;
 use crate::socket::Socket;
-use crate::words::{frame, number};
+use crate::words::number;
 use crate::{Error, ErrorCode, Stream, Tls};
-use std::io::{self, Read, Write};
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Read, Write};
 use std::time::{Duration, Instant};
 
 /// The maximum size of a reply in bytes, enough for a chat's whole log. A larger one fails the
@@ -18,18 +20,53 @@ const MAX_DIGITS: usize = 10;
 /// lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Service {
-    Store,
+    /// `--protocol kv`, or the agent with this name.
+    Store(Option<String>),
     Chat,
     Agent(String),
+}
+
+impl Service {
+    pub(crate) const fn is_framed(&self) -> bool {
+        matches!(self, Self::Store(_))
+    }
+
+    pub(crate) fn agent(&self) -> Option<&str> {
+        match self {
+            Self::Store(Some(name)) | Self::Agent(name) => Some(name),
+            Self::Store(None) | Self::Chat => None,
+        }
+    }
+
+    /// Appends a request that consists of `head` and `rest`.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>, head: &str, rest: &[u8]) {
+        if self.is_framed() {
+            out.extend_from_slice((head.len() + rest.len()).to_string().as_bytes());
+            out.push(b'-');
+        }
+        out.extend_from_slice(head.as_bytes());
+        out.extend_from_slice(rest);
+        if !self.is_framed() {
+            out.push(b'\n');
+        }
+    }
 }
 
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: Stream,
-    service: Service,
+    pub(crate) service: Service,
+    /// The replies that the server owes to pipelined requests, in order.
+    pub(crate) expected: VecDeque<Expected>,
+    /// Each of these is true until the server turns out to lack the feature.
+    pub(crate) has_sessions: bool,
+    pub(crate) has_long_watches: bool,
     has_codes: bool,
     /// Whether the server announces a reply of several lines with `@lines COUNT`.
     counts_lines: bool,
+    /// What has arrived of such a reply, and how many lines are missing.
+    lines: Vec<u8>,
+    lines_left: usize,
     /// Received bytes that are not parsed yet. The first `searched` of them contain no newline.
     input: Vec<u8>,
     searched: usize,
@@ -52,8 +89,13 @@ impl Connection {
         let mut new = Self {
             stream: Stream::new(Socket::connect(address, deadline)?, tls)?,
             service: service.clone(),
+            expected: VecDeque::new(),
+            has_sessions: true,
+            has_long_watches: true,
             has_codes: false,
             counts_lines: false,
+            lines: Vec::new(),
+            lines_left: 0,
             input: Vec::new(),
             searched: 0,
             chunk: vec![0; CHUNK_SIZE],
@@ -61,7 +103,7 @@ impl Connection {
             greeting: Duration::ZERO,
         };
         let mut greeting = new.request("codes");
-        if let Service::Agent(name) = service {
+        if let Some(name) = service.agent() {
             greeting.extend(new.request(&format!("agent {name}")));
         }
         greeting.extend(new.request("status"));
@@ -72,8 +114,12 @@ impl Connection {
         new.send(&greeting, deadline)?;
         let first = new.receive().map_err(|mut error| {
             // A server that runs another service would still be waiting for a newline.
-            if *service == Service::Store && Instant::now() >= deadline {
-                error.message = "no greeting: the server hangs, or runs no store".into();
+            if service.is_framed() && Instant::now() >= deadline {
+                error.message = match service.agent() {
+                    Some(_) => "no greeting: the server hangs, or runs no agents that take frames",
+                    None => "no greeting: the server hangs, or runs no store",
+                }
+                .into();
             }
             error
         })?;
@@ -93,19 +139,21 @@ impl Connection {
         })?;
         // Earlier releases answer with an error.
         new.counts_lines = is_agent && new.receive()? == b"lines";
+        new.has_sessions = !is_agent || new.counts_lines;
         new.greeting = began.elapsed();
         Ok(new)
     }
 
     fn request(&self, command: &str) -> Vec<u8> {
-        match self.service {
-            Service::Store => frame(&[command.as_bytes()]),
-            Service::Chat | Service::Agent(_) => format!("{command}\n").into_bytes(),
-        }
+        let mut request = Vec::new();
+        self.service.encode(&mut request, command, b"");
+        request
     }
 
     /// Asks again whether the server leads.
     pub(crate) fn check(&mut self, deadline: Instant) -> Result<(), Error> {
+        // The grid may have been upgraded meanwhile.
+        self.has_sessions |= self.counts_lines;
         self.send(&self.request("status"), deadline)?;
         self.read_status()
     }
@@ -114,16 +162,18 @@ impl Connection {
         let reply = self.reply()?;
         let status = String::from_utf8_lossy(&reply);
         let field = |name| status.split(' ').find_map(|field| field.strip_prefix(name));
-        self.leads = match (&self.service, field("leads=")) {
+        self.leads = match (self.service.agent(), field("leads=")) {
             _ if !status.starts_with("status ") => return Err(Error::unexpected(&reply)),
-            (Service::Agent(name), Some(groups)) => {
+            (Some(name), Some(groups)) => {
                 let mut groups = groups.trim_matches(['[', ']']).split(',');
                 groups.any(|group| group.split('/').next() == Some(name))
             }
-            (Service::Store | Service::Chat, None) => {
-                field("role=").is_none_or(|role| role == "leader")
+            (None, None) => field("role=").is_none_or(|role| role == "leader"),
+            (None, Some(_)) => {
+                let message = "the server runs agents: expected the name of one";
+                return Err(Error::new(ErrorCode::Invalid, message));
             }
-            _ => return Err(Error::unexpected(&reply)),
+            (Some(_), None) => return Err(Error::unexpected(&reply)),
         };
         Ok(())
     }
@@ -132,6 +182,10 @@ impl Connection {
     /// would belong to the next request.
     pub(crate) fn is_quiet(&self) -> bool {
         self.input.is_empty() && self.stream.socket.is_quiet()
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.expected.is_empty()
     }
 
     /// Sets the deadline of what is received from now on.
@@ -159,42 +213,63 @@ impl Connection {
         }
     }
 
-    /// Returns the reply to the only outstanding request, with all of its lines.
-    pub(crate) fn receive_whole(&mut self) -> Result<Vec<u8>, Error> {
-        let first = self.receive()?;
-        if !self.counts_lines && matches!(self.service, Service::Agent(_)) && !self.input.is_empty()
-        {
-            let message =
-                "the reply has several lines, and the server's release does not say how many";
-            return Err(Error::new(ErrorCode::Uncertain, message));
-        }
-        let Some(count) = first.strip_prefix(b"@lines ").filter(|_| self.counts_lines) else {
-            return Ok(first);
-        };
-        let mut reply = Vec::new();
-        for _ in 0..number::<usize>(count).ok_or_else(|| Error::unexpected(&first))? {
-            reply.extend(self.receive()?);
-            reply.push(b'\n');
-            if reply.len() > MAX_REPLY {
-                return Err(Error::unexpected(&reply));
+    /// Returns the next reply with all of its lines, if it has arrived.
+    pub(crate) fn take_whole(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        while let Some(line) = self.take_reply()? {
+            if self.lines_left > 0 {
+                self.lines.extend(line);
+                self.lines_left -= 1;
+                if self.lines_left == 0 {
+                    return Ok(Some(std::mem::take(&mut self.lines)));
+                }
+                self.lines.push(b'\n');
+                if self.lines.len() > MAX_REPLY {
+                    return Err(Error::unexpected(&self.lines));
+                }
+            } else if let Some(count) = line.strip_prefix(b"@lines ").filter(|_| self.counts_lines)
+            {
+                let count = number(count).filter(|count| *count > 0);
+                self.lines_left = count.ok_or_else(|| Error::unexpected(&line))?;
+            } else if self.counts_lines || self.service.is_framed() || self.input.is_empty() {
+                return Ok(Some(line));
+            } else {
+                let message =
+                    "the reply has several lines, and the server's release does not say how many";
+                return Err(Error::new(ErrorCode::Uncertain, message));
             }
         }
-        reply.pop();
-        Ok(reply)
+        Ok(None)
     }
 
-    /// Returns the next reply, whatever it says. After a timeout this can be called again.
+    /// Returns the next line or frame, whatever it says. After a timeout this can be called again.
     pub(crate) fn receive(&mut self) -> Result<Vec<u8>, Error> {
+        self.try_receive()?
+            .ok_or_else(|| io::Error::from(ErrorKind::TimedOut).into())
+    }
+
+    /// Returns the next line or frame, or `None` at the deadline.
+    pub(crate) fn try_receive(&mut self) -> Result<Option<Vec<u8>>, Error> {
         loop {
-            if let Some(reply) = self.take_reply()? {
+            let reply = self.take_reply()?;
+            if reply.is_some() || !self.read_more()? {
                 return Ok(reply);
             }
-            let count = self.stream.read(&mut self.chunk)?;
-            if count == 0 {
-                let message = "the server closed the connection";
-                return Err(Error::new(ErrorCode::Unavailable, message));
+        }
+    }
+
+    /// Waits for input. Returns `false` at the deadline.
+    pub(crate) fn read_more(&mut self) -> Result<bool, Error> {
+        match self.stream.read(&mut self.chunk) {
+            Ok(0) => Err(Error::new(
+                ErrorCode::Unavailable,
+                "the server closed the connection",
+            )),
+            Ok(count) => {
+                self.input.extend_from_slice(&self.chunk[..count]);
+                Ok(true)
             }
-            self.input.extend_from_slice(&self.chunk[..count]);
+            Err(error) if error.kind() == ErrorKind::TimedOut => Ok(false),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -205,7 +280,7 @@ impl Connection {
             let message = "the server speaks TLS: expected a client with a certificate";
             return Err(Error::new(ErrorCode::Forbidden, message));
         }
-        let (reply, end) = if self.service == Service::Store {
+        let (reply, end) = if self.service.is_framed() {
             let digits = input
                 .iter()
                 .take_while(|byte| byte.is_ascii_digit())

@@ -46,6 +46,25 @@ impl Error {
         Self::new(ErrorCode::Uncertain, self.message)
     }
 
+    /// Returns whether the servers no longer have this session. A lease expires with the same code.
+    pub(crate) fn is_loss_of(&self, session: u64) -> bool {
+        self.code == ErrorCode::Expired
+            && self.message.starts_with(&format!("no session {session}"))
+    }
+
+    /// Returns whether one server decides this alone, so another may have accepted the request.
+    pub(crate) const fn depends_on_server(&self) -> bool {
+        matches!(
+            self.code,
+            ErrorCode::Invalid | ErrorCode::TooLong | ErrorCode::Forbidden
+        )
+    }
+
+    /// Returns whether the cause may be a server of an earlier release, which lacks the command.
+    pub(crate) const fn may_be_unsupported(&self) -> bool {
+        matches!(self.code, ErrorCode::Invalid | ErrorCode::Rejected)
+    }
+
     /// Returns whether another attempt may succeed.
     pub(crate) const fn is_transient(&self) -> bool {
         matches!(self.code, ErrorCode::Unavailable | ErrorCode::Uncertain)

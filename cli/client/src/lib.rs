@@ -10,8 +10,9 @@
 //! # Ok::<(), chatroom_client::Error>(())
 //! ```
 //!
-//! A client connects at its first call, prefers the leader, and fails over to the next server. It
-//! makes one call at a time, so give each thread its own client.
+//! A client connects at its first call, prefers the leader, and fails over to the next server.
+//! Give each thread a clone of a [`Store`] or an [`Agent`]: clones share one connection, on which
+//! their requests are in flight together.
 //!
 //! # Errors
 //! Every call returns within its [timeout](Config::timeout), except that a watch also waits for
@@ -24,6 +25,9 @@ mod config;
 mod connection;
 mod error;
 mod link;
+mod lock;
+mod pipeline;
+mod requests;
 mod socket;
 mod store;
 mod stream;
@@ -37,7 +41,8 @@ pub use chat::{Chat, Event, Events};
 pub use chatroom_core::ErrorCode;
 pub use config::Config;
 pub use error::Error;
-pub use store::{Lease, Pair, Scan, Store};
+pub use lock::Lock;
+pub use store::{Lease, Pair, Scan, Stat, Store};
 // For the subcommands of `chatroom` that speak the protocol themselves.
 #[doc(hidden)]
 pub use stream::Stream;

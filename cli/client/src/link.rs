@@ -26,8 +26,6 @@ const MARGIN: Duration = Duration::from_millis(100);
 pub(crate) enum Retry {
     /// Retry, because executing the request twice is harmless.
     Freely,
-    /// Retry, because the servers deduplicate the request by its session and sequence number.
-    InSession,
     /// Do not retry.
     Never,
 }
@@ -35,22 +33,34 @@ pub(crate) enum Retry {
 /// A call in progress, which may consist of several requests.
 pub(crate) struct Call {
     limit: Duration,
-    deadline: Instant,
+    pub(crate) deadline: Instant,
     /// How long an attempt may take, and when the current one ends.
     attempt_timeout: Duration,
     attempt_ends: Instant,
     /// Whether a request may have taken effect without an answer.
-    pub(crate) is_in_doubt: bool,
+    is_in_doubt: bool,
 }
 
 impl Call {
+    /// Starts a call. The server may delay its reply by `held`, which is added to the timeouts.
+    pub(crate) fn new(limit: Duration, held: Duration) -> Self {
+        let now = Instant::now();
+        Self {
+            limit: limit + held,
+            deadline: now + held + (limit - MARGIN.min(limit / 20)),
+            attempt_timeout: held + FIRST_ATTEMPT_TIMEOUT.min(limit / 4),
+            attempt_ends: now,
+            is_in_doubt: false,
+        }
+    }
+
     /// Starts an attempt on one server, and returns the attempt's deadline.
     pub(crate) fn attempt(&mut self) -> Instant {
         self.attempt_ends = self.deadline.min(Instant::now() + self.attempt_timeout);
         self.attempt_ends
     }
 
-    fn left(&self) -> Duration {
+    pub(crate) fn left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 }
@@ -58,7 +68,7 @@ impl Call {
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) config: Config,
-    service: Service,
+    pub(crate) service: Service,
     /// The index of the server that is in use, or is tried next.
     server: usize,
     pub(crate) connection: Option<Connection>,
@@ -89,26 +99,22 @@ impl Link {
     }
 
     pub(crate) fn call(&self) -> Call {
-        self.long_call(Duration::ZERO)
+        Call::new(self.config.timeout, Duration::ZERO)
     }
 
-    /// Starts a long poll. The server may delay its reply by `held`, which is added to the
-    /// timeouts.
-    pub(crate) fn long_call(&self, held: Duration) -> Call {
-        let (now, limit) = (Instant::now(), self.config.timeout);
-        Call {
-            limit: limit + held,
-            deadline: now + held + (limit - MARGIN.min(limit / 20)),
-            attempt_timeout: held + FIRST_ATTEMPT_TIMEOUT.min(limit / 4),
-            attempt_ends: now,
-            is_in_doubt: false,
-        }
+    pub(crate) fn address(&self) -> &str {
+        &self.config.servers[self.server]
+    }
+
+    /// Returns whether the next call on an idle connection first asks whether its server leads.
+    pub(crate) fn is_check_due(&self) -> bool {
+        self.checked.elapsed() >= LEADER_CHECK_INTERVAL
     }
 
     /// Connects if necessary, and returns the server's address.
     pub(crate) fn server(&mut self) -> Result<&str, Error> {
         self.retry(&mut self.call(), Retry::Freely, |_, _| Ok(()))?;
-        Ok(&self.config.servers[self.server])
+        Ok(self.address())
     }
 
     /// Sends a request, retries as `policy` and the call's deadline allow, and returns the reply.
@@ -120,11 +126,11 @@ impl Link {
     ) -> Result<Vec<u8>, Error> {
         self.retry(call, policy, |connection, call| {
             let deadline = match policy {
-                Retry::Freely | Retry::InSession => call.attempt(),
+                Retry::Freely => call.attempt(),
                 Retry::Never => call.deadline,
             };
             let sent = connection.send(request, deadline).map_err(Error::from);
-            let received = sent.and_then(|()| connection.receive_whole());
+            let received = sent.and_then(|()| connection.receive());
             let reply = connection.accept(received.map_err(Error::in_doubt)?);
             reply.map_err(|error| {
                 if error.is_transient() && policy == Retry::Never {
@@ -166,7 +172,11 @@ impl Link {
                         error.code == ErrorCode::Uncertain && policy != Retry::Freely;
                     error
                 }
-                Ok(Err(error)) => return Err(self.refusal(call, error)),
+                Ok(Err(error)) => {
+                    // A chat request has two lines, and the next call would get the second reply.
+                    self.connection.take_if(|_| self.service == Service::Chat);
+                    return Err(error);
+                }
                 Err(error) => error,
             };
             failed = Some(self.server);
@@ -188,19 +198,6 @@ impl Link {
             }
         };
         Err(self.give_up(call, code, &failures))
-    }
-
-    /// Returns the outcome of a call that a server has refused.
-    fn refusal(&mut self, call: &Call, error: Error) -> Error {
-        // A chat request has two lines, and the second reply would be taken for the next call's.
-        self.connection.take_if(|_| self.service == Service::Chat);
-        // These errors depend on the server, so another one may have accepted an earlier attempt.
-        let local = [ErrorCode::Invalid, ErrorCode::TooLong, ErrorCode::Forbidden];
-        if call.is_in_doubt && local.contains(&error.code) {
-            error.in_doubt()
-        } else {
-            error
-        }
     }
 
     fn give_up(&self, call: &Call, code: ErrorCode, failures: &BTreeMap<usize, Error>) -> Error {
@@ -237,7 +234,7 @@ impl Link {
         failed: Option<usize>,
     ) -> Result<&mut Connection, Error> {
         let mut connection = match self.connection.take() {
-            Some(connection) if self.checked.elapsed() < LEADER_CHECK_INTERVAL => {
+            Some(connection) if !self.is_check_due() || connection.is_busy() => {
                 return Ok(self.connection.insert(connection));
             }
             Some(mut connection) => connection.check(call.attempt()).map(|()| connection)?,

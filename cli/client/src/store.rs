@@ -1,8 +1,11 @@
 //! The replicated key-value store.
 
+use crate::agent::agent_name;
 use crate::connection::Service;
-use crate::link::{Call, Link, Retry};
-use crate::words::{Words, command, frame};
+use crate::link::Call;
+use crate::pipeline::Pipeline;
+use crate::requests::Kind;
+use crate::words::{Words, command, millis};
 use crate::{Config, Error, ErrorCode, Txn, Watch};
 use std::time::Duration;
 
@@ -13,7 +16,18 @@ pub type Pair = (Vec<u8>, Vec<u8>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease(pub u64);
 
-/// A client of the replicated key-value store (`--protocol kv`).
+/// A value, and the revision at which it was written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Stat {
+    /// The value.
+    pub value: Vec<u8>,
+    /// The revision, which increases with each write of the key.
+    pub revision: u64,
+}
+
+/// A client of the replicated key-value store: `--protocol kv`, or a `kv` agent. Clones share a
+/// connection, and have their requests in flight together.
 ///
 /// Keys and values are arbitrary bytes, and a key must not be empty. Each read and write is
 /// linearizable; a scan may take several reads. A write is retried until it is answered or times
@@ -23,32 +37,37 @@ pub struct Lease(pub u64);
 /// A call that fails had no effect, unless the code is [`ErrorCode::Uncertain`]. That code means
 /// that a write's outcome is unknown, usually because the call timed out or the session expired
 /// before the reply arrived.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Store {
-    link: Link,
-    /// The id of the session, and the number of its last command.
-    session: Option<(u64, u64)>,
+    pipeline: Pipeline,
 }
 
 impl Store {
-    /// Returns a client, which connects at its first call.
+    /// Returns a client of `--protocol kv`, which connects at its first call.
     #[must_use]
     pub fn new(config: Config) -> Self {
-        let link = Link::new(config, Service::Store);
-        Self {
-            link,
-            session: None,
-        }
+        let pipeline = Pipeline::new(config, Service::Store(None));
+        Self { pipeline }
+    }
+
+    /// Returns a client of the `kv` agent with this name. A sharded one refuses leases, watches,
+    /// and transactions with several keys.
+    ///
+    /// # Errors
+    /// The name is not one word.
+    pub fn with_agent(config: Config, name: &str) -> Result<Self, Error> {
+        let pipeline = Pipeline::new(config, Service::Store(Some(agent_name(name)?)));
+        Ok(Self { pipeline })
     }
 
     /// Sets the timeout of each later call.
     pub fn set_timeout(&mut self, timeout: Duration) {
-        self.link.set_timeout(timeout);
+        self.pipeline.set_timeout(timeout);
     }
 
     /// Connects if necessary, and returns the address of the server in use.
     pub fn server(&mut self) -> Result<&str, Error> {
-        self.link.server()
+        self.pipeline.server()
     }
 
     /// Returns the value of a key.
@@ -59,6 +78,30 @@ impl Store {
             b"none" => Some(None),
             _ => None,
         })
+    }
+
+    /// Returns the value of a key with its revision, for [`Txn::if_revision`].
+    pub fn stat(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Stat>, Error> {
+        let reply = self.read(&command("stat", &[key.as_ref()]))?;
+        Words::parse(&reply, |words| match words.word() {
+            b"stat" => Some(Some(Stat {
+                revision: words.number()?,
+                value: words.counted()?,
+            })),
+            b"none" => Some(None),
+            _ => None,
+        })
+    }
+
+    /// Sets a key that is deleted after `ttl`, from 100 ms to a day, unless it is written again.
+    pub fn put_with_ttl(
+        &mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<(), Error> {
+        self.txn(&Txn::new().put_with_ttl(key, value, ttl))
+            .map(drop)
     }
 
     /// Sets the value of a key, and detaches the key from any lease.
@@ -88,7 +131,7 @@ impl Store {
             command("cas", &[key.as_ref()]),
             command(" -", &[value.as_ref()]),
         ];
-        is_done(&self.change(&[head, tail].concat())?)
+        is_done(&self.change([head, tail].concat())?)
     }
 
     /// Deletes a key. Returns whether it had a value.
@@ -108,16 +151,33 @@ impl Store {
     /// Applies a transaction's writes atomically if all its conditions hold. Returns whether they
     /// held.
     pub fn txn(&mut self, txn: &Txn) -> Result<bool, Error> {
-        is_done(&self.change(&txn.command())?)
+        let call = &mut self.pipeline.call();
+        let can_use_leases = !txn.expiring.is_empty() && self.pipeline.service.agent().is_none();
+        match self.apply(call, txn, &[]) {
+            Err(error) if can_use_leases && error.may_be_unsupported() => {
+                self.apply_with_leases(call, txn)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Applies a transaction like [`txn`](Self::txn). Returns the revision of its writes, or `None`
+    /// if a condition does not hold.
+    pub fn commit(&mut self, txn: &Txn) -> Result<Option<u64>, Error> {
+        let reply = self.change(txn.command("commit", &[]))?;
+        let revision = Words::parse(&reply, |words| match words.word() {
+            b"revision" => words.number().map(Some),
+            b"differs" => Some(None),
+            _ => None,
+        });
+        revision.map_err(Error::in_doubt)
     }
 
     /// Grants a lease whose time to live is `time`, from 100 ms to a day. The lease expires no
     /// earlier than `time` after its last renewal. Calls that use it then fail with
     /// [`ErrorCode::Expired`].
     pub fn lease(&mut self, time: Duration) -> Result<Lease, Error> {
-        let command = format!("lease {}", time.as_nanos().div_ceil(1_000_000));
-        let reply = self.change(command.as_bytes())?;
-        Words::parse(&reply, |words| words.named("lease").map(Lease)).map_err(Error::in_doubt)
+        self.grant(&mut self.pipeline.call(), time)
     }
 
     /// Sets a key and attaches it to a lease. The key is deleted when the lease expires or is
@@ -166,14 +226,14 @@ impl Store {
     /// watch has a connection of its own.
     #[must_use]
     pub fn watch(&self, prefix: impl AsRef<[u8]>, after: u64) -> Watch {
-        Watch::new(self.link.for_watcher(), prefix.as_ref(), after)
+        Watch::new(self.pipeline.for_watcher(), prefix.as_ref(), after)
     }
 
     /// Sends a raw command in the client's session, so that it takes effect once, and returns the
     /// reply. `words` may contain any bytes. Keys and values in the reply are length-prefixed, as
     /// in `5-hello`.
     pub fn command(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Error> {
-        self.change(&command("", words))
+        self.change(command("", words))
     }
 
     /// Sends a raw command without a session, and returns the reply. Retries may execute it several
@@ -182,53 +242,51 @@ impl Store {
         self.read(&command("", words))
     }
 
-    fn read(&mut self, query: &[u8]) -> Result<Vec<u8>, Error> {
-        let mut call = self.link.call();
-        self.link.ask(&mut call, &frame(&[query]), Retry::Freely)
+    fn read(&self, query: &[u8]) -> Result<Vec<u8>, Error> {
+        self.pipeline.ask(Kind::Read, query.to_vec())
     }
 
-    fn decide(&mut self, head: &str, words: &[&[u8]]) -> Result<bool, Error> {
-        is_done(&self.change(&command(head, words))?)
+    fn decide(&self, head: &str, words: &[&[u8]]) -> Result<bool, Error> {
+        is_done(&self.change(command(head, words))?)
     }
 
-    fn change(&mut self, command: &[u8]) -> Result<Vec<u8>, Error> {
-        let call = &mut self.link.call();
-        let mut outcome = self.in_session(call, command);
-        // `expired` can refer to the session, or to a lease in the command.
-        let is_expired = |outcome: &Result<_, Error>| {
-            (outcome.as_ref()).is_err_and(|error| error.code == ErrorCode::Expired)
-        };
-        if is_expired(&outcome) && !call.is_in_doubt {
-            self.session = None;
-            outcome = self.in_session(call, command);
-        }
-        // If the session expired, it is unknown whether an earlier attempt took effect. This
-        // transaction writes nothing, and only tests whether the session still exists.
-        if is_expired(&outcome)
-            && call.is_in_doubt
-            && self.in_session(call, b"txn absent x").is_err()
-        {
-            self.session = None;
-            return outcome.map_err(Error::in_doubt);
-        }
-        outcome
+    fn change(&self, command: Vec<u8>) -> Result<Vec<u8>, Error> {
+        self.pipeline.ask(Kind::Write, command)
     }
 
-    fn in_session(&mut self, call: &mut Call, command: &[u8]) -> Result<Vec<u8>, Error> {
-        let (id, last) = match self.session {
-            Some(session) => session,
-            None => {
-                let reply = self.link.ask(call, &frame(&[b"session"]), Retry::Freely)?;
-                (Words::parse(&reply, |words| words.named("session"))?, 0)
+    fn grant(&self, call: &mut Call, time: Duration) -> Result<Lease, Error> {
+        let command = format!("lease {}", millis(time));
+        let reply = self.pipeline.ask_in(call, Kind::Write, command.into())?;
+        Words::parse(&reply, |words| words.named("lease").map(Lease)).map_err(Error::in_doubt)
+    }
+
+    fn apply(&self, call: &mut Call, txn: &Txn, leases: &[Lease]) -> Result<bool, Error> {
+        is_done(
+            &self
+                .pipeline
+                .ask_in(call, Kind::Write, txn.command("txn", leases))?,
+        )
+    }
+
+    /// Applies a transaction on servers that lack `ttl`.
+    fn apply_with_leases(&self, call: &mut Call, txn: &Txn) -> Result<bool, Error> {
+        let leases = txn.expiring.iter().map(|(ttl, _)| self.grant(call, *ttl));
+        let leases = leases.collect::<Result<Vec<_>, _>>().map_err(|mut error| {
+            // A lease without keys has no visible effect, so the outcome is not uncertain.
+            if error.code == ErrorCode::Uncertain {
+                error.code = ErrorCode::Unavailable;
             }
-        };
-        self.session = Some((id, last + 1));
-        let request = frame(&[format!("@{id} {} ", last + 1).as_bytes(), command]);
-        let outcome = self.link.ask(call, &request, Retry::InSession);
-        // A recreated cluster of an earlier release may have given this session id to another
-        // client.
-        let is_rejected = matches!(&outcome, Err(error) if error.code == ErrorCode::Rejected);
-        self.session.take_if(|_| is_rejected);
+            error
+        })?;
+        let outcome = self.apply(call, txn, &leases);
+        if !outcome.clone().unwrap_or_else(|error| error.is_transient()) {
+            // Polling for a lock would pile up leases. If revoking fails, they expire.
+            for Lease(id) in leases {
+                let _ = self
+                    .pipeline
+                    .ask_in(call, Kind::Write, format!("revoke {id}").into());
+            }
+        }
         outcome
     }
 }

@@ -1,7 +1,8 @@
 //! Transactions of the store.
 
 use crate::Lease;
-use crate::words::command;
+use crate::words::{command, millis};
+use std::time::Duration;
 
 /// A transaction: conditions, and writes that are applied atomically if all conditions hold. It has
 /// 1 to 128 conditions and writes in total, and may write each key at most once.
@@ -18,6 +19,8 @@ use crate::words::command;
 pub struct Txn {
     conditions: Vec<u8>,
     writes: Vec<u8>,
+    /// The writes with a time to live, each with its encoded key and value.
+    pub(crate) expiring: Vec<(Duration, Vec<u8>)>,
 }
 
 impl Txn {
@@ -34,6 +37,25 @@ impl Txn {
     /// Requires that a key has no value.
     pub fn if_absent(self, key: impl AsRef<[u8]>) -> Self {
         self.require(" absent", &[key.as_ref()])
+    }
+
+    /// Requires that a key was last written at this [revision](crate::Stat), or with 0 that it has
+    /// no value.
+    pub fn if_revision(self, key: impl AsRef<[u8]>, revision: u64) -> Self {
+        self.require(" rev", &[key.as_ref()])
+            .require(&format!(" {revision}"), &[])
+    }
+
+    /// Sets a key that is deleted after `ttl`, from 100 ms to a day, unless it is written again.
+    pub fn put_with_ttl(
+        mut self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Self {
+        self.expiring
+            .push((ttl, command("", &[key.as_ref(), value.as_ref()])));
+        self
     }
 
     /// Sets the value of a key.
@@ -65,7 +87,17 @@ impl Txn {
         self
     }
 
-    pub(crate) fn command(&self) -> Vec<u8> {
-        [b"txn", &*self.conditions, &self.writes].concat()
+    /// Encodes the transaction. If there are `leases`, they replace the times to live, one each.
+    pub(crate) fn command(&self, head: &str, leases: &[Lease]) -> Vec<u8> {
+        let mut command = [head.as_bytes(), &self.conditions, &self.writes].concat();
+        for (index, (ttl, pair)) in self.expiring.iter().enumerate() {
+            let step = match leases.get(index) {
+                Some(lease) => format!(" hold {} ", lease.0),
+                None => format!(" ttl {} ", millis(*ttl)),
+            };
+            command.extend_from_slice(step.as_bytes());
+            command.extend_from_slice(pair);
+        }
+        command
     }
 }

@@ -1,12 +1,15 @@
 //! Watches the store for changes, by long polling.
 
-use crate::Error;
-use crate::link::{Link, Retry};
+use crate::link::{Call, Link, Retry};
 use crate::words::{Words, command, frame};
-use std::time::Duration;
+use crate::{Error, ErrorCode};
+use std::time::{Duration, Instant};
 
-/// How long a server waits for a change before it answers that there is none.
+/// How long `poll` waits for a change, as a server does for a plain `watch`.
 const LONG_POLL: Duration = Duration::from_secs(1);
+/// The longest that a server is asked to wait, or three timeouts if that is less. A longer wait makes
+/// an idle watch cheaper, but a server that hangs is noticed only after the wait.
+const MAX_WAIT: Duration = Duration::from_secs(30);
 
 /// A key that was written or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +39,10 @@ pub struct Watch {
     after: u64,
     received: std::vec::IntoIter<Change>,
     has_ended: bool,
+    /// How long the server is asked to wait. It doubles while nothing changes.
+    wait: Duration,
+    /// When the server is given up, if it owes the reply to a `wait`.
+    reply_due: Option<Instant>,
 }
 
 impl Watch {
@@ -46,6 +53,8 @@ impl Watch {
             after,
             received: Vec::new().into_iter(),
             has_ended: false,
+            wait: LONG_POLL,
+            reply_due: None,
         }
     }
 
@@ -55,16 +64,77 @@ impl Watch {
         if self.received.len() > 0 {
             return Ok(self.received.by_ref().collect());
         }
-        let query = command(&format!("watch {}", self.after), &[&self.prefix]);
-        let mut call = self.link.long_call(LONG_POLL);
-        let reply = self.link.ask(&mut call, &frame(&[&query]), Retry::Freely)?;
-        let changes;
+        let ends = Instant::now() + LONG_POLL;
+        let call = &mut Call::new(self.link.config.timeout, LONG_POLL);
+        if self.reply_due.is_some() {
+            // The reply to an earlier poll's request may be older than the latest changes.
+            let changes = self.receive(call, ends)?;
+            if !changes.is_empty() || Instant::now() >= ends {
+                return Ok(changes);
+            }
+        }
+        self.receive(call, ends)
+    }
+
+    fn receive(&mut self, call: &mut Call, ends: Instant) -> Result<Vec<Change>, Error> {
+        let Some(reply) = self.next_reply(call, ends)? else {
+            return Ok(Vec::new());
+        };
+        let changes: Vec<_>;
         (self.after, changes) = Words::parse(&reply, |words| {
             let (next, count) = (words.named("changes")?, words.number::<u64>()?);
             let changes = (0..count).map(|_| change(words));
             Some((next, changes.collect::<Option<_>>()?))
         })?;
+        let wait = if changes.is_empty() {
+            self.wait
+        } else {
+            LONG_POLL
+        };
+        self.wait = (2 * wait)
+            .min(3 * self.link.config.timeout)
+            .clamp(LONG_POLL, MAX_WAIT);
         Ok(changes)
+    }
+
+    fn request(&self, head: &str) -> Vec<u8> {
+        frame(&[&command(&format!("{head} {}", self.after), &[&self.prefix])])
+    }
+
+    /// Returns `None` if the server still waits for a change when the poll `ends`.
+    fn next_reply(&mut self, call: &mut Call, ends: Instant) -> Result<Option<Vec<u8>>, Error> {
+        let timeout = self.link.config.timeout;
+        let request = self.request(&format!("wait {} watch", self.wait.as_millis()));
+        let connection = self.link.connection.as_mut();
+        if let Some(connection) = connection.filter(|connection| connection.has_long_watches) {
+            let was_due = self.reply_due.take();
+            let due = was_due.unwrap_or_else(|| Call::new(timeout, self.wait).attempt());
+            let sent = connection.send(
+                if was_due.is_some() { &[] } else { &request },
+                call.attempt(),
+            );
+            connection.wait_until(ends);
+            let received = sent
+                .map_err(Error::from)
+                .and_then(|()| connection.try_receive());
+            match received.map(|reply| reply.map(|reply| connection.accept(reply))) {
+                Ok(None) if Instant::now() < due => {
+                    self.reply_due = Some(due);
+                    return Ok(None);
+                }
+                Ok(Some(Ok(reply))) => return Ok(Some(reply)),
+                Ok(Some(Err(error))) if error.may_be_unsupported() => {
+                    connection.has_long_watches = false
+                }
+                Ok(Some(Err(error))) if error.code == ErrorCode::Expired => return Err(error),
+                _ => self.link.fail_over(),
+            }
+        }
+        // A short wait finds a server that works within the timeout. Agents answer a plain `watch`
+        // at once, and earlier releases of `--protocol kv` know no other.
+        let is_agent = self.link.service.agent().is_some();
+        let request = self.request(if is_agent { "wait 1000 watch" } else { "watch" });
+        self.link.ask(call, &request, Retry::Freely).map(Some)
     }
 
     /// Returns the revision up to which all changes were returned. Another watch can continue after

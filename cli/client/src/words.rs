@@ -2,6 +2,7 @@
 //! `LENGTH-BYTES`, as in `5-hello`.
 
 use crate::Error;
+use std::time::Duration;
 
 /// Appends `LENGTH-BYTES`.
 pub(crate) fn push_counted(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -26,6 +27,11 @@ pub(crate) fn command(head: &str, words: &[&[u8]]) -> Vec<u8> {
         push_counted(&mut command, word);
     }
     command
+}
+
+/// Rounds up, so that nothing expires early.
+pub(crate) const fn millis(time: Duration) -> u128 {
+    time.as_nanos().div_ceil(1_000_000)
 }
 
 pub(crate) fn number<T: std::str::FromStr>(digits: &[u8]) -> Option<T> {

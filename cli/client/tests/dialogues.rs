@@ -13,6 +13,7 @@ struct Script {
     left: VecDeque<(&'static str, &'static str)>,
     unexpected: Vec<String>,
     has_codes: bool,
+    has_agents: bool,
 }
 
 impl Script {
@@ -20,6 +21,9 @@ impl Script {
         match (request, self.left.front().copied()) {
             ("codes", _) if self.has_codes => "codes",
             ("codes", _) => "error unknown command",
+            ("agent a", _) => "(nothing)",
+            ("@grid lines", _) => "lines",
+            ("status", _) if self.has_agents => "status leads=[a]",
             ("status", _) => "status id=0 role=leader",
             (_, Some((expected, reply))) if expected == request => {
                 if reply != "(silence)" {
@@ -72,6 +76,7 @@ fn play(dialogue: &'static str) {
     let script = Arc::new(Mutex::new(Script {
         left: lines.collect(),
         has_codes: !title.contains("first release"),
+        has_agents: call == "ask",
         ..Script::default()
     }));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -94,6 +99,9 @@ fn play(dialogue: &'static str) {
             .get("k")
             .map(|value| assert_eq!(value.unwrap(), b"v")),
         "renew" => Store::new(config).renew(Lease(3)),
+        "ttl" => Store::new(config).put_with_ttl("k", "v", Duration::from_secs(1)),
+        "watch" => Store::new(config).watch("k", 1).next().unwrap().map(drop),
+        "ask" => Agent::new(config, "a").unwrap().ask("hi").map(drop),
         "say" => Chat::new(config).say("hi"),
         _ => panic!("{call}"),
     };

@@ -21,8 +21,9 @@ from ._errors import (
     UnavailableError,
     UncertainError,
 )
-from ._store import Change, Txn
+from ._store import Lock, Stat, Txn
 from ._tls import Tls
+from ._watch import Change
 
 __all__ = [
     "Agent",
@@ -35,7 +36,9 @@ __all__ = [
     "ForbiddenError",
     "FullError",
     "InvalidError",
+    "Lock",
     "RejectedError",
+    "Stat",
     "Store",
     "Tls",
     "TooLongError",

@@ -6,15 +6,17 @@ import functools
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from ._chat import AgentCore, ChatCore, Event, EventsCore, agent
+from ._chat import AgentCaller, ChatCore, Event, EventsCore, agent_name
 from ._connection import Service
 from ._link import Link, Servers, addresses
+from ._pipeline import Caller, Pipeline
 from ._steps import Steps, T
-from ._store import Change, StoreCore, WatchCore
+from ._store import StoreCaller
 from ._stream import StreamCore
 from ._threads import ThreadDriver
 from ._tls import Tls
 from ._turns import C, Turns
+from ._watch import Change, WatchCore
 from ._words import Data
 
 if TYPE_CHECKING:
@@ -22,21 +24,22 @@ if TYPE_CHECKING:
 
     P = ParamSpec("P")
 
+K = TypeVar("K", bound=Caller)
 S = TypeVar("S", bound=StreamCore[Any])
 
 
-def _blocking(steps: Callable[Concatenate[C, P], Steps[T]]) -> Callable[Concatenate[Any, P], T]:
+def _blocking(steps: Callable[Concatenate[Any, P], Steps[T]]) -> Callable[Concatenate[Any, P], T]:
     """Turns a call of the core into a method."""
 
     @functools.wraps(steps)
-    def method(client: _Client[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def method(client: _Client[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return client._call(lambda core: steps(core, *args, **kwargs))
 
     return method
 
 
 class _Client(Generic[C]):
-    """Threads may share a client, and then take turns."""
+    """Threads may share a client."""
 
     def __init__(self, core: C, timeout: float) -> None:
         self.timeout = timeout
@@ -54,9 +57,21 @@ class _Client(Generic[C]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _call(self, steps: Callable[[C], Steps[T]]) -> T:
+    def _call(self, steps: Callable[[Any], Steps[T]]) -> T:
         driver = ThreadDriver()
         return driver.run(self._turns.call(driver, self.timeout, steps))
+
+
+class _Pipelined(_Client[Pipeline], Generic[K]):
+    """A client whose calls have their requests in flight together."""
+
+    def __init__(self, caller: type[K], link: Link, timeout: float) -> None:
+        super().__init__(Pipeline(link), timeout)
+        self._caller = caller
+
+    def _call(self, steps: Callable[[K], Steps[T]]) -> T:
+        driver = ThreadDriver()
+        return driver.run(steps(self._caller(self._turns, driver, self.timeout)))
 
 
 class _Stream(_Client[S], Generic[S, T]):
@@ -123,8 +138,8 @@ class Watch(_Stream[WatchCore, Change]):
         return self._core.revision()
 
 
-class Store(_Client[StoreCore]):
-    """A client of the replicated key-value store (`--protocol kv`).
+class Store(_Pipelined[StoreCaller]):
+    """A client of the replicated key-value store: `--protocol kv`, or the `kv` agent `agent`.
 
     `servers` are master ports, as in `"10000,10001"` or `["alpha:10000", "beta:10000"]`. Keys and
     values are bytes, or text that is sent as UTF-8. All calls are linearizable. A change is
@@ -138,25 +153,33 @@ class Store(_Client[StoreCore]):
         timeout: float = 10.0,
         tls: Tls | None = None,
         follow_leader: bool = True,
+        agent: str | None = None,
     ) -> None:
-        link = Link(addresses(servers), tls, Service(is_store=True), follows_leader=follow_leader)
-        super().__init__(StoreCore(link), timeout)
+        service = Service(is_store=True, agent=None if agent is None else agent_name(agent))
+        link = Link(addresses(servers), tls, service, follows_leader=follow_leader)
+        super().__init__(StoreCaller, link, timeout)
 
-    server = _blocking(StoreCore.server)
-    get = _blocking(StoreCore.get)
-    put = _blocking(StoreCore.put)
-    cas = _blocking(StoreCore.cas)
-    create = _blocking(StoreCore.create)
-    delete = _blocking(StoreCore.delete)
-    delete_if = _blocking(StoreCore.delete_if)
-    txn = _blocking(StoreCore.txn)
-    lease = _blocking(StoreCore.lease)
-    hold = _blocking(StoreCore.hold)
-    renew = _blocking(StoreCore.renew)
-    revoke = _blocking(StoreCore.revoke)
-    revision = _blocking(StoreCore.revision)
-    command = _blocking(StoreCore.command)
-    _page = _blocking(StoreCore.page)
+    server = _blocking(StoreCaller.server)
+    get = _blocking(StoreCaller.get)
+    put = _blocking(StoreCaller.put)
+    cas = _blocking(StoreCaller.cas)
+    create = _blocking(StoreCaller.create)
+    delete = _blocking(StoreCaller.delete)
+    delete_if = _blocking(StoreCaller.delete_if)
+    txn = _blocking(StoreCaller.txn)
+    stat = _blocking(StoreCaller.stat)
+    commit = _blocking(StoreCaller.commit)
+    put_with_ttl = _blocking(StoreCaller.put_with_ttl)
+    try_lock = _blocking(StoreCaller.try_lock)
+    renew_lock = _blocking(StoreCaller.renew_lock)
+    unlock = _blocking(StoreCaller.unlock)
+    lease = _blocking(StoreCaller.lease)
+    hold = _blocking(StoreCaller.hold)
+    renew = _blocking(StoreCaller.renew)
+    revoke = _blocking(StoreCaller.revoke)
+    revision = _blocking(StoreCaller.revision)
+    command = _blocking(StoreCaller.command)
+    _page = _blocking(StoreCaller.page)
 
     def scan(self, prefix: Data = b"") -> Iterator[tuple[bytes, bytes]]:
         """Yields the pairs whose keys begin with `prefix`, in the order of their keys.
@@ -222,7 +245,7 @@ class Chat(_Client[ChatCore]):
         return events
 
 
-class Agent(_Client[AgentCore]):
+class Agent(_Pipelined[AgentCaller]):
     """A client of the agent with this name, with the other arguments of `Store`."""
 
     def __init__(
@@ -234,8 +257,8 @@ class Agent(_Client[AgentCore]):
         tls: Tls | None = None,
         follow_leader: bool = True,
     ) -> None:
-        link = Link(addresses(servers), tls, agent(name), follows_leader=follow_leader)
-        super().__init__(AgentCore(link), timeout)
+        link = Link(addresses(servers), tls, Service(agent=agent_name(name)), follows_leader=follow_leader)
+        super().__init__(AgentCaller, link, timeout)
 
-    server = _blocking(AgentCore.server)
-    ask = _blocking(AgentCore.ask)
+    server = _blocking(AgentCaller.server)
+    ask = _blocking(AgentCaller.ask)

@@ -17,6 +17,9 @@ from ._tls import Tls
 
 # How much is read at once, in bytes.
 _CHUNK = 64 << 10
+# After 5 s of silence the system probes the connection, and then once a second. So a waiting watch
+# notices a dead host without a request to the server. Not all systems have these options.
+_KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 1}
 _IP_ADDRESS = re.compile(r"[0-9.]+|.*:.*")
 _CLOSED = "the server closed the connection"
 
@@ -39,9 +42,14 @@ def _fail(error: OSError) -> NoReturn:
     raise UnavailableError(str(error)) from error
 
 
-def _wait(deadline: float, on: socket.socket, *, for_writing: bool = False) -> Wait:
+def check_deadline(deadline: float) -> None:
+    """Raises an error if the deadline has passed."""
     if monotonic() >= deadline:
         raise UnavailableError("timed out")
+
+
+def _wait(deadline: float, on: socket.socket, *, for_writing: bool = False) -> Wait:
+    check_deadline(deadline)
     return Wait(deadline, on, for_writing)
 
 
@@ -98,6 +106,10 @@ class Channel:
         try:
             self._socket.setblocking(False)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for option, seconds in _KEEPALIVE.items():
+                if hasattr(socket, option):
+                    self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), seconds)
             with contextlib.suppress(BlockingIOError):
                 self._socket.connect(self.endpoint.address)
             while not is_ready(self._socket, for_writing=True):
@@ -117,23 +129,29 @@ class Channel:
             _fail(error)
         tls.check(self._tls.getpeercert())
 
-    def exchange(self, request: bytes, deadline: float) -> Steps[bytes]:
-        """Sends bytes, if any, and returns the next bytes that arrive."""
+    def send(self, data: bytes, deadline: float) -> Steps[None]:
+        """Sends all bytes."""
         self.awaits_input = False
         try:
             if self._tls is None:
-                yield from self._send(request, deadline)
-                return (yield from self._receive(deadline))
-            while request:
-                request = request[self._tls.write(request) :]
+                yield from self._send(data, deadline)
+                return
+            while data:
+                data = data[self._tls.write(data) :]
                 yield from self._send(self._outgoing.read(), deadline)
-            while (arrived := self._decrypt(self._tls)) is None:
-                yield from self._exchange_records(deadline)
         except OSError as error:
             _fail(error)
-        if not arrived:
-            raise UnavailableError(_CLOSED)
-        return arrived
+
+    def receive(self, until: float) -> Steps[bytes]:
+        """Waits once, and returns the bytes that have arrived, if any."""
+        self.awaits_input = False
+        try:
+            if self._tls is None:
+                return (yield from self._receive(until))
+            self._incoming.write((yield from self._receive(until)))
+            return self._decrypt(self._tls)
+        except OSError as error:
+            _fail(error)
 
     def is_quiet(self) -> bool:
         """Returns whether it is open and nothing has arrived."""
@@ -156,14 +174,21 @@ class Channel:
         return True
 
     @staticmethod
-    def _decrypt(tls: ssl.SSLObject) -> bytes | None:
+    def _decrypt(tls: ssl.SSLObject) -> bytes:
+        """Returns the content of all complete records."""
+        plain = b""
         try:
-            return tls.read(_CHUNK)
+            while record := tls.read(_CHUNK):
+                plain += record
         except ssl.SSLWantReadError:
-            return None
+            return plain
+        if not plain:
+            raise UnavailableError(_CLOSED)
+        return plain
 
     def _exchange_records(self, deadline: float) -> Steps[None]:
         yield from self._send(self._outgoing.read(), deadline)
+        check_deadline(deadline)
         self._incoming.write((yield from self._receive(deadline)))
 
     def _send(self, data: bytes, deadline: float) -> Steps[None]:
@@ -173,17 +198,16 @@ class Channel:
             except BlockingIOError:
                 yield _wait(deadline, self._socket, for_writing=True)
 
-    def _receive(self, deadline: float) -> Steps[bytes]:
-        while True:
-            # Waiting first lets other tasks run, however fast the server is.
-            wait = _wait(deadline, self._socket)
-            self.awaits_input = True
-            yield wait
-            self.awaits_input = False
-            try:
-                arrived = self._socket.recv(_CHUNK)
-            except BlockingIOError:
-                continue
-            if not arrived:
-                raise UnavailableError(_CLOSED)
-            return arrived
+    def _receive(self, until: float) -> Steps[bytes]:
+        # Waiting first lets other tasks run, however fast the server is.
+        wait = Wait(until, self._socket)
+        self.awaits_input = True
+        yield wait
+        self.awaits_input = False
+        try:
+            arrived = self._socket.recv(_CHUNK)
+        except BlockingIOError:
+            return b""
+        if not arrived:
+            raise UnavailableError(_CLOSED)
+        return arrived

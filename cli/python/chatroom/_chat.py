@@ -1,4 +1,4 @@
-"""The calls of the services that speak lines and have no sessions: chats and agents."""
+"""The calls of the services that speak lines: chats and agents."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ import re
 from time import monotonic
 from typing import NamedTuple
 
-from ._connection import Connection, Service
+from ._connection import Connection
 from ._errors import Error, InvalidError, unexpected
 from ._link import Core, Link, Repeat
+from ._pipeline import Caller
+from ._request import Kind
 from ._steps import Steps
 from ._stream import StreamCore
 from ._words import Words
@@ -50,26 +52,28 @@ def _one_line(text: str) -> str:
     return text
 
 
-def agent(name: str) -> Service:
-    """Returns the service of an agent."""
+def agent_name(name: str) -> str:
+    """Refuses what can't be the name of an agent."""
     if name.split() != [name]:
         raise InvalidError(f"agent {name!r}: expected a name of one word")
-    return Service(agent=name)
+    return name
 
 
-class AgentCore(Core):
+class AgentCaller(Caller):
     """The messages to an agent."""
 
     def ask(self, message: str) -> Steps[str]:
         """Sends a message of one line, without white space at its ends, and returns the answer.
 
-        Agents have no sessions, so it is sent once: without an answer this raises
-        `UncertainError`. An answer that begins with `error` is a `RejectedError`.
+        It is repeated in a session, so it takes effect once. To a server without sessions it is
+        sent only once. Without an answer this raises `UncertainError`. An answer that begins with
+        `error` is a `RejectedError`, unless it has a code.
         """
         line = _one_line(message).encode().strip()
         if line.startswith(b"agent ") or line in {b"codes", b"status"}:
             raise InvalidError(f"{message!r} is a command of the server: expected a message")
-        return (yield from self.link.ask(line + b"\n", Repeat.NEVER)).decode(errors="replace")
+        kind = Kind.UNREPEATABLE if line.startswith(b"@grid") else Kind.WRITE
+        return (yield from self._ask(kind, line)).decode(errors="replace")
 
 
 class ChatCore(Core):
@@ -139,7 +143,7 @@ class EventsCore(StreamCore[Event]):
     def _watching(self) -> Connection | None:
         return self._subscribed if self.link.connection is self._subscribed else None
 
-    def _fill(self) -> Steps[None]:
+    def _fill(self, *, may_wait_longer: bool) -> Steps[None]:
         if self._received:
             return
         if (connection := self._watching()) is None:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
+from collections import deque
 from time import monotonic
 from typing import NamedTuple
 
 from . import _errors
-from ._channel import Channel
-from ._errors import ForbiddenError, RejectedError, UnavailableError, unexpected
+from ._channel import Channel, check_deadline
+from ._errors import ForbiddenError, InvalidError, RejectedError, UnavailableError, unexpected
+from ._request import Request
 from ._steps import Steps
-from ._words import counted
+from ._words import Words, counted
 
 # The longest reply, in bytes: the whole log of a chat. Beyond it the connection is given up.
 _MAX_REPLY = (1 << 30) + 64
@@ -35,25 +37,33 @@ class Connection:
         self.leads = False
         # How long it took to connect and greet, in seconds.
         self.greeting = 0.0
-        self._service = service
+        self.service = service
+        # The pipelined requests that are owed a reply, in order, and whether that is a session.
+        self.expected: deque[tuple[Request, bool]] = deque()
+        # Each of these is true until the server turns out to lack the feature.
+        self.has_sessions = self.has_long_watches = True
         self._has_codes = False
         # Whether the server announces replies of several lines with `@lines COUNT`.
         self._counts_lines = False
+        # What has arrived of such a reply, and how many lines it has.
+        self._lines: list[bytes] = []
+        self._line_count = 0
         self._input = bytearray()
         # How much of the input is known to have no newline.
         self._searched = 0
 
     def greet(self, deadline: float) -> Steps[None]:
         """Asks for codes, chooses the agent, and learns whether the server leads."""
-        choice = [] if self._service.agent is None else [f"agent {self._service.agent}"]
-        options = ["@grid lines"] if choice else []
-        greeting = b"".join(map(self._request, ["codes", *choice, "status", *options]))
+        choice = [] if self.service.agent is None else [b"agent " + self.service.agent.encode()]
+        options = [b"@grid lines"] if choice and not self.service.is_store else []
+        greeting = b"".join(map(self.encode, [b"codes", *choice, b"status", *options]))
         try:
             first = yield from self.receive(greeting, deadline)
         except UnavailableError:
             # Other services wait for the end of a line.
-            if self._service.is_store and monotonic() >= deadline:
-                raise UnavailableError("no greeting: the server hangs, or runs no store") from None
+            if self.service.is_store and monotonic() >= deadline:
+                service = "agents that take frames" if choice else "store"
+                raise UnavailableError(f"no greeting: the server hangs, or runs no {service}") from None
             raise
         self._has_codes = first == b"codes"
         # The first release does not know `codes`.
@@ -67,36 +77,50 @@ class Connection:
         if options:
             # Earlier releases reply with an error.
             self._counts_lines = (yield from self.receive(b"", deadline)) == b"lines"
+            self.has_sessions = self._counts_lines
 
     def check(self, deadline: float) -> Steps[None]:
         """Asks again whether the server leads."""
-        self._note_status((yield from self.receive(self._request("status"), deadline)))
+        # The grid may have been upgraded meanwhile.
+        self.has_sessions |= self._counts_lines
+        self._note_status((yield from self.receive(self.encode(b"status"), deadline)))
 
     def is_quiet(self) -> bool:
         """Returns whether a request sent now would get the next reply, as far as can be seen."""
         return not self._input and self.channel.is_quiet()
 
     def receive(self, request: bytes, deadline: float) -> Steps[bytes]:
-        """Sends a request, if any, and returns the next reply with all its lines.
-
-        May be repeated after a timeout, except for an agent.
-        """
-        reply = yield from self._receive_one(request, deadline)
-        if not (self._counts_lines and reply.startswith(b"@lines ")):
-            return reply
-        count = reply.removeprefix(b"@lines ")
-        if not count.isdigit():
-            raise unexpected(reply)
-        lines: list[bytes] = []
-        while len(lines) < int(count):
-            lines.append((yield from self._receive_one(b"", deadline)))
-        return b"\n".join(lines)
-
-    def _receive_one(self, request: bytes, deadline: float) -> Steps[bytes]:
-        while request or (reply := self._take_reply()) is None:
-            self._input += yield from self.channel.exchange(request, deadline)
-            request = b""
+        """Sends a request, if any, and returns the next reply. May be repeated after a timeout."""
+        yield from self.channel.send(request, deadline)
+        while (reply := self.take_reply()) is None:
+            check_deadline(deadline)
+            yield from self.read_more(deadline)
         return reply
+
+    def read_more(self, until: float) -> Steps[bool]:
+        """Waits once, and returns whether anything has arrived."""
+        arrived = yield from self.channel.receive(until)
+        self._input += arrived
+        return bool(arrived)
+
+    def take_reply(self) -> bytes | None:
+        """Returns the next reply with all its lines, if it has arrived."""
+        while (line := self._take_line_or_frame()) is not None:
+            if self._line_count:
+                self._lines.append(line)
+                if len(self._lines) == self._line_count:
+                    lines, self._lines, self._line_count = self._lines, [], 0
+                    return b"\n".join(lines)
+            elif self._counts_lines and line.startswith(b"@lines "):
+                self._line_count = Words(line).named(b"@lines")
+            else:
+                return line
+        return None
+
+    def expect(self, request: Request, *, opens_session: bool) -> None:
+        """Records that a request is being sent, or the one that opens its session."""
+        self.expected.append((request, opens_session))
+        request.awaited = self
 
     def accept(self, reply: bytes) -> bytes:
         """Returns a reply, unless it is an error."""
@@ -104,26 +128,29 @@ class Connection:
             raise _errors.parse(reply[6:].decode(errors="replace"), has_codes=self._has_codes)
         return reply
 
-    def _request(self, command: str) -> bytes:
-        return counted(command) if self._service.is_store else f"{command}\n".encode()
+    def encode(self, command: bytes) -> bytes:
+        """Returns a command as a frame or a line."""
+        return counted(command) if self.service.is_store else command + b"\n"
 
     def _note_status(self, reply: bytes) -> None:
         head, *words = self.accept(reply).decode(errors="replace").split(" ")
         fields = dict(word.partition("=")[::2] for word in words)
-        if head != "status" or ("leads" in fields) != (self._service.agent is not None):
+        if "leads" in fields and self.service.agent is None:
+            raise InvalidError("the server runs agents: expected the name of one")
+        if head != "status" or ("leads" in fields) != (self.service.agent is not None):
             raise unexpected(reply)
-        if self._service.agent is None:
+        if self.service.agent is None:
             self.leads = fields.get("role", "leader") == "leader"
         else:
             groups = fields["leads"].strip("[]").split(",")
             # Not `any`: Python drops an interrupt that strikes while it discards a generator.
-            self.leads = self._service.agent in [group.partition("/")[0] for group in groups]
+            self.leads = self.service.agent in [group.partition("/")[0] for group in groups]
 
-    def _take_reply(self) -> bytes | None:
+    def _take_line_or_frame(self) -> bytes | None:
         arrived = self._input
         if arrived.startswith(_ALERT):
             raise ForbiddenError("the server speaks TLS: expected a client with a certificate")
-        if self._service.is_store:
+        if self.service.is_store:
             head = _LENGTH.match(arrived)
             if head is None or not head[2]:
                 return None

@@ -61,6 +61,8 @@ class ExpiredError(Error):
 
 # After these, another attempt may succeed.
 TRANSIENT = (UnavailableError, UncertainError)
+# How a server of an earlier release, or a group with one, refuses a newer command.
+UNSUPPORTED = (InvalidError, RejectedError)
 _BY_CODE = {kind.code: kind for kind in Error.__subclasses__()}
 
 

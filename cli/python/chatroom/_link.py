@@ -10,16 +10,8 @@ from typing import TYPE_CHECKING, NamedTuple, Union
 
 from ._connection import Connection, Service
 from ._dialer import Dialer
-from ._errors import (
-    TRANSIENT,
-    Error,
-    ForbiddenError,
-    InvalidError,
-    TooLongError,
-    UnavailableError,
-    UncertainError,
-)
-from ._steps import Steps, T, sleep
+from ._errors import TRANSIENT, Error, InvalidError, UnavailableError, UncertainError
+from ._steps import Driver, Steps, T, sleep
 from ._tls import Tls
 
 if TYPE_CHECKING:
@@ -78,7 +70,6 @@ class Repeat(enum.Enum):
     """What may be done with a request that got no answer."""
 
     FREELY = "it has no effect that matters"
-    IN_SESSION = "its session lets it take effect once"
     NEVER = "it could take effect twice"
 
 
@@ -108,7 +99,7 @@ class Call:
 
     def busy(self) -> Error:
         """Returns the error for a call whose turn did not come."""
-        return UnavailableError(f"other calls have used this client for {self.limit:g} s")
+        return UnavailableError(f"no answer within {self.limit:g} s, nor to an earlier call of this client")
 
 
 class Link:
@@ -123,7 +114,7 @@ class Link:
         self._servers = servers
         self._dialers = [Dialer(*server, tls, service) for server in servers]
         self._tls = tls
-        self._service = service
+        self.service = service
         self._follows_leader = follows_leader
         # The index of the server that is in use, or is tried next.
         self._server = 0
@@ -134,19 +125,27 @@ class Link:
 
     def spare(self) -> Link:
         """Returns another link, which begins at the same server."""
-        link = Link(self._servers, self._tls, self._service, follows_leader=self._follows_leader)
+        link = Link(self._servers, self._tls, self.service, follows_leader=self._follows_leader)
         link._server = self._server
         return link
 
     def for_watcher(self) -> Link:
         """Returns a link for a watcher, which gains nothing from the leader."""
-        return Link(self._servers, self._tls, self._service, follows_leader=False)
+        return Link(self._servers, self._tls, self.service, follows_leader=False)
 
     def close(self) -> None:
         """Ends the connection. The next call opens another."""
         connection, self.connection = self.connection, None
         if connection is not None:
             connection.channel.close()
+
+    def address(self) -> str:
+        """Returns the address of the current server."""
+        return str(self._servers[self._server])
+
+    def is_check_due(self) -> bool:
+        """Returns whether the next call on an idle connection asks whether its server leads."""
+        return monotonic() - self._checked >= _RECHECK
 
     def leave(self) -> None:
         """Gives up the current server."""
@@ -161,7 +160,7 @@ class Link:
 
         def address(_: Connection) -> Steps[str]:
             yield from ()
-            return str(self._servers[self._server])
+            return self.address()
 
         return self.retry(Repeat.FREELY, address)
 
@@ -199,7 +198,10 @@ class Link:
                 return (yield from attempt(connection))
             except Error as error:
                 if connection is not None and not isinstance(error, TRANSIENT):
-                    raise self._refusal(error) from None
+                    # In a chat, the reply to what followed the refused line is still to come.
+                    if self.service == Service():
+                        self.close()
+                    raise
                 if connection is not None and repeat is not Repeat.FREELY:
                     call.is_in_doubt |= isinstance(error, UncertainError)
                 failed, failures[self._server] = self._server, error
@@ -215,15 +217,6 @@ class Link:
                 yield from sleep(min(pause, call.left()))
                 pause = min(_PAUSES[1], 2 * pause)
         raise self._give_up(UnavailableError, failures)
-
-    def _refusal(self, error: Error) -> Error:
-        """Returns the outcome of a call that a server has refused."""
-        # In a chat, the reply to what followed the refused line is still to come.
-        if self._service == Service():
-            self.close()
-        # One server decides these alone, so another one may have accepted the request.
-        is_local = isinstance(error, (InvalidError, TooLongError, ForbiddenError))
-        return UncertainError(str(error)) if is_local and self.call.is_in_doubt else error
 
     def _give_up(self, kind: type[Error], failures: dict[int, Error]) -> Error:
         reasons = [] if self.call.left() else [f"no answer within {self.call.limit:g} s"]
@@ -245,7 +238,7 @@ class Link:
         """Returns the connection to use: that to the leader, unless it has just `failed`."""
         if self.connection is None:
             self.connection = yield from self._open()
-        elif monotonic() - self._checked < _RECHECK:
+        elif self.connection.expected or not self.is_check_due():
             return self.connection
         else:
             yield from self.connection.check(self.call.attempt())
@@ -282,6 +275,9 @@ class Core:
 
     def __init__(self, link: Link) -> None:
         self.link = link
+        # `Turns` sets these: the calls in progress, and whether one has ever had to wait.
+        self.callers: list[Driver] = []
+        self.is_shared = False
 
     def spare(self) -> Self:
         """Returns a core for the same service that shares no state with this one."""

@@ -11,7 +11,10 @@ import select
 from collections.abc import Generator, Sequence
 from socket import socket as Socket
 from time import monotonic
-from typing import NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from ._request import Request
 
 
 class Wait(NamedTuple):
@@ -28,6 +31,9 @@ Steps = Generator[Wait, None, T]
 
 class Driver(Protocol):
     """Runs one call. Any thread and any signal handler may use these methods."""
+
+    # What the call wants sent while it waits for its turn.
+    request: Request | None
 
     def wake(self) -> None:
         """Resumes the call soon, if it waits."""

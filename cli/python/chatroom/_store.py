@@ -2,25 +2,43 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
-from ._errors import Error, ExpiredError, RejectedError, UncertainError, unexpected
-from ._link import Core, Link, Repeat
+from ._errors import TRANSIENT, UNSUPPORTED, Error, UnavailableError, UncertainError, unexpected
+from ._pipeline import Caller
+from ._request import Kind
 from ._steps import Steps
-from ._stream import StreamCore
 from ._words import Data, Words, command, counted
 
 
-class Change(NamedTuple):
-    """A key that was written, or deleted if `value` is None.
+class Stat(NamedTuple):
+    """A value, and the revision at which it was written."""
 
-    All changes of a transaction, or of a lease's end, have the same revision.
+    value: bytes
+    revision: int
+
+
+@dataclass(frozen=True)
+class Lock:
+    """A lock that `try_lock` has acquired. `owner` is the key's value, which is unique.
+
+    `token` is the fencing token, which is higher than that of every earlier holder. A resource
+    outside the store is safe from a stalled holder if it refuses tokens below the highest seen.
     """
 
-    revision: int
-    key: bytes
-    value: bytes | None
+    key: Data
+    owner: str
+    seconds: float
+    token: int
+
+
+def _millis(seconds: float) -> int:
+    return math.ceil(seconds * 1000)
 
 
 class Txn:
@@ -32,6 +50,8 @@ class Txn:
     def __init__(self) -> None:
         self._conditions: list[bytes] = []
         self._writes: list[bytes] = []
+        # The writes with a time to live, each with its encoded key and value.
+        self._expiring: list[tuple[float, bytes]] = []
 
     def if_equal(self, key: Data, value: Data) -> Txn:
         """Requires that a key has this value."""
@@ -41,6 +61,20 @@ class Txn:
     def if_absent(self, key: Data) -> Txn:
         """Requires that a key has no value."""
         self._conditions.append(command(b"absent", key))
+        return self
+
+    def if_revision(self, key: Data, revision: int) -> Txn:
+        """Requires that a key was last written at this revision, or with 0 that it has no value."""
+        self._conditions.append(command(b"rev", key) + b" %d" % revision)
+        return self
+
+    def if_locked(self, lock: Lock) -> Txn:
+        """Requires that a lock is still held."""
+        return self.if_equal(lock.key, lock.owner)
+
+    def put_with_ttl(self, key: Data, value: Data, seconds: float) -> Txn:
+        """Sets a key that is deleted after 0.1 s to a day, unless it is written again."""
+        self._expiring.append((seconds, command(b"", key, value)))
         return self
 
     def put(self, key: Data, value: Data) -> Txn:
@@ -59,26 +93,19 @@ class Txn:
         return self
 
     def __bytes__(self) -> bytes:
-        return b" ".join([b"txn", *self._conditions, *self._writes])
+        return self._command(b"txn")
+
+    def _command(self, head: bytes, leases: Sequence[int] = ()) -> bytes:
+        """If there are `leases`, they replace the times to live, one each."""
+        expiring = [
+            (b"hold %d" % leases[index] if leases else b"ttl %d" % _millis(seconds)) + pair
+            for index, (seconds, pair) in enumerate(self._expiring)
+        ]
+        return b" ".join([head, *self._conditions, *self._writes, *expiring])
 
 
-class StoreCore(Core):
-    """The store's commands, and the session in which changes take effect once."""
-
-    def __init__(self, link: Link) -> None:
-        super().__init__(link)
-        self._session: int | None = None
-        # The number of the last command.
-        self._number = 0
-
-    def __getstate__(self) -> dict[str, object]:
-        # A copy would reuse the numbers of the original's commands, and get their replies.
-        return {**self.__dict__, "_session": None}
-
-    def forget(self) -> None:
-        """Gives up the session too."""
-        super().forget()
-        self._session = None
+class StoreCaller(Caller):
+    """The store's commands."""
 
     def get(self, key: Data) -> Steps[bytes | None]:
         """Returns the value of a key, or None."""
@@ -88,6 +115,17 @@ class StoreCore(Core):
     def put(self, key: Data, value: Data) -> Steps[None]:
         """Sets the value of a key, which then belongs to no lease."""
         yield from self._decide(command(b"put", key, value))
+
+    def stat(self, key: Data) -> Steps[Stat | None]:
+        """Returns the value of a key with its revision, or None."""
+        words = Words((yield from self._read(command(b"stat", key))))
+        if words.expect(b"stat", b"none") == b"none":
+            return None
+        return Stat(revision=words.number(), value=words.counted())
+
+    def put_with_ttl(self, key: Data, value: Data, seconds: float) -> Steps[None]:
+        """Sets a key that is deleted after 0.1 s to a day, unless it is written again."""
+        yield from self.txn(Txn().put_with_ttl(key, value, seconds))
 
     def cas(self, key: Data, old: Data, new: Data) -> Steps[bool]:
         """Sets the value of a key if it is `old`. Returns whether it was."""
@@ -107,7 +145,34 @@ class StoreCore(Core):
 
     def txn(self, txn: Txn) -> Steps[bool]:
         """Makes all writes at once if all conditions hold. Returns whether they did."""
-        return self._decide(bytes(txn))
+        try:
+            return (yield from self._decide(bytes(txn)))
+        except UNSUPPORTED:
+            if not txn._expiring or self._turns.core.link.service.agent is not None:
+                raise
+        return (yield from self._txn_with_leases(txn))
+
+    def commit(self, txn: Txn) -> Steps[int | None]:
+        """Like `txn`, but returns the revision of the writes, or None if a condition fails."""
+        reply = yield from self._change(txn._command(b"commit"))
+        try:
+            return None if reply == b"differs" else Words(reply).named(b"revision")
+        except Error as error:
+            raise UncertainError(str(error)) from None
+
+    def try_lock(self, key: Data, seconds: float) -> Steps[Lock | None]:
+        """Acquires a lock that expires `seconds` after its last renewal. None if the key exists."""
+        owner = os.urandom(16).hex()
+        token = yield from self.commit(Txn().if_absent(key).put_with_ttl(key, owner, seconds))
+        return None if token is None else Lock(key, owner, seconds, token)
+
+    def renew_lock(self, lock: Lock) -> Steps[bool]:
+        """Lets the time of a lock begin again. Returns False if the lock is lost."""
+        return self.txn(Txn().if_locked(lock).put_with_ttl(lock.key, lock.owner, lock.seconds))
+
+    def unlock(self, lock: Lock) -> Steps[bool]:
+        """Releases a lock. Returns False if it was lost before."""
+        return self.delete_if(lock.key, lock.owner)
 
     def lease(self, seconds: float) -> Steps[int]:
         """Begins a lease of 0.1 s to a day, and returns its id, which any client can use.
@@ -115,7 +180,7 @@ class StoreCore(Core):
         It ends no earlier than that after it was last renewed; from then on, calls that use it
         raise `ExpiredError`.
         """
-        reply = yield from self._change(b"lease %d" % math.ceil(seconds * 1000))
+        reply = yield from self._change(b"lease %d" % _millis(seconds))
         return Words(reply).named(b"lease")
 
     def hold(self, lease: int, key: Data, value: Data) -> Steps[None]:
@@ -145,7 +210,7 @@ class StoreCore(Core):
         return [(words.counted(), words.counted()) for _ in range(count)], 0 < count < total
 
     def _read(self, query: bytes) -> Steps[bytes]:
-        return self.link.ask(counted(query), Repeat.FREELY)
+        return self._ask(Kind.READ, query)
 
     def _decide(self, change: bytes) -> Steps[bool]:
         reply = yield from self._change(change)
@@ -154,69 +219,29 @@ class StoreCore(Core):
         return reply == b"ok"
 
     def _change(self, change: bytes) -> Steps[bytes]:
-        # `expired` is said of the session, or of a lease in the command.
-        try:
-            return (yield from self._in_session(change))
-        except ExpiredError as error:
-            if self.link.call.is_in_doubt:
-                raise (yield from self._resolve(error)) from None
-        self._session = None
-        try:
-            return (yield from self._in_session(change))
-        except ExpiredError as error:
-            raise (yield from self._resolve(error)) from None
+        return self._ask(Kind.WRITE, change)
 
-    def _resolve(self, expired: ExpiredError) -> Steps[Error]:
-        """A session that is gone has forgotten whether an earlier attempt took effect."""
+    def _txn_with_leases(self, txn: Txn) -> Steps[bool]:
+        """Applies a transaction on servers that lack `ttl`."""
+        leases: list[int] = []
         try:
-            if self.link.call.is_in_doubt:
-                # This writes nothing, and only shows whether the session is still there.
-                yield from self._in_session(b"txn absent x")
-        except Error:
-            self._session = None
-            return UncertainError(str(expired))
-        return expired
-
-    def _in_session(self, change: bytes) -> Steps[bytes]:
-        if self._session is None:
-            self._number = 0
-            self._session = Words((yield from self._read(b"session"))).named(b"session")
-        self._number += 1
-        request = counted(b"@%d %d %b" % (self._session, self._number, change))
+            for seconds, _ in txn._expiring:
+                leases += [(yield from self.lease(seconds))]
+        except UncertainError as error:
+            # A lease without keys has no visible effect.
+            raise UnavailableError(str(error)) from None
         try:
-            return (yield from self.link.ask(request, Repeat.IN_SESSION))
-        except RejectedError:
-            # A new group of an earlier release may have given the id to somebody else.
-            self._session = None
+            if (yield from self._decide(txn._command(b"txn", leases))):
+                return True
+        except Error as error:
+            if not isinstance(error, TRANSIENT):
+                yield from self._revoke_unused(leases)
             raise
+        yield from self._revoke_unused(leases)
+        return False
 
-
-class WatchCore(StreamCore[Change]):
-    """The changes to keys with a prefix."""
-
-    def __init__(self, link: Link, prefix: Data, after: int) -> None:
-        super().__init__(link)
-        self._prefix = prefix
-        # The revision up to which changes were received.
-        self._after = after
-
-    def revision(self) -> int:
-        """Returns the revision up to which all changes were returned."""
-        return self._received[0].revision - 1 if self._received else self._after
-
-    def _fill(self) -> Steps[None]:
-        if self._received:
-            # The call that received them may have been interrupted before it noted that.
-            self._after = max(self._after, self._received[-1].revision)
-            return
-        query = counted(command(b"watch %d" % self._after, self._prefix))
-        words = Words((yield from self.link.ask(query, Repeat.FREELY)))
-        after = words.named(b"changes")
-        changes = [_change(words) for _ in range(words.number())]
-        self._received.extend(changes)
-        self._after = after
-
-
-def _change(words: Words) -> Change:
-    revision, kind, key = words.number(), words.expect(b"put", b"delete"), words.counted()
-    return Change(revision, key, words.counted() if kind == b"put" else None)
+    def _revoke_unused(self, leases: list[int]) -> Steps[None]:
+        # Polling for a lock would pile up leases. If revoking fails, they expire.
+        with contextlib.suppress(Error):
+            for lease in leases:
+                yield from self.revoke(lease)

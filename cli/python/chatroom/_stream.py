@@ -32,8 +32,8 @@ class StreamCore(Core, ABC, Generic[T]):
         )
 
     def take(self, into: list[T], limit: int | None) -> Steps[None]:
-        """Moves the next items into a list, or none after about a second."""
-        yield from self._fill()
+        """Moves the next items into a list, or none after a while: a second without `limit`."""
+        yield from self._fill(may_wait_longer=limit is not None)
         count = len(self._received) if limit is None else min(limit, len(self._received))
         # This runs no Python code, so a signal handler finds each item in exactly one place.
         into.extend(map(deque.popleft, repeat(self._received, count)))
@@ -56,5 +56,5 @@ class StreamCore(Core, ABC, Generic[T]):
             steps.close()
 
     @abstractmethod
-    def _fill(self) -> Steps[None]:
+    def _fill(self, *, may_wait_longer: bool) -> Steps[None]:
         """Waits about a second for items, unless there are some."""

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import threading
 from collections.abc import Coroutine, Sequence
 from inspect import CORO_CLOSED, getcoroutinestate
 from time import monotonic
 from typing import Any
 
+from ._request import Request
 from ._steps import Driver, Steps, T, Wait
 
 # How often a socket is tried under a loop that can't watch it, as on Windows, in seconds.
@@ -20,7 +22,9 @@ class TaskDriver:
     """A `Driver` for one call in the running event loop."""
 
     def __init__(self) -> None:
+        self.request: Request | None = None
         self._loop = asyncio.get_running_loop()
+        self._thread = threading.get_ident()
         self._process = os.getpid()
         self._waiter: asyncio.Future[None] | None = None
         self._run: Coroutine[Any, Any, object]
@@ -33,7 +37,11 @@ class TaskDriver:
     def wake(self) -> None:
         # The loop may be closed.
         with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._resume)
+            # A loop that runs a task is awake, which saves a system call.
+            if self._thread == threading.get_ident() and asyncio.current_task(self._loop):
+                self._loop.call_soon(self._resume)
+            else:
+                self._loop.call_soon_threadsafe(self._resume)
 
     def has_ended(self) -> bool:
         return self._loop.is_closed() or getcoroutinestate(self._run) == CORO_CLOSED

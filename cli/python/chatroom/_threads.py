@@ -8,6 +8,7 @@ from inspect import GEN_RUNNING, getgeneratorstate
 from queue import Empty, SimpleQueue
 from time import monotonic
 
+from ._request import Request
 from ._steps import Driver, Steps, T, Wait, is_ready
 
 # The longest wait, in seconds. Python restarts `poll` after a signal handler returns, so this is how
@@ -19,6 +20,7 @@ class ThreadDriver:
     """A `Driver` for one blocking call."""
 
     def __init__(self) -> None:
+        self.request: Request | None = None
         self._thread = threading.get_ident()
         # Unlike an `Event`, this is safe in signal handlers. It holds about one wake-up.
         self._wakeups: SimpleQueue[None] = SimpleQueue()

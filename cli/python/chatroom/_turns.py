@@ -58,11 +58,15 @@ class Turns(Generic[C]):
 
     def call(self, driver: Driver, timeout: float, steps: Callable[[C], Steps[T]]) -> Steps[T]:
         """Returns the steps of a call, beginning with the wait for its turn."""
+        return self.join(driver, Call(timeout, self.core.held), steps)
+
+    def join(self, driver: Driver, call: Call, steps: Callable[[C], Steps[T]]) -> Steps[T]:
+        """Returns the same for a call whose time limit is already running."""
         if not self._is_stuck(driver):
-            return self._in_turn(driver, Call(timeout, self.core.held), steps)
+            return self._in_turn(driver, call, steps)
         if self._spare is None:
             self._spare = Turns(self.core.spare())
-        return self._spare.call(driver, timeout, steps)
+        return self._spare.join(driver, call, steps)
 
     def close(self, timeout: float = 0.0) -> None:
         """Closes the connection after the call in progress, and blocks up to `timeout` for that."""
@@ -97,9 +101,13 @@ class Turns(Generic[C]):
             while _first(queue) is not driver:
                 if not call.left():
                     raise call.busy()
+                if not self.core.is_shared:
+                    self.core.is_shared = True
+                    self.wake_all()
                 interval = max(_RECHECK, len(queue) / _MAX_RECHECK_RATE)
                 yield Wait(min(call.deadline, monotonic() + interval))
             self._repair()
+            self.core.callers = queue
             self.core.link.call, self._is_unfinished = call, True
             try:
                 result = yield from steps(self.core)

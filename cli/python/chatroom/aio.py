@@ -12,15 +12,17 @@ import functools
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from ._chat import AgentCore, ChatCore, Event, EventsCore, agent
+from ._chat import AgentCaller, ChatCore, Event, EventsCore, agent_name
 from ._connection import Service
 from ._link import Link, Servers, addresses
+from ._pipeline import Caller, Pipeline
 from ._steps import Steps, T
-from ._store import Change, StoreCore, WatchCore
+from ._store import StoreCaller
 from ._stream import StreamCore
 from ._tasks import TaskDriver
 from ._tls import Tls
 from ._turns import C, Turns
+from ._watch import Change, WatchCore
 from ._words import Data
 
 if TYPE_CHECKING:
@@ -30,23 +32,24 @@ if TYPE_CHECKING:
 
 __all__ = ["Agent", "Chat", "Events", "Store", "Watch"]
 
+K = TypeVar("K", bound=Caller)
 S = TypeVar("S", bound=StreamCore[Any])
 
 
 def _awaitable(
-    steps: Callable[Concatenate[C, P], Steps[T]],
+    steps: Callable[Concatenate[Any, P], Steps[T]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
     """Turns a call of the core into a method."""
 
     @functools.wraps(steps)
-    async def method(client: _Client[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def method(client: _Client[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await client._call(lambda core: steps(core, *args, **kwargs))
 
     return method
 
 
 class _Client(Generic[C]):
-    """Tasks may share a client, also those of several event loops, and then take turns."""
+    """Tasks may share a client, also those of several event loops."""
 
     def __init__(self, core: C, timeout: float) -> None:
         self.timeout = timeout
@@ -64,9 +67,21 @@ class _Client(Generic[C]):
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
-    async def _call(self, steps: Callable[[C], Steps[T]]) -> T:
+    async def _call(self, steps: Callable[[Any], Steps[T]]) -> T:
         driver = TaskDriver()
         return await driver.run(self._turns.call(driver, self.timeout, steps))
+
+
+class _Pipelined(_Client[Pipeline], Generic[K]):
+    """A client whose calls have their requests in flight together."""
+
+    def __init__(self, caller: type[K], link: Link, timeout: float) -> None:
+        super().__init__(Pipeline(link), timeout)
+        self._caller = caller
+
+    async def _call(self, steps: Callable[[K], Steps[T]]) -> T:
+        driver = TaskDriver()
+        return await driver.run(steps(self._caller(self._turns, driver, self.timeout)))
 
 
 class _Stream(_Client[S], Generic[S, T]):
@@ -121,7 +136,7 @@ class Watch(_Stream[WatchCore, Change]):
         return self._core.revision()
 
 
-class Store(_Client[StoreCore]):
+class Store(_Pipelined[StoreCaller]):
     """As `chatroom.Store`."""
 
     def __init__(
@@ -131,25 +146,33 @@ class Store(_Client[StoreCore]):
         timeout: float = 10.0,
         tls: Tls | None = None,
         follow_leader: bool = True,
+        agent: str | None = None,
     ) -> None:
-        link = Link(addresses(servers), tls, Service(is_store=True), follows_leader=follow_leader)
-        super().__init__(StoreCore(link), timeout)
+        service = Service(is_store=True, agent=None if agent is None else agent_name(agent))
+        link = Link(addresses(servers), tls, service, follows_leader=follow_leader)
+        super().__init__(StoreCaller, link, timeout)
 
-    server = _awaitable(StoreCore.server)
-    get = _awaitable(StoreCore.get)
-    put = _awaitable(StoreCore.put)
-    cas = _awaitable(StoreCore.cas)
-    create = _awaitable(StoreCore.create)
-    delete = _awaitable(StoreCore.delete)
-    delete_if = _awaitable(StoreCore.delete_if)
-    txn = _awaitable(StoreCore.txn)
-    lease = _awaitable(StoreCore.lease)
-    hold = _awaitable(StoreCore.hold)
-    renew = _awaitable(StoreCore.renew)
-    revoke = _awaitable(StoreCore.revoke)
-    revision = _awaitable(StoreCore.revision)
-    command = _awaitable(StoreCore.command)
-    _page = _awaitable(StoreCore.page)
+    server = _awaitable(StoreCaller.server)
+    get = _awaitable(StoreCaller.get)
+    put = _awaitable(StoreCaller.put)
+    cas = _awaitable(StoreCaller.cas)
+    create = _awaitable(StoreCaller.create)
+    delete = _awaitable(StoreCaller.delete)
+    delete_if = _awaitable(StoreCaller.delete_if)
+    txn = _awaitable(StoreCaller.txn)
+    stat = _awaitable(StoreCaller.stat)
+    commit = _awaitable(StoreCaller.commit)
+    put_with_ttl = _awaitable(StoreCaller.put_with_ttl)
+    try_lock = _awaitable(StoreCaller.try_lock)
+    renew_lock = _awaitable(StoreCaller.renew_lock)
+    unlock = _awaitable(StoreCaller.unlock)
+    lease = _awaitable(StoreCaller.lease)
+    hold = _awaitable(StoreCaller.hold)
+    renew = _awaitable(StoreCaller.renew)
+    revoke = _awaitable(StoreCaller.revoke)
+    revision = _awaitable(StoreCaller.revision)
+    command = _awaitable(StoreCaller.command)
+    _page = _awaitable(StoreCaller.page)
 
     async def scan(self, prefix: Data = b"") -> AsyncIterator[tuple[bytes, bytes]]:
         """Yields the pairs whose keys begin with `prefix`, as `chatroom.Store.scan` does."""
@@ -208,7 +231,7 @@ class Chat(_Client[ChatCore]):
         return events
 
 
-class Agent(_Client[AgentCore]):
+class Agent(_Pipelined[AgentCaller]):
     """As `chatroom.Agent`."""
 
     def __init__(
@@ -220,8 +243,8 @@ class Agent(_Client[AgentCore]):
         tls: Tls | None = None,
         follow_leader: bool = True,
     ) -> None:
-        link = Link(addresses(servers), tls, agent(name), follows_leader=follow_leader)
-        super().__init__(AgentCore(link), timeout)
+        link = Link(addresses(servers), tls, Service(agent=agent_name(name)), follows_leader=follow_leader)
+        super().__init__(AgentCaller, link, timeout)
 
-    server = _awaitable(AgentCore.server)
-    ask = _awaitable(AgentCore.ask)
+    server = _awaitable(AgentCaller.server)
+    ask = _awaitable(AgentCaller.ask)

@@ -12,10 +12,20 @@ import support
 import chatroom
 
 DIALOGUES = (support.ROOT / "cli/client/tests/dialogues.txt").read_text().split("\n\n")[1:]
+
+
+def first_change(store):
+    with contextlib.closing(store.watch("k", 1)) as watch:
+        return next(watch)
+
+
 CALLS = {
     "put": ("Store", lambda store: store.put("k", "v") is None),
     "get": ("Store", lambda store: store.get("k") == b"v"),
     "renew": ("Store", lambda store: store.renew(3) is None),
+    "ttl": ("Store", lambda store: store.put_with_ttl("k", "v", 1) is None),
+    "watch": ("Store", first_change),
+    "ask": ("Agent", lambda agent: agent.ask("hi") == "ok"),
     "say": ("Chat", lambda chat: chat.say("hi") is None),
 }
 
@@ -47,13 +57,19 @@ class Server(socketserver.ThreadingTCPServer):
     def __init__(self, script, has_codes):
         super().__init__(("127.0.0.1", 0), Handler)
         self.left, self.unexpected, self.has_codes = script, [], has_codes
+        self.status = "status id=0 role=leader"
         threading.Thread(target=self.serve_forever, args=[0.01]).start()
 
     def answer(self, request):
         if request == "codes":
             return "codes" if self.has_codes else "error unknown command"
         if request == "status":
-            return "status id=0 role=leader"
+            return self.status
+        if request == "agent a":
+            self.status = "status leads=[a]"
+            return "(nothing)"
+        if request == "@grid lines":
+            return "lines"
         if not self.left or self.left[0][0] != request:
             self.unexpected.append(request)
             return "error rejected unexpected"
@@ -68,7 +84,8 @@ class Dialogues:
         self.addCleanup(server.shutdown)
         waits = "(silence)" in dialogue
         kind, perform = CALLS[call]
-        client = self.client(kind, [server.server_address[1]], timeout=2 if waits else 60)
+        name = ["a"] if kind == "Agent" else []
+        client = self.client(kind, [server.server_address[1]], *name, timeout=2 if waits else 60)
         began = time.monotonic()
         try:
             outcome = "ok" if perform(client) else "wrong"

@@ -1,0 +1,117 @@
+"""Watches the store for changes, by long polling."""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import NamedTuple
+
+from ._channel import check_deadline
+from ._connection import Connection
+from ._errors import UNSUPPORTED, Error, ExpiredError
+from ._link import Call, Link, Repeat
+from ._steps import Steps
+from ._stream import StreamCore
+from ._words import Data, Words, command, counted
+
+# The longest that a server is asked to wait, in seconds, or three time limits if that is less. A
+# longer wait makes an idle watch cheaper, but a server that hangs is noticed only after the wait.
+_MAX_WAIT = 30.0
+
+
+class Change(NamedTuple):
+    """A key that was written, or deleted if `value` is None.
+
+    All changes of a transaction, or of a lease's end, have the same revision.
+    """
+
+    revision: int
+    key: bytes
+    value: bytes | None
+
+
+class WatchCore(StreamCore[Change]):
+    """The changes to keys with a prefix."""
+
+    def __init__(self, link: Link, prefix: Data, after: int) -> None:
+        super().__init__(link)
+        self._prefix = prefix
+        # The revision up to which changes were received.
+        self._after = after
+        # How long the server is asked to wait. It doubles while nothing changes.
+        self._wait = self.held
+        # The connection that owes the reply to a long watch, and when its server is given up.
+        self._waits_on: Connection | None = None
+        self._reply_due = 0.0
+
+    def __getstate__(self) -> dict[str, object]:
+        # A socket can't be copied, even if it is closed.
+        return {**self.__dict__, "_waits_on": None}
+
+    def cancel(self) -> None:
+        """Keeps a connection that waits for changes."""
+        connection = self.link.connection
+        if not (connection and connection is self._waits_on and connection.channel.awaits_input):
+            super().cancel()
+
+    def revision(self) -> int:
+        """Returns the revision up to which all changes were returned."""
+        return self._received[0].revision - 1 if self._received else self._after
+
+    def _fill(self, *, may_wait_longer: bool) -> Steps[None]:
+        if self._received:
+            # The call that received them may have been interrupted before it noted that.
+            self._after = max(self._after, self._received[-1].revision)
+            return
+        ends = monotonic() + self.held
+        while (connection := self.link.connection) and connection.has_long_watches:
+            try:
+                yield from self._listen(connection, ends, may_wait_longer=may_wait_longer)
+            except ExpiredError:
+                raise
+            except Error:
+                self.link.leave()
+                if may_wait_longer:
+                    self.link.call = Call(self.link.call.timeout, self.held)
+                break
+            if self._received or monotonic() >= ends:
+                return
+        # A short wait finds a server that works within the time limit. Agents answer a plain
+        # `watch` at once, and earlier releases of `--protocol kv` know no other.
+        head = b"watch" if self.link.service.agent is None else b"wait 1000 watch"
+        self._handle((yield from self.link.ask(self._request(head), Repeat.FREELY)))
+
+    def _listen(self, connection: Connection, ends: float, *, may_wait_longer: bool) -> Steps[None]:
+        """Waits for the reply to a long watch, which stays outstanding if the call `ends` first."""
+        if self._waits_on is not connection:
+            self._reply_due = Call(self.link.call.timeout, self._wait).attempt()
+            request = self._request(b"wait %d watch" % int(self._wait * 1000))
+            yield from connection.channel.send(request, self.link.call.attempt())
+            self._waits_on = connection
+        while (reply := connection.take_reply()) is None:
+            until = self._reply_due if may_wait_longer and not self.is_shared else ends
+            if not (yield from connection.read_more(min(until, self._reply_due))):
+                check_deadline(self._reply_due)
+                if monotonic() >= until:
+                    return
+        self._waits_on = None
+        try:
+            self._handle(connection.accept(reply))
+        except UNSUPPORTED:
+            connection.has_long_watches = False
+
+    def _request(self, head: bytes) -> bytes:
+        return counted(command(b"%b %d" % (head, self._after), self._prefix))
+
+    def _handle(self, reply: bytes) -> None:
+        words = Words(reply)
+        after = words.named(b"changes")
+        changes = [_change(words) for _ in range(words.number())]
+        self._received.extend(changes)
+        self._after = after
+        wait = 2 * (self.held if changes else self._wait)
+        self._wait = max(self.held, min(wait, 3 * self.link.call.timeout, _MAX_WAIT))
+
+
+def _change(words: Words) -> Change:
+    revision, kind, key = words.number(), words.expect(b"put", b"delete"), words.counted()
+    return Change(revision, key, words.counted() if kind == b"put" else None)
