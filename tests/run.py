@@ -62,6 +62,8 @@ def suites(long):
         found[FLOODS] = (command + [FLOOD_CASES, "--test-threads=1"], folder, environment)
         found["documentation"] = (["nice"] + CARGO + ["--doc"], ROOT, {})
         found["cli/python"] = ([sys.executable, "-m", "unittest", "discover", "tests"], ROOT / "cli/python", {})
+        found["store/conformance"] = ([sys.executable, "-m", "unittest", "discover", "tests/store"], ROOT,
+                                      {"RUST_CLIENT": programs["store_conformance"]})
         found["lab"] = ([sys.executable, "grading.py", "--no-build", "--jobs", str(2 * PROCESSORS)], ROOT,
                         {"LAB_BINARY": programs["chatroom"]})
     return found

@@ -46,7 +46,7 @@ impl Agent {
     }
 
     /// Sends a message of one line, without white space at its ends, and returns the answer, which
-    /// may have several lines.
+    /// may have several lines. It is empty if the agent has handled the message without answering.
     ///
     /// # Errors
     /// The message is retried in a session, so that it takes effect once. To a server without

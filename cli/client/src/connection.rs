@@ -228,8 +228,10 @@ impl Connection {
                 }
             } else if let Some(count) = line.strip_prefix(b"@lines ").filter(|_| self.counts_lines)
             {
-                let count = number(count).filter(|count| *count > 0);
-                self.lines_left = count.ok_or_else(|| Error::unexpected(&line))?;
+                self.lines_left = number(count).ok_or_else(|| Error::unexpected(&line))?;
+                if self.lines_left == 0 {
+                    return Ok(Some(Vec::new()));
+                }
             } else if self.counts_lines || self.service.is_framed() || self.input.is_empty() {
                 return Ok(Some(line));
             } else {

@@ -113,6 +113,8 @@ class Connection:
                     return b"\n".join(lines)
             elif self._counts_lines and line.startswith(b"@lines "):
                 self._line_count = Words(line).named(b"@lines")
+                if not self._line_count:
+                    return b""
             else:
                 return line
         return None

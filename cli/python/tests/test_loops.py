@@ -60,6 +60,19 @@ class TestLoops(support.Asyncio):
                 self.assertEqual(store.get("b"), b"B")
             self.assertGreater(point, 1)
 
+    def test_cancellation_harms_no_write_of_another_task(self):
+        async def create(store, turns):
+            tasks = [asyncio.ensure_future(store.create(f"{turns}/{n // 2}", "")) for n in range(12)]
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            for task in tasks[:2] + tasks[6:8]:
+                task.cancel()
+            return await asyncio.gather(*tasks[2:6], *tasks[8:])
+
+        store = self.store()
+        for turns in range(20):
+            self.assertEqual(sum(self.finish(create(store, turns))), 4)
+
     def test_impatient_caller_leaves_a_silent_server(self):
         async def reconnect(events):
             while True:

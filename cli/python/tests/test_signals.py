@@ -9,6 +9,7 @@ import sys
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import support
 from support import KV, TIMEOUT, Service, named, silent
@@ -104,6 +105,25 @@ class TestSignals(support.Blocking):
             for point, strike in strikes(raising(kind)):
                 self.interrupt(strike, kind, store.create, "a", "other")
                 self.assertTrue(self.pool.submit(store.cas, "a", "A", "A").result(), point)
+
+    def test_interrupt_harms_no_write_of_another_thread(self):
+        store, done = self.store(), threading.Event()
+
+        def count(key):
+            store.put(key, "0")
+            for number in itertools.takewhile(lambda _: not done.is_set(), itertools.count()):
+                self.assertTrue(store.cas(key, str(number), str(number + 1)))
+
+        # An interrupt can skip waking the next call, which then waits this long.
+        with mock.patch("chatroom._threads._MAX_WAIT", 0.005), ThreadPoolExecutor(3) as pool:
+            counters, tried = pool.map(count, "xyz"), set()
+            try:
+                for _ in range(400):
+                    strike = Strike(tried, raising(KeyboardInterrupt))
+                    self.assertFalse(self.interrupt(strike, KeyboardInterrupt, store.create, "a", "other"))
+            finally:
+                done.set()
+            list(counters)
 
     def test_connecting_and_closing_can_be_interrupted(self):
         grid = Service(self, tail='[agent.a]\ntype = "kv"\n', tls=True, count=1)
