@@ -176,6 +176,34 @@ pub trait Protocol: Sized {
         Self::parse(limits, text)
     }
 
+    /// Returns whether a connection uses frames, given its first bytes, which begin with a digit.
+    /// Called only if [`FRAMES`](Self::FRAMES) is set. For protocols whose lines may begin so too.
+    fn begins_frames(&self, first_bytes: &[u8]) -> bool {
+        let _ = first_bytes;
+        true
+    }
+
+    /// Returns the maximum length of a client's frame in bytes, if frames may be longer than
+    /// [`longest_command`](Self::longest_command).
+    #[must_use]
+    fn longest_frame(limits: &Limits) -> usize {
+        let _ = limits;
+        0
+    }
+
+    /// Handles a command together with the frame from which it was [parsed](Self::parse_frame).
+    /// The default calls [`command`](Self::command).
+    fn framed_command(
+        &mut self,
+        cx: &mut Context<'_, Self::Event>,
+        client: Conn,
+        command: Self::Command<'_>,
+        frame: &[u8],
+    ) {
+        let _ = frame;
+        self.command(cx, client, command);
+    }
+
     /// Returns the role that a client needs for a command. Only matters if the node knows the roles
     /// of its clients, as with TLS. Otherwise every client may send every command.
     #[must_use]
@@ -682,6 +710,17 @@ impl<E> Context<'_, E> {
     #[must_use]
     pub fn frames_replies(&self) -> bool {
         self.clients.frames_replies
+    }
+
+    /// Returns why a client may not send `command`, which needs the role `needed`, or `None` if it
+    /// may. For commands whose role [`Protocol::needed_role`] can't tell without the protocol's state.
+    #[must_use]
+    pub fn refusal(&self, client: Conn, needed: Role, command: &[u8]) -> Option<String> {
+        let known = self
+            .clients
+            .at(client.slot())
+            .filter(|known| known.conn == client)?;
+        known.rights?.refusal(needed, command)
     }
 
     /// Returns whether a client uses frames: see [`Protocol::FRAMES`].

@@ -163,6 +163,8 @@ pub(super) trait AnyProtocol {
     ) -> Result<Receipt, CloseReason>;
     fn messages(&mut self, cx: Layers<'_>, peer: u32, conn: Conn, run: &mut Run<'_>);
     fn connected(&mut self, cx: Layers<'_>, client: Conn);
+    fn begins_frames(&self, first_bytes: &[u8]) -> bool;
+    fn longest_frame(&self, limits: &Limits) -> usize;
     fn refused(&mut self, cx: Layers<'_>, client: Conn, reason: &str);
     fn status(&mut self, cx: Layers<'_>, client: Conn);
     fn flush(&mut self, cx: Layers<'_>);
@@ -198,8 +200,20 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
             return Err(Unhandled::NoConnectionSlot);
         }
         let cx = &mut cx.context(&mut self.events);
-        self.state.command(cx, client, command);
+        if let Input::Frame(frame) = input {
+            self.state.framed_command(cx, client, command, frame);
+        } else {
+            self.state.command(cx, client, command);
+        }
         Ok(())
+    }
+
+    fn begins_frames(&self, first_bytes: &[u8]) -> bool {
+        self.state.begins_frames(first_bytes)
+    }
+
+    fn longest_frame(&self, limits: &Limits) -> usize {
+        P::longest_frame(limits)
     }
 
     fn parses(&self, limits: &Limits, input: Input<'_>) -> bool {

@@ -33,8 +33,15 @@ impl AnyNode<'_> {
                 let out = &mut self.out;
                 return self.clients.end(out, conn, CloseReason::Tls, false);
             }
-            (None, Some(first)) => self.features.frames && first.is_ascii_digit(),
+            (None, Some(first)) => {
+                self.features.frames && first.is_ascii_digit() && self.protocol.begins_frames(bytes)
+            }
         };
+        if framed && client.framed.is_none() {
+            client
+                .framer
+                .extend(self.protocol.longest_frame(&self.limits));
+        }
         client.framed = Some(framed);
         let rights = client.rights;
         let mut framer = core::mem::take(&mut client.framer);
@@ -81,6 +88,7 @@ impl AnyNode<'_> {
                     }
                     let most = self.clients.longest();
                     let reason = if framed {
+                        let most = most.max(self.protocol.longest_frame(&self.limits));
                         format!("a frame of {length} bytes: expected at most {most}")
                     } else {
                         format!("a line longer than {most} bytes")

@@ -598,6 +598,9 @@ impl AgentType {
     /// Returns whether the reply to a message is known to be a few words, whatever the state is.
     pub(crate) fn has_short_reply(&self, message: &[u8]) -> bool {
         if self.is_store() {
+            let message = message
+                .strip_prefix(&[crate::types::FRAMED])
+                .unwrap_or(message);
             message.starts_with(b"put ") || message.starts_with(b"delete ")
         } else {
             (self.type_id)() == TypeId::of::<Locks>()

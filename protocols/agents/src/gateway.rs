@@ -13,7 +13,8 @@ use crate::agent::{Address, BucketAddress, Origin};
 use crate::codec::Write;
 use crate::envelope::{Content, Envelope};
 use crate::message::{AgentMessage, Endpoint, Entry, Position, RESEND_TIMEOUT};
-use crate::reply::Reply;
+use crate::reply::{Reply, Style};
+use crate::request::Request;
 use crate::window::{Window, find};
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
@@ -25,6 +26,7 @@ use chatroom_consensus::Attempt;
 use chatroom_core::{ErrorCode, Limits};
 use chatroom_machine::{Conn, Duration, Instant};
 use core::iter::from_fn;
+use core::ops::Range;
 use pipeline::Pipeline;
 use relay::Relays;
 
@@ -33,6 +35,8 @@ const OVERHEAD: usize = 128;
 /// How many requests with replies of unknown size a client may have in flight, however small its
 /// replies have been. The next ones may be large, and the server keeps them until the client reads.
 const MAX_IN_FLIGHT: usize = 2_048;
+/// The bound on an agent's backlog, as a multiple of [`Limits::lag`]: 128 MiB by default.
+const MAX_BACKLOG: usize = 4;
 /// How many abandoned requests are remembered, to tell a late reply from a second reply. A second
 /// reply to a request older than these causes no warning.
 const MAX_GIVEN_UP: usize = 4_096;
@@ -83,14 +87,19 @@ pub(crate) struct Gateway {
     /// is throttled.
     budget: usize,
     /// The size in bytes of an agent's backlog beyond which requests are refused. Throttling keeps
-    /// a backlog below this, unless clients disconnect and leave their requests behind.
+    /// a backlog below this, unless very many clients send large requests at once, or disconnect and
+    /// leave their requests behind.
     max_backlog: usize,
     /// The clients that the server has stopped reading from, each with its latest request number.
     throttled: BTreeMap<Conn, u64>,
     /// A client that was just throttled, and that the node has yet to be told to pause.
     pub(crate) newly_throttled: Option<Conn>,
-    /// Whether any reply may be waiting for an earlier one.
-    is_blocked: bool,
+    /// The throttled clients whose requests have made progress since they were last checked.
+    may_resume: BTreeSet<Conn>,
+    /// The clients with a reply that may be waiting for an earlier one.
+    blocked: BTreeSet<Conn>,
+    /// The session ids that each sharded agent is known to have issued, by agent id.
+    issued: BTreeMap<u64, Range<u64>>,
     /// The clock for requests that an agent has handled but not yet answered. It counts the calls
     /// of [`Self::tick_deferred`].
     ticks: u64,
@@ -192,12 +201,11 @@ impl Stream {
 impl Gateway {
     pub(crate) fn new(server: u32, incarnation: u64, limits: &Limits) -> Self {
         let budget = limits.lag / 8;
-        let one_each = limits.masters.saturating_mul(limits.text + OVERHEAD);
         Self {
             server,
             incarnation,
             budget,
-            max_backlog: one_each.saturating_add(2 * budget),
+            max_backlog: limits.lag.saturating_mul(MAX_BACKLOG),
             ..Self::default()
         }
     }
@@ -209,7 +217,7 @@ impl Gateway {
 
     /// Returns whether anything can time out.
     pub(crate) fn needs_ticks(&self) -> bool {
-        self.is_waiting() || self.is_blocked || !self.throttled.is_empty()
+        self.is_waiting() || !self.blocked.is_empty() || !self.throttled.is_empty()
     }
 
     /// Returns whether a client has open requests.
@@ -230,57 +238,59 @@ impl Gateway {
 
     fn throttle(&mut self, conn: Conn) {
         self.throttled.insert(conn, self.last);
+        self.may_resume.insert(conn);
         self.newly_throttled = Some(conn);
     }
 
     /// Returns the throttled clients that have room again.
     pub(crate) fn unthrottle(&mut self) -> Vec<Conn> {
         let mut resumed = Vec::new();
-        self.throttled.retain(|conn, request| {
-            // A client may send again once its own request has left the agent's backlog, so that
-            // another client's flood can't starve it.
-            let is_in_backlog = |address: BucketAddress| {
-                self.backlogs
-                    .get(&address.agent)
-                    .is_some_and(|size| *size > self.budget / 2)
-                    && self
-                        .streams
-                        .get(&address)
-                        .is_some_and(|stream| stream.has(*request))
-            };
-            let address = self
-                .requests
-                .get(*request)
-                .and_then(|(_, address)| *address);
-            let client = self.clients.get(conn);
-            let waits = client.is_some_and(|client| {
-                !client.pipeline.has_room()
-                    || address.is_some_and(is_in_backlog)
-                    || client.barrier.is_some() && client.pipeline.has_in_flight()
-            });
-            if !waits {
-                resumed.push(*conn);
+        while let Some(conn) = self.may_resume.pop_first() {
+            if self
+                .throttled
+                .get(&conn)
+                .is_some_and(|request| !self.must_wait(conn, *request))
+            {
+                self.throttled.remove(&conn);
+                resumed.push(conn);
             }
-            waits
-        });
+        }
         resumed
     }
 
-    /// Forgets clients that are gone.
-    pub(crate) fn keep(&mut self, is_open: impl Fn(Conn) -> bool) {
-        let count = self.clients.len();
-        self.clients.retain(|conn, _| is_open(*conn));
-        if self.clients.len() == count {
+    /// Returns whether a client that was throttled at `request` still has no room.
+    fn must_wait(&self, conn: Conn, request: u64) -> bool {
+        // A client may send again once its own request has left the agent's backlog, so that
+        // another client's flood can't starve it.
+        let is_backlogged = |address: BucketAddress| {
+            self.backlogs
+                .get(&address.agent)
+                .is_some_and(|size| *size > self.budget / 2)
+        };
+        self.clients.get(&conn).is_some_and(|client| {
+            !client.pipeline.has_room()
+                || self.waits_at(request).is_some_and(is_backlogged)
+                || client.barrier.is_some() && client.pipeline.has_in_flight()
+        })
+    }
+
+    /// Returns the bucket that has yet to apply a request.
+    fn waits_at(&self, request: u64) -> Option<BucketAddress> {
+        let address = self.requests.get(request)?.1?;
+        self.streams.get(&address)?.has(request).then_some(address)
+    }
+
+    /// Forgets a client. Its requests that are in a stream stay until they are applied or time out.
+    pub(crate) fn close(&mut self, conn: Conn) {
+        let Some(client) = self.clients.remove(&conn) else {
             return;
-        }
-        // A closed connection's requests that are still in a stream stay until they are applied or
-        // time out.
-        let orphans = self.requests.iter().filter(|(request, (conn, address))| {
-            let stream = || self.streams.get(address.as_ref()?);
-            !conn.is_none_or(&is_open) && !stream().is_some_and(|stream| stream.has(*request))
-        });
-        for request in Vec::from_iter(orphans.map(|(request, _)| request)) {
-            self.give_up(request);
+        };
+        self.throttled.remove(&conn);
+        self.blocked.remove(&conn);
+        for request in client.pipeline.requests() {
+            if self.requests.get(request).is_some() && self.waits_at(request).is_none() {
+                self.give_up(request);
+            }
         }
     }
 
@@ -311,6 +321,11 @@ impl Gateway {
             pipeline: Pipeline::new(self.budget),
             barrier: None,
         })
+    }
+
+    /// Sets how the reply to a client's next request is presented.
+    pub(crate) fn set_style(&mut self, conn: Conn, style: Style) {
+        self.client(conn).pipeline.style = style;
     }
 
     pub(crate) fn count_lines(&mut self, conn: Conn) {
@@ -357,6 +372,7 @@ impl Gateway {
     /// Queues a reply from the server itself behind the client's open requests. Returns the replies
     /// that are ready to send.
     pub(crate) fn reply(&mut self, conn: Conn, reply: Reply) -> Replies {
+        self.set_style(conn, Style::default());
         let request = self.begin(Some(conn), None, 0);
         self.complete(request, reply)
     }
@@ -386,7 +402,8 @@ impl Gateway {
     pub(crate) fn submit(
         &mut self,
         now: Instant,
-        (conn, message): (Option<Conn>, &[u8]),
+        conn: Option<Conn>,
+        message: &Request<'_>,
         address: BucketAddress,
         has_short_reply: bool,
     ) -> u64 {
@@ -395,12 +412,7 @@ impl Gateway {
         } else {
             self.budget / MAX_IN_FLIGHT
         };
-        let request = self.begin(conn, Some(address), message.len().max(reserved));
-        let backlog = self.backlogs.entry(address.agent).or_default();
-        *backlog += message.len() + OVERHEAD;
-        if let Some(conn) = conn.filter(|_| *backlog > self.budget) {
-            self.throttle(conn);
-        }
+        let request = self.begin(conn, Some(address), message.message.len().max(reserved));
         let epoch = self.incarnation;
         let stream = self.streams.entry(address).or_insert_with(|| Stream {
             last: Position { epoch, number: 0 },
@@ -418,17 +430,24 @@ impl Gateway {
             stream.has_progressed = false;
             stream.sent = Attempt::first(now);
         }
+        let start = stream.payloads.len();
+        message.write(&mut stream.payloads);
+        let length = stream.payloads.len() - start;
         stream.last.number += 1;
         stream.waiting.push_back(Waiting {
             number: stream.last.number,
             request,
-            text: (stream.dropped + stream.payloads.len() as u64, message.len()),
+            text: (stream.dropped + start as u64, length),
             since: now,
         });
-        stream.payloads.extend_from_slice(message);
         stream.unsent += 1;
         if stream.unsent == 1 || stream.unsent == FULL_BATCH {
             self.unsent.push(address);
+        }
+        let backlog = self.backlogs.entry(address.agent).or_default();
+        *backlog += length + OVERHEAD;
+        if let Some(conn) = conn.filter(|_| *backlog > self.budget) {
+            self.throttle(conn);
         }
         request
     }
@@ -569,23 +588,35 @@ impl Gateway {
                 self.unsent.push(address);
             }
             if let btree_map::Entry::Occupied(mut backlog) = self.backlogs.entry(address.agent) {
+                let before = *backlog.get();
                 *backlog.get_mut() -= length + OVERHEAD;
+                if (*backlog.get()..before).contains(&(self.budget / 2)) {
+                    self.may_resume.extend(self.throttled.keys());
+                }
                 if *backlog.get() == 0 {
                     backlog.remove();
                 }
             }
         }
         match reply {
-            Reply::Text(Some(_)) | Reply::OneWay => self.requests.remove(request),
+            Reply::Text(Some(_)) | Reply::AgentError { .. } | Reply::Handled | Reply::OneWay => {
+                self.requests.remove(request)
+            }
             Reply::Text(None) if conn.is_some_and(|conn| self.knows(conn)) => {}
             Reply::Text(None) | Reply::Error(..) => self.give_up(request),
         }
         let Some(conn) = conn else {
             return self.own.push((request, reply));
         };
-        let Some(Client { pipeline, .. }) = self.clients.get_mut(&conn) else {
+        let Some(Client {
+            pipeline, barrier, ..
+        }) = self.clients.get_mut(&conn)
+        else {
             return;
         };
+        if self.throttled.contains_key(&conn) {
+            self.may_resume.insert(conn);
+        }
         if matches!(reply, Reply::Text(None)) {
             pipeline.defer(request, self.ticks);
             while let Some(evicted) = self.client(conn).pipeline.evict(0) {
@@ -593,11 +624,21 @@ impl Gateway {
             }
             return;
         }
-        pipeline.complete(request, self.ticks, reply);
+        let issued = barrier
+            .as_mut()
+            .and_then(|barrier| barrier.note_reply(request, &reply));
+        if let Some((ids, issuer)) = issued.zip(address) {
+            self.issued.insert(issuer.agent, ids);
+            pipeline.cancel(request);
+        } else {
+            pipeline.complete(request, self.ticks, reply);
+        }
         while let Some((request, reply)) = pipeline.pop() {
             sends.push((conn, request, reply));
         }
-        self.is_blocked |= pipeline.is_blocked();
+        if pipeline.is_blocked() {
+            self.blocked.insert(conn);
+        }
     }
 
     /// Fails the deferred requests that have held up their connection for `timeout` ticks. Returns
@@ -612,8 +653,12 @@ impl Gateway {
         let why = "the agent handled the message, but has not answered it, and later replies were waiting";
         let error = || Reply::Error(ErrorCode::Uncertain, why.into());
         let (mut sends, mut overdue, mut evicted) = (Vec::new(), Vec::new(), Vec::new());
-        self.is_blocked = false;
-        for (&conn, Client { pipeline, .. }) in &mut self.clients {
+        let mut held_up = core::mem::take(&mut self.blocked);
+        held_up.extend(self.throttled.keys());
+        for conn in held_up {
+            let Some(Client { pipeline, .. }) = self.clients.get_mut(&conn) else {
+                continue;
+            };
             if !is_backpressured(conn) {
                 // Evicted requests have lost their numbers, so use 0, which no request has.
                 sends.extend((0..pipeline.take_evicted()).map(|_| (conn, 0, error())));
@@ -622,10 +667,13 @@ impl Gateway {
                 );
             }
             if self.throttled.contains_key(&conn) {
+                self.may_resume.insert(conn);
                 evicted.extend(from_fn(|| pipeline.evict(deadline)));
             }
             overdue.extend(pipeline.overdue(deadline));
-            self.is_blocked |= pipeline.is_blocked();
+            if pipeline.is_blocked() {
+                self.blocked.insert(conn);
+            }
         }
         let agent_of = |request: &u64| Some(self.requests.get(*request)?.1?.agent);
         let agents = overdue
@@ -693,6 +741,7 @@ impl Gateway {
         let complete = |request| self.complete(request, error.clone());
         let replies = requests.into_iter().flat_map(complete).collect();
         self.streams.retain(|address, _| !is_removed(address));
+        self.issued.retain(|agent, _| !removed.contains(agent));
         self.answered.retain(|address, _| !is_removed(address));
         replies
     }
@@ -788,7 +837,8 @@ mod tests {
         let (agent, bucket) = (agent as u64, 0);
         gateway.submit(
             Instant::ZERO,
-            (None, text),
+            None,
+            &Request::new(crate::request::Header::None, text),
             BucketAddress { agent, bucket },
             false,
         )

@@ -64,6 +64,7 @@ mod proposals;
 mod reference;
 mod replica;
 mod reply;
+mod request;
 mod server;
 mod settings;
 mod spec_text;

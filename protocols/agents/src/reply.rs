@@ -3,13 +3,24 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
+use chatroom_replica::StateMachine;
+use chatroom_replica::sessions::NO_SESSION;
+use chatroom_store::KeyValue;
 
 /// The result of a client's request. `Text(None)` means that the agent has handled the request and
 /// may reply later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     Text(Option<Vec<u8>>),
+    /// The server refuses the request, or has given up on it.
     Error(ErrorCode, String),
+    /// The agent's reply `error REASON`, with a code for the clients that want one.
+    AgentError {
+        code: ErrorCode,
+        reason: String,
+    },
+    /// The reply to a one-way message in a session, whose client must learn that it was handled.
+    Handled,
     /// There will be no reply: the agent neither replied nor kept the sender's address.
     OneWay,
 }
@@ -18,12 +29,59 @@ impl Reply {
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::Text(text) => text.as_deref().map_or(0, <[u8]>::len),
-            Self::Error(_, why) => why.len(),
-            Self::OneWay => 0,
+            Self::Error(_, why) | Self::AgentError { reason: why, .. } => why.len(),
+            Self::OneWay | Self::Handled => 0,
         }
     }
 
     pub(crate) fn text(text: impl Into<Vec<u8>>) -> Self {
         Self::Text(Some(text.into()))
+    }
+}
+
+/// What the server must remember of a request to present its reply.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Style {
+    pub(crate) is_store: bool,
+    /// Whether a frame was passed to a store as a line, for servers of an earlier release.
+    pub(crate) is_escaped: bool,
+    pub(crate) in_session: bool,
+}
+
+impl Style {
+    pub(crate) fn present(self, reply: Reply) -> Reply {
+        if self.in_session && reply == Reply::OneWay {
+            return Reply::Handled;
+        }
+        let Reply::Text(Some(text)) = &reply else {
+            return reply;
+        };
+        if let Some(reason) = text.strip_prefix(b"error ")
+            && let Ok(reason) = str::from_utf8(reason)
+            && let Some(code) = self.error_code(reason)
+        {
+            Reply::AgentError {
+                code,
+                reason: reason.into(),
+            }
+        } else if self.is_escaped
+            && let Ok(line) = str::from_utf8(text)
+        {
+            Reply::text(KeyValue::frame(line))
+        } else {
+            reply
+        }
+    }
+
+    /// Returns `None` if the reply must stay as it is: it names its code, or has several lines.
+    fn error_code(self, reason: &str) -> Option<ErrorCode> {
+        if self.in_session && reason.starts_with(NO_SESSION) {
+            Some(ErrorCode::Expired)
+        } else if self.is_store {
+            Some(KeyValue::error_code(reason))
+        } else {
+            (ErrorCode::split(reason).is_none() && !reason.contains('\n'))
+                .then_some(ErrorCode::Rejected)
+        }
     }
 }

@@ -17,6 +17,7 @@ mod reads;
 mod rehash;
 mod replicas;
 mod report;
+mod requests;
 mod routes;
 mod scheduler;
 mod shutdown;
@@ -44,6 +45,7 @@ use crate::keys::GroupId;
 use crate::message::Endpoint;
 use crate::replica::{DIVERGED, NO_QUORUM, Outputs, Replica};
 use crate::reply::Reply;
+use crate::request::is_session_command;
 use crate::table::Table;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -69,6 +71,10 @@ const TICK: Duration = Duration::from_millis(100);
 const COUNT_LINES: &str = "@grid lines";
 /// The size in bytes at which a frame is sent without waiting for more items.
 const FRAME: usize = 32 << 10;
+/// The maximum size of a client's frame in bytes: enough for a `cas` of two of the largest values.
+const MAX_CLIENT_FRAME: usize = (2 << 20) + (64 << 10);
+/// The first frame of a client whose lines could otherwise be mistaken for frames.
+const FRAMED_GREETING: &[u8] = b"5-codes";
 /// The pause between two chunks of a snapshot, which lets other work run.
 const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
 /// The journal owners of the server's own records: its disk id and its table of agents.
@@ -94,6 +100,8 @@ pub struct Agents {
     times: Times,
     /// [`Limits::lag`], from which the bounds of flow control derive.
     lag: usize,
+    /// The maximum size in bytes of a client's message to an agent other than a store.
+    max_message: usize,
     /// [`Limits::high_water`] in bytes, which scales the bounds on outboxes, timers and snapshot
     /// chunks.
     high_water: usize,
@@ -193,6 +201,7 @@ impl Protocol for Agents {
     const BYTES: bool = true;
     const RESIZES: bool = true;
     const MIXES_SIZES_SINCE: Option<u32> = Some(Format::V2 as u32);
+    const FRAMES: bool = true;
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = &[Volume {
         name: "agents",
@@ -222,6 +231,7 @@ impl Protocol for Agents {
             is_ephemeral: config.ephemeral,
             times: config.times.clone(),
             lag: config.limits.lag,
+            max_message: config.limits.text.max(crate::MAX_MESSAGE),
             high_water: config.limits.high_water,
             file: config.protocol.clone(),
             directory: Arc::new(directory),
@@ -266,7 +276,10 @@ impl Protocol for Agents {
         if line == "codes" {
             return Err("codes is no message for an agent".into());
         }
-        if let Some(order) = line.strip_prefix("@grid ").filter(|_| line != COUNT_LINES) {
+        if let Some(order) = line
+            .strip_prefix("@grid ")
+            .filter(|_| line != COUNT_LINES && !is_session_command(line.as_bytes()))
+        {
             return Order::parse(order).map(Command::Order);
         }
         Ok(match line.strip_prefix("agent ") {
@@ -275,13 +288,51 @@ impl Protocol for Agents {
         })
     }
 
+    fn begins_frames(&self, first_bytes: &[u8]) -> bool {
+        // The messages of a user's agent may begin with a digit, but no command of a store does.
+        self.defaults_to_store()
+            || first_bytes
+                .iter()
+                .zip(FRAMED_GREETING)
+                .all(|(byte, expected)| byte == expected)
+    }
+
+    fn longest_frame(limits: &Limits) -> usize {
+        MAX_CLIENT_FRAME.min(limits.lag / 8)
+    }
+
+    fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
+        // A `Command` holds only text, so `framed_command` takes a message from the frame itself.
+        let line =
+            (frame.len() <= limits.text && !frame.contains(&b'\n')).then(|| str::from_utf8(frame));
+        Self::parse(limits, line.and_then(Result::ok).unwrap_or_default())
+    }
+
+    fn framed_command(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        command: Command<'_>,
+        frame: &[u8],
+    ) {
+        if command == Command::Message("") {
+            self.handle_request(cx, client, frame);
+        } else {
+            self.command(cx, client, command);
+        }
+    }
+
+    fn client_closed(&mut self, client: Conn) {
+        self.gateway.close(client);
+    }
+
     fn needed_role(command: &Command<'_>) -> Role {
         match command {
             Command::Choose(_) | Command::Order(Order::Show | Order::Clock) => Role::Read,
             Command::Order(Order::Trace) => Role::Admin,
             Command::Order(Order::Want(_) | Order::Plan | Order::Apply(_)) => Role::Admin,
-            Command::Message(COUNT_LINES) => Role::Read,
-            Command::Message(_) => Role::Speak,
+            // Only the selected agent can tell a write from a read, so `command` checks again.
+            Command::Message(_) => Role::Read,
         }
     }
 
@@ -390,7 +441,7 @@ impl Protocol for Agents {
         let line = format!(
             "status {} {}{}",
             cx.status(),
-            self.describe(),
+            self.describe_for(cx, client),
             cx.readiness(self)
         );
         let replies = self.gateway.reply(client, Reply::text(line));

@@ -9,6 +9,7 @@ mod mailbox;
 mod moves;
 mod reader;
 mod rehash;
+mod sessions;
 mod stop;
 mod turn;
 mod usage;
@@ -20,6 +21,7 @@ pub(crate) use epoch::{first_id, new_epoch};
 pub(crate) use moves::{ALL_RECEIVED, Moves, Packed};
 pub(crate) use reader::Reader;
 pub(crate) use rehash::Rehash;
+pub(crate) use sessions::{ISSUING_BUCKET, Sessions, issued_ids};
 pub(crate) use stop::Stop;
 pub(crate) use turn::{read, unroutable};
 pub(crate) use writer::Writer;
@@ -135,6 +137,7 @@ pub(crate) struct State {
     /// The flow-control limits. `None` until a leader has logged them, which needs [`Format::V1`].
     pub(crate) bounds: Option<Bounds>,
     pub(crate) mailboxes: Mailboxes,
+    pub(crate) sessions: Sessions,
     pub(crate) audit: Audit,
 }
 
@@ -472,6 +475,7 @@ impl State {
         }
         self.drain_mailboxes(scope, effects)?;
         self.free_expired_locks();
+        self.evict_sessions();
         self.continue_rehash(scope, effects);
         if may_move && !self.rehash.is_migrating() {
             self.start_moves(scope, effects)?;
@@ -598,6 +602,9 @@ impl State {
                 .list(&self.bounds, |out, bounds| bounds.write(out));
             self.mailboxes.write(&mut writer.frame);
         }
+        if self.format >= Format::V2 {
+            self.sessions.write(&mut writer.frame);
+        }
         writer
     }
 
@@ -639,6 +646,9 @@ impl State {
             state.rehash = Rehash::read(from)?;
             state.bounds = from.list(Bounds::read)?.pop();
             state.mailboxes = Mailboxes::read(from)?;
+        }
+        if state.format >= Format::V2 {
+            state.sessions = Sessions::read(from)?;
         }
         state.count_backlog();
         from.is_empty().then(|| Reader::new(state, agents))

@@ -421,7 +421,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
     }
 
     fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
-        let line = framing::decode(frame)?;
+        let line = chatroom_replica::framing::decode(frame)?;
         command::parse::<S>(&line, max_command_len(limits)).map(Command::into_owned)
     }
 

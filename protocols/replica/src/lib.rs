@@ -14,13 +14,17 @@ extern crate std;
 #[doc(hidden)]
 pub mod escape;
 #[doc(hidden)]
+pub mod framing;
+#[doc(hidden)]
 pub mod numbers;
-mod sessions;
+#[doc(hidden)]
+pub mod sessions;
 #[doc(hidden)]
 pub mod state_machine;
 #[doc(hidden)]
 pub mod usage;
 
+#[doc(inline)]
 pub use sessions::Sessions;
 #[doc(inline)]
 pub use state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};

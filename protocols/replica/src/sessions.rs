@@ -1,23 +1,31 @@
 //! Client sessions: a command that a client repeats, to any server, takes effect once and gets the
 //! same reply (Ongaro 2014, section 6.3).
 
+mod table;
+
+pub use table::{Admission, Capacity, NO_SESSION, RequestId, Session, SessionTable, no_session};
+
 use crate::escape::to_text;
 use crate::numbers::{number, push_number};
 use crate::state_machine::{Answer, Origin, Reply, Request, StateMachine, write_text};
 use crate::usage::Usage;
 use alloc::borrow::Cow;
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
 
-/// The maximum number of sessions. Opening another one evicts the least recently used, which is the
-/// same on all servers because the log determines it.
-const MAX_SESSIONS: usize = 1_024;
-/// The prefix of the error message for an unknown or evicted session.
-const NO_SESSION: &str = "no session ";
+/// The capacity under the first version of the rules, and under later ones. Every snapshot includes
+/// the table, so long replies get little room.
+const CAPACITY_V0: Capacity = Capacity {
+    sessions: 1_024,
+    reply_bytes: usize::MAX,
+};
+const CAPACITY: Capacity = Capacity {
+    sessions: 65_536,
+    reply_bytes: 1 << 20,
+};
 
 /// Wraps a state machine with client sessions, so that a retried command takes effect only once.
 ///
@@ -27,19 +35,10 @@ const NO_SESSION: &str = "no session ";
 /// `Unavailable` error or not a `Reply::Client`.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Sessions<S> {
-    sessions: BTreeMap<u64, Session>,
+    sessions: SessionTable<CachedReply>,
     /// A session's id is this number plus the log position at which it was opened.
     first_id: u64,
     service: S,
-}
-
-#[derive(Clone, Debug, Default, Hash)]
-struct Session {
-    /// The number of the last command, and its reply.
-    number: u64,
-    reply: String,
-    /// The log position of the session's latest command, for eviction.
-    last_used: u64,
 }
 
 impl<S> Sessions<S> {
@@ -48,57 +47,50 @@ impl<S> Sessions<S> {
     pub const fn service(&self) -> &S {
         &self.service
     }
-
-    fn open(&mut self, index: u64) -> Reply {
-        if self.sessions.len() >= MAX_SESSIONS {
-            let oldest = self
-                .sessions
-                .iter()
-                .min_by_key(|(_, session)| session.last_used);
-            if let Some(oldest) = oldest.map(|(id, _)| *id) {
-                self.sessions.remove(&oldest);
-            }
-        }
-        let session = Session {
-            last_used: index,
-            ..Session::default()
-        };
-        let id = self.first_id + index;
-        self.sessions.insert(id, session);
-        Reply::Client(format!("session {id}").into())
-    }
 }
 
 impl<S: StateMachine> Sessions<S> {
+    fn evict(&mut self) {
+        let is_v0 = self.service.rules_version() == 0;
+        self.sessions
+            .evict(if is_v0 { CAPACITY_V0 } else { CAPACITY });
+    }
+
+    fn open(&mut self, index: u64) -> Reply {
+        let id = self.first_id + index;
+        self.sessions.open(id, index);
+        self.evict();
+        Reply::Client(format!("session {id}").into())
+    }
+
     fn apply_once(&mut self, origin: Origin, mut command: &[u8]) -> Reply {
-        let (Some(id), Some(number)) = (number(&mut command), number(&mut command)) else {
+        let Some(request) = RequestId::parse(&mut command) else {
             return Reply::None;
         };
-        let Some(session) = self.sessions.get_mut(&id) else {
-            let line = format!(
-                "error {NO_SESSION}{id}: use session to open a new one; unanswered commands may \
-                 have taken effect"
-            );
-            return Reply::Client(line.into());
-        };
-        session.last_used = origin.index;
-        if number < session.number {
-            let last = session.number;
-            let line = format!("error command {number} is older than the last one, {last}");
-            return Reply::Client(line.into());
+        match self.sessions.admit(request, origin.index) {
+            Admission::New => {}
+            Admission::Repeated(CachedReply(line)) => return Reply::Client(line.clone()),
+            Admission::Refused(error) => return Reply::Client(error.into()),
         }
-        if number > session.number {
-            let reply = self.service.apply_bytes(origin, command);
-            let Reply::Client(line) = reply else {
-                return reply;
-            };
-            // Do not cache a transient error: the client will retry with the same number.
-            if line.strip_prefix("error ").map(S::error_code) == Some(ErrorCode::Unavailable) {
-                return Reply::Client(line);
-            }
-            (session.number, session.reply) = (number, line.into_owned());
+        let reply = self.service.apply_bytes(origin, command);
+        // Do not cache a transient error: the client will retry with the same number.
+        if let Reply::Client(line) = &reply
+            && line.strip_prefix("error ").map(S::error_code) != Some(ErrorCode::Unavailable)
+        {
+            self.sessions.record(request, CachedReply(line.clone()));
+            self.evict();
         }
-        Reply::Client(session.reply.clone().into())
+        reply
+    }
+}
+
+/// Most replies are constants, which need no allocation.
+#[derive(Clone, Debug, Default, Hash)]
+struct CachedReply(Cow<'static, str>);
+
+impl AsRef<[u8]> for CachedReply {
+    fn as_ref(&self) -> &[u8] {
+        self.0.as_bytes()
     }
 }
 
@@ -162,12 +154,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         let mut inner = line;
         if let Some(rest) = line.strip_prefix(b"@") {
             inner = rest;
-            let numbers = [number(&mut inner), number(&mut inner)];
-            if numbers
-                .iter()
-                .any(|number| number.is_none_or(|n| n == u64::MAX))
-                || numbers[1] == Some(0)
-            {
+            if RequestId::parse(&mut inner).is_none() {
                 return Err(format!(
                     "{:?}: expected @ID NUMBER COMMAND, with the ID that session returned and a \
                      NUMBER of at least 1",
@@ -223,6 +210,9 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
     }
 
     fn wanted_rules_version(&self, command: &[u8]) -> u32 {
+        if command == b"session" && self.sessions.count() >= CAPACITY_V0.sessions {
+            return S::LATEST_RULES.min(1);
+        }
         self.service.wanted_rules_version(for_service(command))
     }
 
@@ -272,13 +262,13 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn write_snapshot(&self, from: &mut Vec<u8>, end: usize, out: &mut Vec<u8>) -> bool {
         if from.is_empty() {
-            push_number(out, self.sessions.len() as u64);
-            for (id, session) in &self.sessions {
+            push_number(out, self.sessions.count() as u64);
+            for (id, session) in self.sessions.iter() {
                 let (number, last_used) = (session.number, session.last_used);
-                for field in [*id, number, last_used, session.reply.len() as u64] {
+                for field in [id, number, last_used, session.reply.0.len() as u64] {
                     push_number(out, field);
                 }
-                out.extend_from_slice(session.reply.as_bytes());
+                out.extend_from_slice(session.reply.as_ref());
             }
         }
         self.service.write_snapshot(from, end, out)
@@ -290,7 +280,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn restore_bytes(mut snapshot: &[u8]) -> Option<Self> {
         let rest = &mut snapshot;
-        let mut sessions = BTreeMap::new();
+        let mut sessions = SessionTable::default();
         for _ in 0..number(rest)? {
             let id = number(rest)?;
             let (last_number, last_used) = (number(rest)?, number(rest)?);
@@ -299,7 +289,7 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
             *rest = others;
             let session = Session {
                 number: last_number,
-                reply: core::str::from_utf8(reply).ok()?.into(),
+                reply: CachedReply(String::from_utf8(reply.into()).ok()?.into()),
                 last_used,
             };
             sessions.insert(id, session);

@@ -1,42 +1,80 @@
-//! Keeps a connection's requests in order while a store migrates its keys.
+//! Keeps a connection's requests in order when one of them takes two steps.
 //!
-//! A request may then be forwarded from its key's old bucket to the new one, and others could
-//! overtake it. So such a request must be the only one in flight on its connection.
+//! While a store migrates its keys, a request may be forwarded from its key's old bucket to the new
+//! one, and others could overtake it. So it must be the only one in flight on its connection.
+//!
+//! A shard can't tell whether a session's id was ever issued. So a request with an id that is new
+//! to this server waits until the issuing bucket has verified the id.
 
 use super::Gateway;
-use alloc::string::String;
+use crate::reply::Reply;
+use crate::request::Request;
+use crate::state::issued_ids;
 use chatroom_machine::Conn;
+use core::ops::Range;
 
 /// Pauses a client's input until all its requests in flight have been handled.
 #[derive(Debug)]
-pub(super) enum Barrier {
-    /// This request is held back, and is submitted once the earlier ones have been handled.
-    Before(String),
-    /// The request is in flight, and later ones wait for it.
-    After,
+pub(super) struct Barrier {
+    /// The request to submit then.
+    held: Option<Request<'static>>,
+    /// The number of the request that verifies the session of `held`.
+    verification: Option<u64>,
+}
+
+impl Barrier {
+    /// Returns the issued ids if `reply` ends a successful verification. If that has failed, the
+    /// held request is dropped, and the error serves as its reply.
+    pub(super) fn note_reply(&mut self, request: u64, reply: &Reply) -> Option<Range<u64>> {
+        self.verification.take_if(|number| *number == request)?;
+        if let Reply::Text(Some(text)) = reply
+            && let Some(ids) = issued_ids(text)
+        {
+            return Some(ids);
+        }
+        self.held = None;
+        None
+    }
 }
 
 impl Gateway {
-    /// Keeps a client's later requests from overtaking a message. Returns whether the message may
-    /// be submitted now. Otherwise [`lift_barrier`](Self::lift_barrier) returns it.
-    pub(crate) fn set_barrier(&mut self, conn: Conn, message: &str) -> bool {
+    /// Keeps a client's later requests from overtaking this one. Returns whether it may be
+    /// submitted now. Otherwise [`lift_barrier`](Self::lift_barrier) returns it.
+    pub(crate) fn set_barrier(&mut self, conn: Conn, request: &Request<'_>) -> bool {
         self.throttle(conn);
         let client = self.client(conn);
         let must_wait = client.pipeline.has_in_flight();
-        client.barrier = Some(if must_wait {
-            Barrier::Before(message.into())
-        } else {
-            Barrier::After
+        let held = must_wait.then(|| request.clone().into_owned());
+        client.barrier = Some(Barrier {
+            held,
+            verification: None,
         });
         !must_wait
     }
 
+    /// Holds a request back until the one with the number `verification` has succeeded.
+    pub(crate) fn await_verification(
+        &mut self,
+        conn: Conn,
+        verification: u64,
+        request: Request<'_>,
+    ) {
+        self.throttle(conn);
+        self.client(conn).barrier = Some(Barrier {
+            held: Some(request.into_owned()),
+            verification: Some(verification),
+        });
+    }
+
+    pub(crate) fn has_verified(&self, agent: u64, session: u64) -> bool {
+        self.issued
+            .get(&agent)
+            .is_some_and(|ids| ids.contains(&session))
+    }
+
     /// Removes the barrier of a client that is no longer throttled. Returns the request that was
     /// held back, if any.
-    pub(crate) fn lift_barrier(&mut self, conn: Conn) -> Option<String> {
-        match self.clients.get_mut(&conn)?.barrier.take()? {
-            Barrier::Before(message) => Some(message),
-            Barrier::After => None,
-        }
+    pub(crate) fn lift_barrier(&mut self, conn: Conn) -> Option<Request<'static>> {
+        self.clients.get_mut(&conn)?.barrier.take()?.held
     }
 }

@@ -6,7 +6,7 @@
 //! nobody: a long poll may last for hours. It times out only if it holds back a later reply, or the
 //! connection's input.
 
-use super::Reply;
+use crate::reply::{Reply, Style};
 use crate::window::find;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -36,6 +36,8 @@ pub(crate) struct Pipeline {
     /// errors are sent only when a later reply needs its turn: a client that is never answered may
     /// never read.
     evicted: u64,
+    /// The style of the next request.
+    pub(super) style: Style,
 }
 
 #[derive(Debug)]
@@ -45,6 +47,7 @@ struct Slot {
     /// The tick at which the request became deferred or ready.
     since: u64,
     state: State,
+    style: Style,
 }
 
 #[derive(Debug)]
@@ -65,7 +68,7 @@ impl Slot {
 }
 
 impl Pipeline {
-    pub(super) const fn new(budget: usize) -> Self {
+    pub(super) fn new(budget: usize) -> Self {
         Self {
             slots: VecDeque::new(),
             bytes: 0,
@@ -74,6 +77,7 @@ impl Pipeline {
             expected_size: budget / INITIAL_WINDOW,
             progressed_at: 0,
             evicted: 0,
+            style: Style::default(),
         }
     }
 
@@ -117,6 +121,7 @@ impl Pipeline {
             size,
             since: 0,
             state: State::InFlight,
+            style: self.style,
         });
     }
 
@@ -134,18 +139,30 @@ impl Pipeline {
         }
     }
 
+    /// Removes a request that gets no reply.
+    pub(super) fn cancel(&mut self, request: u64) {
+        if let Some(at) = find(&self.slots, request, |slot| slot.request) {
+            self.set(at, 0, 0, State::InFlight);
+            self.slots.remove(at);
+        }
+    }
+
+    /// Returns the numbers of the open requests.
+    pub(super) fn requests(&self) -> impl Iterator<Item = u64> {
+        self.slots.iter().map(|slot| slot.request)
+    }
+
     /// Notes the reply to a request that has none yet.
     pub(super) fn complete(&mut self, request: u64, tick: u64, reply: Reply) {
         let Some(at) = find(&self.slots, request, |slot| slot.request) else {
             return;
         };
-        if reply == Reply::OneWay {
-            self.set(at, tick, 0, State::InFlight);
-            self.slots.remove(at);
-            return;
-        }
         if at == 0 && self.slots[0].is_deferred() && matches!(reply, Reply::Text(_)) {
             self.progressed_at = tick;
+        }
+        let reply = self.slots[at].style.present(reply);
+        if reply == Reply::OneWay {
+            return self.cancel(request);
         }
         self.ready += 1;
         self.set(at, tick, reply.size(), State::Ready(reply));
@@ -157,6 +174,10 @@ impl Pipeline {
             return None;
         }
         let slot = self.slots.pop_front()?;
+        if self.slots.is_empty() {
+            // Thousands of idle connections must not each keep the memory of their largest burst.
+            self.slots.shrink_to(INITIAL_WINDOW);
+        }
         self.release(slot)
     }
 

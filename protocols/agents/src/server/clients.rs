@@ -7,111 +7,112 @@ use crate::event::AgentsEvent;
 use crate::gateway::Replies;
 use crate::message::Endpoint;
 use crate::reply::Reply;
+use crate::request::{Header, Request};
 use crate::trace;
 use alloc::format;
-use alloc::sync::Arc;
+use alloc::string::String;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
+use chatroom_replica::framing;
 
 /// The prefix of the line that announces how many lines a reply has.
 const LINE_COUNT: &str = "@lines ";
+/// The reply to a one-way message in a session.
+const NO_LINES: &[u8] = b"@lines 0";
 
 impl Agents {
     /// Handles a client's line: answers or refuses it here, or submits it to its agent.
     pub(super) fn handle_command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
-        if !self.gateway.knows(client) {
-            self.gateway.keep(|conn| cx.is_open(conn));
-        }
-        let message = match command {
+        match command {
             Command::Message(COUNT_LINES) => {
                 self.gateway.count_lines(client);
                 let replies = self.gateway.reply(client, Reply::text("lines"));
-                return self.reply(cx, replies);
+                self.reply(cx, replies);
             }
-            Command::Message(message) => message,
-            Command::Order(order) => return self.handle_order(cx, client, order),
+            Command::Message(line) => self.handle_request(cx, client, line.as_bytes()),
+            Command::Order(order) => self.handle_order(cx, client, order),
             Command::Choose(name) => {
                 // Select even an unknown name, so that the client's requests don't go to the
                 // previous agent.
                 self.gateway.choose(client, name);
-                if self.directory.find(name).is_some() {
-                    return;
+                if self.directory.find(name).is_none() {
+                    let names: Vec<_> = self.directory.names().take(20).collect();
+                    let why = format!("there is no agent {name:?}: expected {}", names.join(", "));
+                    self.refuse_request(cx, client, ErrorCode::Invalid, why);
                 }
-                let names: Vec<_> = self.directory.names().take(20).collect();
-                let why = format!("there is no agent {name:?}: expected {}", names.join(", "));
-                let replies = self.gateway.refuse(client, ErrorCode::Invalid, why);
-                return self.reply(cx, replies);
             }
-        };
-        let first = self.directory.agents.first().map(|agent| &*agent.name);
-        let Some(name) = self.gateway.agent_of(client).or(first) else {
-            let why = "the grid's file has no agents".into();
-            let replies = self.gateway.refuse(client, ErrorCode::Unavailable, why);
-            return self.reply(cx, replies);
-        };
-        let Some(agent) = self.directory.find(name) else {
-            let why = "the agent that was chosen last does not exist".into();
-            let replies = self.gateway.refuse(client, ErrorCode::Invalid, why);
-            return self.reply(cx, replies);
-        };
-        let address = match self.admit(agent, message.as_bytes()) {
-            Ok(address) => address,
-            Err((code, why)) => {
-                let replies = self.gateway.refuse(client, code, why);
-                return self.reply(cx, replies);
-            }
-        };
-        let Some(address) = self.address_in_current_format(cx, client, (agent, address), message)
-        else {
-            return;
-        };
-        if let Some(loss) = self.loss_at(address) {
-            let replies = self.gateway.refuse(client, ErrorCode::Unavailable, loss);
-            return self.reply(cx, replies);
         }
-        if self.directory.agents[agent].local_reads
-            && !self.gateway.owes(client)
-            && !self.gateway.relays.contains(address.agent)
-            && self
-                .read_locally(cx, client, (agent, address), message.as_bytes())
-                .is_some()
+    }
+
+    /// Sends an error after the replies to the client's earlier requests.
+    pub(super) fn refuse_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        code: ErrorCode,
+        why: String,
+    ) {
+        let replies = self.gateway.refuse(client, code, why);
+        self.reply(cx, replies);
+    }
+
+    /// Returns whether a client that selects no agent talks to a store.
+    pub(super) fn defaults_to_store(&self) -> bool {
+        self.directory
+            .agents
+            .first()
+            .is_some_and(|agent| agent.kind.is_store())
+    }
+
+    /// Returns the fields of the status for a client. A client of `--protocol kv` sends frames and
+    /// selects no agent. It looks for the leader by `role`, and rejects a server that has `leads`.
+    pub(super) fn describe_for(&self, cx: &Cx<'_>, client: Conn) -> String {
+        if !cx.is_framed(client)
+            || self.gateway.agent_of(client).is_some()
+            || !self.defaults_to_store()
         {
-            return;
+            return self.describe();
         }
-        if let Some(why) = self.gateway.overload(address.agent) {
-            let replies = self.gateway.refuse(client, ErrorCode::Unavailable, why);
-            return self.reply(cx, replies);
-        }
-        let request = self.submit(cx, (Some(client), message.as_bytes()), address);
-        if trace::observes(cx) {
-            let asked = AgentsEvent::Asked {
-                client,
-                sender: self.gateway.sender(request),
-                agent: Arc::clone(&self.directory.agents[agent].name),
-                message: message.into(),
-            };
-            trace::emit(cx, asked);
-        }
+        let shards = self.directory.table.agents[0].groups.len();
+        let leads = self.replicas[..shards]
+            .iter()
+            .flatten()
+            .any(|replica| replica.leads());
+        format!("role={}", if leads { "leader" } else { "follower" })
+    }
+
+    /// Queues a message without a session: see [`submit_request`](Self::submit_request).
+    pub(super) fn submit(
+        &mut self,
+        cx: &mut Cx<'_>,
+        (client, message): (Option<Conn>, &[u8]),
+        address: BucketAddress,
+    ) -> u64 {
+        self.submit_request(cx, client, &Request::new(Header::None, message), address)
     }
 
     /// Queues a request from a client or from the server itself for a key bucket. Returns its
     /// request number.
-    pub(super) fn submit(
+    pub(super) fn submit_request(
         &mut self,
         cx: &mut Cx<'_>,
-        message: (Option<Conn>, &[u8]),
+        client: Option<Conn>,
+        request: &Request<'_>,
         address: BucketAddress,
     ) -> u64 {
         self.ticks_at.get_or_insert(cx.now() + TICK);
         let agent = self.directory.agent(address.agent);
-        let has_short_reply =
-            agent.is_some_and(|agent| self.directory.agents[agent].kind.has_short_reply(message.1));
-        let request = self
+        let has_short_reply = agent.is_some_and(|agent| {
+            self.directory.agents[agent]
+                .kind
+                .has_short_reply(&request.message)
+        });
+        let number = self
             .gateway
-            .submit(cx.now(), message, address, has_short_reply);
+            .submit(cx.now(), client, request, address, has_short_reply);
         self.throttle(cx);
-        request
+        number
     }
 
     /// Stops reading from a client whose latest request has exceeded a flow-control limit.
@@ -125,8 +126,8 @@ impl Agents {
     pub(super) fn unthrottle(&mut self, cx: &mut Cx<'_>) {
         for client in self.gateway.unthrottle() {
             cx.throttle(client, false);
-            if let Some(message) = self.gateway.lift_barrier(client) {
-                self.handle_command(cx, client, Command::Message(&message));
+            if let Some(request) = self.gateway.lift_barrier(client) {
+                self.resume_request(cx, client, request);
             }
         }
     }
@@ -191,33 +192,40 @@ impl Agents {
                     is_error: matches!(reply, Reply::Error(..)),
                     text: match &reply {
                         Reply::OneWay => Vec::new(),
+                        Reply::Handled => NO_LINES.into(),
+                        Reply::AgentError { reason, .. } => format!("error {reason}").into(),
                         Reply::Text(text) => text.as_deref().unwrap_or_default().into(),
                         Reply::Error(_, why) => why.clone().into(),
                     },
                 };
                 trace::emit(cx, answered);
             }
-            match reply {
-                Reply::Text(Some(text)) => {
-                    if lines.0 != Some(client) {
-                        send(cx, &mut lines);
-                    }
-                    lines.0 = Some(client);
-                    let needs_count =
-                        text.contains(&b'\n') || text.starts_with(LINE_COUNT.as_bytes());
-                    if needs_count && self.gateway.counts_lines(client, request) {
-                        let count = text.split(|byte| *byte == b'\n').count();
-                        lines.1.extend(format!("{LINE_COUNT}{count}\n").bytes());
-                    }
-                    lines.1.extend_from_slice(&text);
-                    lines.1.push(b'\n');
-                }
-                Reply::Text(None) | Reply::OneWay => {}
-                Reply::Error(code, why) => {
+            let text = match &reply {
+                Reply::Text(Some(text)) => text,
+                Reply::Handled => NO_LINES,
+                Reply::Text(None) | Reply::OneWay => continue,
+                Reply::Error(code, reason) | Reply::AgentError { code, reason } => {
                     send(cx, &mut lines);
-                    cx.refuse_with(client, code, &why);
+                    cx.refuse_with(client, *code, reason);
+                    continue;
                 }
+            };
+            if lines.0 != Some(client) {
+                send(cx, &mut lines);
             }
+            lines.0 = Some(client);
+            if cx.is_framed(client) {
+                framing::push_frame(text, &mut lines.1);
+                continue;
+            }
+            let needs_count = text.contains(&b'\n')
+                || text.starts_with(LINE_COUNT.as_bytes()) && reply != Reply::Handled;
+            if needs_count && self.gateway.counts_lines(client, request) {
+                let count = text.split(|byte| *byte == b'\n').count();
+                lines.1.extend(format!("{LINE_COUNT}{count}\n").bytes());
+            }
+            lines.1.extend_from_slice(text);
+            lines.1.push(b'\n');
         }
         send(cx, &mut lines);
     }

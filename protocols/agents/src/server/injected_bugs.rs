@@ -405,6 +405,7 @@ impl Protocol for Flawed {
     const BYTES: bool = true;
     const RESIZES: bool = Agents::RESIZES;
     const MIXES_SIZES_SINCE: Option<u32> = Agents::MIXES_SIZES_SINCE;
+    const FRAMES: bool = true;
     const FLUSHES: bool = true;
     const VOLUMES: &'static [Volume] = Agents::VOLUMES;
     type Event = AgentsEvent;
@@ -441,6 +442,32 @@ impl Protocol for Flawed {
 
     fn parse<'a>(limits: &Limits, line: &'a str) -> Result<Command<'a>, String> {
         Agents::parse(limits, line)
+    }
+
+    fn begins_frames(&self, first_bytes: &[u8]) -> bool {
+        self.agents.begins_frames(first_bytes)
+    }
+
+    fn longest_frame(limits: &Limits) -> usize {
+        Agents::longest_frame(limits)
+    }
+
+    fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
+        Agents::parse_frame(limits, frame)
+    }
+
+    fn framed_command(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        command: Command<'_>,
+        frame: &[u8],
+    ) {
+        self.agents.framed_command(cx, client, command, frame);
+    }
+
+    fn client_closed(&mut self, client: Conn) {
+        self.agents.client_closed(client);
     }
 
     fn needed_role(command: &Command<'_>) -> Role {

@@ -6,7 +6,7 @@ use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::journal::{Owner, Recovered, ToStore};
 use crate::message::Endpoint;
-use crate::state::{Backpressure, Scope, Stop};
+use crate::state::{Backpressure, ISSUING_BUCKET, Scope, Stop};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -99,7 +99,7 @@ impl Agents {
     pub(super) fn admit(
         &self,
         agent: usize,
-        message: &[u8],
+        message: Option<&[u8]>,
     ) -> Result<BucketAddress, (ErrorCode, String)> {
         let spec = &self.directory.agents[agent];
         let name = &spec.name;
@@ -112,16 +112,17 @@ impl Agents {
         if spec.is_suspended {
             return stopped(&Stop::Suspended);
         }
-        let Some(address) = self.directory.address(agent, message) else {
-            return Err((ErrorCode::Invalid, spec.why_unroutable(message)));
+        let address = match message {
+            Some(message) => self
+                .directory
+                .address(agent, message)
+                .ok_or_else(|| (ErrorCode::Invalid, spec.why_unroutable(message)))?,
+            // Only a request that opens a session has no message.
+            None => BucketAddress {
+                agent: spec.id,
+                bucket: ISSUING_BUCKET,
+            },
         };
-        // Earlier formats route only the commands for which `key` returns one.
-        if self.format < Format::V2
-            && spec.is_sharded_store()
-            && (spec.kind.key)(message) == Key::All
-        {
-            return Err((ErrorCode::Unavailable, OLD_RULES.into()));
-        }
         let Some(group) = self.group_of(Endpoint::Agent(address)) else {
             return Ok(address);
         };

@@ -4,6 +4,7 @@
 use super::{Agents, Cx};
 use crate::agent::BucketAddress;
 use crate::format::Format;
+use crate::request::Request;
 use chatroom_machine::Conn;
 
 impl Agents {
@@ -15,14 +16,14 @@ impl Agents {
         cx: &mut Cx<'_>,
         client: Conn,
         (agent, address): (usize, BucketAddress),
-        message: &str,
+        request: &Request<'_>,
     ) -> Option<BucketAddress> {
         if self.format == Format::V0
-            && let Some(buckets) = self.directory.agents[agent].respelled(message.as_bytes())
+            && let Some(buckets) = self.directory.agents[agent].respelled(&request.message)
         {
             // The grid may adopt format 1 before the request arrives, and then forwards it to the
             // canonical bucket.
-            let is_next = self.gateway.set_barrier(client, message);
+            let is_next = self.gateway.set_barrier(client, request);
             self.throttle(cx);
             return is_next.then_some(BucketAddress {
                 bucket: buckets.verbatim,

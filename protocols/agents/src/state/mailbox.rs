@@ -10,7 +10,9 @@ use super::turn::Source;
 use super::{Backpressure, Bounds, Effects, Scope, State, Stop};
 use crate::agent::{Address, Origin, Turn};
 use crate::codec::{Read, Write};
+use crate::format::Format;
 use crate::message::{AgentMessage, Endpoint, Entry};
+use crate::request::Request;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
@@ -292,6 +294,11 @@ impl State {
         };
         if !message.from.is_agent() && self.pressure() >= Backpressure::Clients {
             self.refuse(scope, message.bucket, &message.sender, effects);
+        } else if self.format >= Format::V2
+            && !message.from.is_agent()
+            && let Some(request) = Request::read(message.body)
+        {
+            self.handle_request(scope, message.bucket, source, &request, effects)?;
         } else if !self.intercept(scope, message, effects)? {
             self.handle(
                 scope,

@@ -6,6 +6,7 @@
 //! retransmit their messages to the bucket, as usual.
 
 use super::backlog::timer_size;
+use super::sessions::Handover;
 use super::{Bucket, Effects, Scope, State, Stop, Writer};
 use crate::codec::{Read, Write};
 use crate::keys::{GroupId, hash};
@@ -51,6 +52,7 @@ pub(crate) struct Packed {
     /// The bucket's timers in firing order, as (remaining microseconds, payload).
     pub(crate) timers: Vec<(u64, Vec<u8>)>,
     pub(crate) bucket: Bucket,
+    pub(crate) sessions: Option<Handover>,
 }
 
 impl Packed {
@@ -64,6 +66,9 @@ impl Packed {
         });
         let mut writer = Writer::after(out);
         self.bucket.write(&mut writer);
+        if let Some(sessions) = &self.sessions {
+            sessions.write(&mut writer.frame);
+        }
         writer.into_bytes()
     }
 
@@ -82,6 +87,11 @@ impl Packed {
             now,
             timers,
             bucket,
+            sessions: if from.is_empty() {
+                None
+            } else {
+                Some(Handover::read(from)?)
+            },
         })
     }
 }
@@ -176,9 +186,12 @@ impl State {
                 effects,
             )?;
         }
-        for (id, to) in used.into_iter().chain(unused) {
+        for (id, to) in used.iter().copied().chain(unused) {
             let bytes = match self.pack(id, effects) {
-                Some(packed) => scope.require("snapshot", move || packed.to_bytes())?,
+                Some(mut packed) => {
+                    packed.sessions = self.sessions.export(scope.group.id, to);
+                    scope.require("snapshot", move || packed.to_bytes())?
+                }
                 None => Vec::new(),
             };
             let (version, checksum) = (self.assignment.version, hash(&bytes));
@@ -193,6 +206,10 @@ impl State {
                     checksum,
                 },
             );
+        }
+        // These buckets may arrive in any order, but all of them before the next ones leave.
+        for (_, to) in used {
+            self.sessions.note_exported(to);
         }
         Ok(())
     }
@@ -219,6 +236,7 @@ impl State {
             kind: (*self.settings.kind).into(),
             now: self.now.wrapping_add(bucket.offset),
             timers,
+            sessions: None,
             bucket,
         })
     }
@@ -289,9 +307,13 @@ impl State {
             now,
             timers,
             mut bucket,
+            sessions,
         } = Packed::read(scope, bytes)?;
         if *kind != *self.settings.kind {
             bucket.agent = self.kind(scope).upgrade(&*bucket.agent)?.into();
+        }
+        if let Some(sessions) = sessions {
+            self.sessions.import(id, sessions);
         }
         bucket.offset = now.wrapping_sub(self.now);
         for (left, message) in timers {

@@ -2,6 +2,7 @@
 //! out.
 
 use super::backlog::timer_size;
+use super::sessions::is_transient;
 use super::{Bucket, Effects, Observed, Scope, State, Stop, bucket_address};
 use crate::agent::{Address, AnyAgent, BucketAddress, Origin, Outcome, Output, Turn};
 use crate::directory::Agent;
@@ -17,6 +18,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
+use chatroom_replica::sessions::RequestId;
 
 /// Where a message comes from.
 #[derive(Clone, Copy)]
@@ -27,6 +29,8 @@ pub(super) struct Source<'a> {
     /// Whether the leader must send the reply to the client's server, even if that has its own
     /// replica.
     pub(super) wants_relay: bool,
+    /// Set for a request in a session, which must record the reply.
+    pub(super) request: Option<RequestId>,
 }
 
 impl<'a> Source<'a> {
@@ -35,6 +39,7 @@ impl<'a> Source<'a> {
             sender,
             sent_in,
             wants_relay: false,
+            request: None,
         }
     }
 }
@@ -45,11 +50,7 @@ impl State {
         scope: Scope<'_>,
         id: u16,
         port: &str,
-        Source {
-            sender,
-            sent_in,
-            wants_relay,
-        }: Source<'_>,
+        source: Source<'_>,
         message: &[u8],
         effects: &mut Effects,
     ) -> Result<(), Stop> {
@@ -60,18 +61,9 @@ impl State {
         bucket.unshare(scope)?;
         let used_by_others = used - bucket.used();
         let now = Duration::from_micros(self.now.wrapping_add(bucket.offset));
-        // A server that keeps its replica computes its clients' replies itself, so they skip the
-        // outbox.
-        let steady = match sender.0 {
-            Origin::Client {
-                server,
-                incarnation,
-                request,
-            } if !wants_relay && self.assignment.steady.contains(&server) => {
-                Some((server, incarnation, request))
-            }
-            Origin::Client { .. } | Origin::Timer | Origin::Agent(..) => None,
-        };
+        let Source {
+            sender, sent_in, ..
+        } = source;
         // Built-in types answer every request at once.
         let is_probed = is_client(sender) && !scope.agent.kind.is_built_in;
         let probed = is_probed.then(|| Address(sender.0.clone(), Probe::armed()));
@@ -129,47 +121,60 @@ impl State {
                 answer.as_deref().unwrap_or_default(),
             );
         }
-        if let Origin::Client { server, .. } = sender.0 {
-            effects
-                .replied
-                .add(server, answer.as_deref().unwrap_or_default());
-        }
         let is_one_way = probed.is_some_and(|address| address.1.is_uncopied());
-        match steady {
-            Some((server, incarnation, request)) if server == effects.server => {
-                let held = effects.batch.as_mut().map(|batch| &mut batch.answers);
-                held.unwrap_or(&mut effects.answers).push((
-                    incarnation,
-                    request,
-                    if is_one_way {
-                        Reply::OneWay
-                    } else {
-                        Reply::Text(answer)
-                    },
-                ));
-            }
-            None if is_one_way && self.format >= Format::V1 => {
-                if let Origin::Client {
-                    server,
-                    incarnation,
-                    request,
-                } = sender.0
-                {
-                    self.post(
-                        id,
-                        Endpoint::Server(server),
-                        OutboxEntry::OneWay {
-                            incarnation,
-                            request,
-                        },
-                        effects,
-                    );
-                }
-            }
-            None if is_client(sender) => self.answer(id, sender, answer, effects),
-            Some(_) | None => {}
+        if let Some(request) = source.request
+            && !(answer.as_deref().is_some_and(is_transient) && self.kind(scope).is_store())
+        {
+            self.sessions
+                .record(request, sender, answer.as_deref(), is_one_way);
         }
+        self.reply_to_client(id, source, answer, is_one_way, effects);
         Ok(())
+    }
+
+    /// Tells the server of a client what bucket `id` has done with its request. Does nothing for
+    /// other senders.
+    pub(super) fn reply_to_client(
+        &mut self,
+        id: u16,
+        source: Source<'_>,
+        answer: Option<Vec<u8>>,
+        is_one_way: bool,
+        effects: &mut Effects,
+    ) {
+        let Origin::Client {
+            server,
+            incarnation,
+            request,
+        } = source.sender.0
+        else {
+            return;
+        };
+        effects
+            .replied
+            .add(server, answer.as_deref().unwrap_or_default());
+        // A server that keeps its replica computes its clients' replies itself, so they skip the
+        // outbox.
+        if !source.wants_relay && self.assignment.steady.contains(&server) {
+            if server == effects.server {
+                let reply = if is_one_way {
+                    Reply::OneWay
+                } else {
+                    Reply::Text(answer)
+                };
+                let held = effects.batch.as_mut().map(|batch| &mut batch.answers);
+                held.unwrap_or(&mut effects.answers)
+                    .push((incarnation, request, reply));
+            }
+        } else if is_one_way && self.format >= Format::V1 {
+            let outgoing = OutboxEntry::OneWay {
+                incarnation,
+                request,
+            };
+            self.post(id, Endpoint::Server(server), outgoing, effects);
+        } else {
+            self.answer(id, source.sender, answer, effects);
+        }
     }
 
     /// Queues the messages and timers that bucket `id` produced in its turn. Returns the reply to
@@ -194,7 +199,12 @@ impl State {
                     }
                     None => answer = Some(text),
                 },
-                Output::Answer(to, text) => self.answer(id, &to, Some(text), effects),
+                Output::Answer(to, text) => {
+                    if let Some(retry) = self.sessions.answer_deferred(&to, &text) {
+                        self.answer(id, &retry, Some(text.clone()), effects);
+                    }
+                    self.answer(id, &to, Some(text), effects);
+                }
                 Output::Send(route, body) => self.send(scope, id, &route, &body, effects),
                 Output::Wake(after, message) => {
                     self.timers_set += 1;

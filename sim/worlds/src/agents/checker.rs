@@ -79,6 +79,12 @@ struct Announced {
     sender: Address,
 }
 
+/// Returns an error reply as its agent wrote it, before the server added a code.
+fn without_code(line: &[u8]) -> Option<Vec<u8>> {
+    let (_, reason) = ErrorCode::split(str::from_utf8(line).ok()?.strip_prefix("error ")?)?;
+    Some(format!("error {reason}").into())
+}
+
 impl Connection {
     /// Compares a line with what the agents' code says. Returns the answer that it completes, if
     /// any.
@@ -90,7 +96,10 @@ impl Connection {
             Answer::Error if !line.starts_with(b"error") => return Err("expected an error".into()),
             Answer::Own | Answer::Error => {}
             Answer::Text(texts) => {
-                let rest = |text: &Vec<u8>| match text.strip_prefix(line)? {
+                let rest = |text: &Vec<u8>| match text
+                    .strip_prefix(line)
+                    .or_else(|| text.strip_prefix(&*without_code(line)?))?
+                {
                     [] => Some(Vec::new()),
                     [b'\n', rest @ ..] => Some(rest.to_vec()),
                     _ => None,

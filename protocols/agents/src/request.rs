@@ -1,0 +1,119 @@
+//! A client's request with its session header, as the client writes it and as the log stores it.
+
+use crate::agent::echo;
+use crate::codec::{Read, Write};
+use alloc::borrow::Cow;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_replica::sessions::RequestId;
+
+/// The command that opens a session with any agent.
+const OPEN: &[u8] = b"@grid session";
+/// The prefix of a request in a session, before `ID NUMBER MESSAGE`.
+const ONCE: &[u8] = b"@grid once ";
+/// The first byte of a logged request that has a [`Header`]. Before format 2 all requests were
+/// UTF-8, in which this byte never occurs.
+const HAS_HEADER: u8 = 0xfe;
+
+/// How a request relates to sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Header {
+    /// The message takes effect each time that a client sends it.
+    None,
+    /// Opens a session. There is no message.
+    Open,
+    /// The message takes effect once, however often it is sent.
+    Once(RequestId),
+    /// A server asks whether a session's id was ever issued. There is no message.
+    Verify { session: u64 },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Request<'a> {
+    pub(crate) header: Header,
+    /// What the agent's handler receives.
+    pub(crate) message: Cow<'a, [u8]>,
+}
+
+/// Returns whether a line that begins with `@grid` is a request to an agent.
+pub(crate) fn is_session_command(line: &[u8]) -> bool {
+    line == OPEN || line.starts_with(ONCE)
+}
+
+impl<'a> Request<'a> {
+    pub(crate) const fn new(header: Header, message: &'a [u8]) -> Self {
+        Self {
+            header,
+            message: Cow::Borrowed(message),
+        }
+    }
+
+    /// Parses a client's line or frame. A store also takes `session` and `@ID NUMBER COMMAND`,
+    /// which for other agents may be messages of their own.
+    pub(crate) fn parse(input: &'a [u8], is_store: bool) -> Result<Self, String> {
+        if input == OPEN || is_store && input == b"session" {
+            return Ok(Self::new(Header::Open, b""));
+        }
+        let (mut message, syntax) = match (input.strip_prefix(ONCE), input) {
+            (Some(rest), _) => (rest, "@grid once ID NUMBER MESSAGE"),
+            (None, [b'@', rest @ ..]) if is_store => (rest, "@ID NUMBER COMMAND"),
+            (None, _) => return Ok(Self::new(Header::None, input)),
+        };
+        let id = RequestId::parse(&mut message).ok_or_else(|| {
+            format!(
+                "{}: expected {syntax}, with the ID that session returned and a NUMBER of at least 1",
+                echo(input)
+            )
+        })?;
+        Ok(Self::new(Header::Once(id), message))
+    }
+
+    pub(crate) const fn has_message(&self) -> bool {
+        matches!(self.header, Header::None | Header::Once(_))
+    }
+
+    pub(crate) fn into_owned(self) -> Request<'static> {
+        Request {
+            header: self.header,
+            message: self.message.into_owned().into(),
+        }
+    }
+
+    /// Appends the request as the log stores it.
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        match self.header {
+            Header::None if self.message.first() != Some(&HAS_HEADER) => {}
+            Header::None => out.extend([HAS_HEADER, 0]),
+            Header::Open => out.extend([HAS_HEADER, 1]),
+            Header::Once(id) => {
+                out.extend([HAS_HEADER, 2]);
+                out.number(id.session);
+                out.number(id.number);
+            }
+            Header::Verify { session } => {
+                out.extend([HAS_HEADER, 3]);
+                out.number(session);
+            }
+        }
+        out.extend_from_slice(&self.message);
+    }
+
+    /// Reads a logged request. Returns `None` if it is a bare message.
+    pub(crate) fn read(body: &'a [u8]) -> Option<Self> {
+        let mut rest = body.strip_prefix(&[HAS_HEADER])?;
+        let header = match rest.byte()? {
+            0 => Header::None,
+            1 => Header::Open,
+            2 => Header::Once(RequestId {
+                session: rest.number()?,
+                number: rest.number()?,
+            }),
+            3 => Header::Verify {
+                session: rest.number()?,
+            },
+            _ => return None,
+        };
+        Some(Self::new(header, rest))
+    }
+}

@@ -1,0 +1,212 @@
+//! Parses and authorizes a client's request, and submits it to its agent.
+
+use super::{Agents, Cx};
+use crate::agent::BucketAddress;
+use crate::event::AgentsEvent;
+use crate::format::Format;
+use crate::message::Endpoint;
+use crate::reply::Style;
+use crate::request::{Header, Request};
+use crate::state::ISSUING_BUCKET;
+use crate::trace;
+use crate::types::FRAMED;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+use chatroom_machine::{Conn, Role};
+use chatroom_replica::escape::to_text;
+use chatroom_replica::framing;
+
+/// The error with which the server answers a request that it does not submit.
+type Refusal = (ErrorCode, String);
+
+impl Agents {
+    /// Handles a line or frame for the client's agent.
+    pub(super) fn handle_request(&mut self, cx: &mut Cx<'_>, client: Conn, input: &[u8]) {
+        let routed = self.selected_agent(client).and_then(|agent| {
+            let request = self.parse_request(cx, client, agent, input)?;
+            self.route_request(cx, client, agent, request)
+        });
+        if let Err((code, why)) = routed {
+            self.refuse_request(cx, client, code, why);
+        }
+    }
+
+    /// Handles a request that a barrier has held back.
+    pub(super) fn resume_request(&mut self, cx: &mut Cx<'_>, client: Conn, request: Request<'_>) {
+        let agent = self.selected_agent(client);
+        if let Err((code, why)) =
+            agent.and_then(|agent| self.route_request(cx, client, agent, request))
+        {
+            self.refuse_request(cx, client, code, why);
+        }
+    }
+
+    /// Returns the agent that a client has selected, or else the first one.
+    pub(super) fn selected_agent(&self, client: Conn) -> Result<usize, Refusal> {
+        let first = self.directory.agents.first().map(|agent| &*agent.name);
+        let Some(name) = self.gateway.agent_of(client).or(first) else {
+            return Err((
+                ErrorCode::Unavailable,
+                "the grid's file has no agents".into(),
+            ));
+        };
+        let why = "the agent that was chosen last does not exist";
+        self.directory
+            .find(name)
+            .ok_or_else(|| (ErrorCode::Invalid, why.into()))
+    }
+
+    fn parse_request<'a>(
+        &mut self,
+        cx: &Cx<'_>,
+        client: Conn,
+        agent: usize,
+        input: &'a [u8],
+    ) -> Result<Request<'a>, Refusal> {
+        let agent = &self.directory.agents[agent];
+        let (is_store, is_framed) = (agent.kind.is_store(), cx.is_framed(client));
+        let invalid = |why| (ErrorCode::Invalid, why);
+        let mut request = Request::parse(input, is_store).map_err(invalid)?;
+        let (command, in_session) = (request.message.clone(), request.header != Header::None);
+        let is_escaped = is_framed && is_store && self.format < Format::V2;
+        if is_framed && is_store {
+            let mut message = Vec::with_capacity(command.len() + framing::SPARE);
+            message.push(FRAMED);
+            framing::decode_into(&command, &mut message).map_err(invalid)?;
+            if is_escaped {
+                message = to_text(&message[1..]).into_owned().into();
+            }
+            request.message = message.into();
+        }
+        if is_framed && (is_escaped || !is_store) {
+            self.check_frame(&request.message)?;
+        }
+
+        let is_read = || request.has_message() && agent.kind.is_read(&agent.name, &request.message);
+        // A store logs `revision`, but it changes no key.
+        if let Some(why) = cx.refusal(
+            client,
+            Role::Speak,
+            if command.is_empty() { input } else { &command },
+        ) && !((is_read() || is_store && input == b"revision")
+            && cx.refusal(client, Role::Read, &command).is_none())
+        {
+            return Err((ErrorCode::Forbidden, why));
+        }
+        // A read has no effect, so it may be repeated.
+        if in_session && is_read() {
+            request.header = Header::None;
+        }
+        self.gateway.set_style(
+            client,
+            Style {
+                is_store,
+                is_escaped,
+                in_session,
+            },
+        );
+        Ok(request)
+    }
+
+    /// Checks a frame that reaches the agent as a line would.
+    fn check_frame(&self, message: &[u8]) -> Result<(), Refusal> {
+        let (length, most) = (message.len(), self.max_message);
+        if length > most {
+            let why = format!("a message of {length} bytes: expected at most {most}");
+            return Err((ErrorCode::TooLong, why));
+        }
+        if self.format < Format::V2 && str::from_utf8(message).is_err() {
+            let why = "not every server supports messages other than UTF-8 yet";
+            return Err((ErrorCode::Rejected, why.into()));
+        }
+        Ok(())
+    }
+
+    fn route_request(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        agent: usize,
+        request: Request<'_>,
+    ) -> Result<(), Refusal> {
+        self.check_format(request.header)?;
+        let address = self.admit(agent, request.has_message().then_some(&request.message))?;
+        let Some(address) = self.address_in_current_format(cx, client, (agent, address), &request)
+        else {
+            return Ok(());
+        };
+        if let Some(loss) = self.loss_at(address) {
+            return Err((ErrorCode::Unavailable, loss));
+        }
+        if request.header == Header::None
+            && self.directory.agents[agent].local_reads
+            && !self.gateway.owes(client)
+            && !self.gateway.relays.contains(address.agent)
+            && self
+                .read_locally(cx, client, (agent, address), &request.message)
+                .is_some()
+        {
+            return Ok(());
+        }
+        if let Some(why) = self.gateway.overload(address.agent) {
+            return Err((ErrorCode::Unavailable, why));
+        }
+        let issuer = BucketAddress {
+            bucket: ISSUING_BUCKET,
+            ..address
+        };
+        if let Header::Once(id) = request.header
+            && self.directory.agents[agent].is_sharded
+            && !self.is_issued(issuer, id.session)
+        {
+            let verify = Request::new(
+                Header::Verify {
+                    session: id.session,
+                },
+                b"",
+            );
+            let verification = self.submit_request(cx, Some(client), &verify, issuer);
+            self.gateway
+                .await_verification(client, verification, request);
+            self.throttle(cx);
+            return Ok(());
+        }
+        let number = self.submit_request(cx, Some(client), &request, address);
+        if trace::observes(cx) && request.has_message() {
+            let asked = AgentsEvent::Asked {
+                client,
+                sender: self.gateway.sender(number),
+                agent: Arc::clone(&self.directory.agents[agent].name),
+                message: request.message.into(),
+            };
+            trace::emit(cx, asked);
+        }
+        Ok(())
+    }
+
+    /// Refuses sessions until all servers can apply them.
+    fn check_format(&self, header: Header) -> Result<(), Refusal> {
+        if header == Header::None || self.format >= Format::V2 {
+            return Ok(());
+        }
+        // A server that has just started may be the only one that does not know the format yet.
+        let code = if header == Header::Open && self.runs_agents() {
+            ErrorCode::Rejected
+        } else {
+            ErrorCode::Unavailable
+        };
+        let why = "not every server supports sessions yet: start all servers with this release";
+        Err((code, why.into()))
+    }
+
+    /// Returns whether this server knows that a sharded agent has issued a session's id.
+    fn is_issued(&self, issuer: BucketAddress, session: u64) -> bool {
+        let group = self.group_of(Endpoint::Agent(issuer));
+        let replica = group.and_then(|group| self.replicas[group].as_ref());
+        replica.is_some_and(|replica| replica.state.sessions.issued.contains(&session))
+            || self.gateway.has_verified(issuer.agent, session)
+    }
+}

@@ -1,0 +1,358 @@
+//! The sessions of a group's clients, with which a request that is retried at any server takes
+//! effect once.
+//!
+//! Bucket 0 of an agent issues the ids, in ascending order. An id is valid on all shards, and each
+//! shard adds the session to its table at the first request. To tell a new session from one that it
+//! has evicted, a shard remembers the highest id that it has evicted, and adds only higher ones.
+//!
+//! A retry has the same key as the original request, and so reaches the same bucket. When that
+//! bucket moves, its new group must know all requests that the bucket has applied, so a
+//! [`Handover`] travels with it.
+
+mod handover;
+
+pub(crate) use handover::Handover;
+
+use super::turn::Source;
+use super::{Effects, Scope, State, Stop, first_id};
+use crate::agent::Address;
+use crate::codec::{Read, Write};
+use crate::keys::{GroupId, mix};
+use crate::request::{Header, Request};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+use chatroom_core::{ErrorCode, Limits};
+use chatroom_replica::StateMachine;
+use chatroom_replica::sessions::{
+    Admission, Capacity, RequestId, Session, SessionTable, no_session,
+};
+use chatroom_store::KeyValue;
+use core::ops::Range;
+
+/// The bucket that issues an agent's session ids.
+pub(crate) const ISSUING_BUCKET: u16 = 0;
+/// The start of the reply to [`Header::Verify`]. The range of issued ids follows as two varints.
+const ISSUED: &[u8] = b"issued ";
+/// A group holds one session for this many bytes of [`Limits::high_water`]: 65,536 by default.
+const HIGH_WATER_PER_SESSION: usize = 16;
+/// The bound on the replies that sessions keep, as a multiple of [`Limits::high_water`].
+const MAX_REPLIES: usize = 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct Sessions {
+    table: SessionTable<Outcome>,
+    /// Counts the uses of sessions.
+    clock: u64,
+    /// Sessions up to this id have expired, unless they are in the table.
+    evicted: u64,
+    /// The ids that were issued, as far as this group knows. It knows all while it holds
+    /// [`ISSUING_BUCKET`]. Ends at 0 until the first id is chosen.
+    pub(crate) issued: Range<u64>,
+    /// For each other group, this group's clock at the last handover to it.
+    exported: BTreeMap<GroupId, u64>,
+    /// For each other group, its clock at the last handover from it.
+    imported: BTreeMap<GroupId, u64>,
+    /// The deferred requests, by the address that their agent has kept. Not stored. It may have
+    /// outdated entries, but at most twice as many entries as there were sessions.
+    deferred: BTreeMap<Address, RequestId>,
+}
+
+/// What has become of a session's last request.
+#[derive(Clone, Debug, Default)]
+enum Outcome {
+    #[default]
+    OneWay,
+    Deferred(Box<Deferred>),
+    Answered(Vec<u8>),
+}
+
+/// A request that its agent may answer later.
+#[derive(Clone, Debug)]
+struct Deferred {
+    /// The address that the agent has kept.
+    original: Address,
+    /// The address of the latest attempt, at which the client waits.
+    latest: Address,
+    retries: u64,
+}
+
+impl AsRef<[u8]> for Outcome {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Self::Answered(text) => text,
+            Self::OneWay | Self::Deferred(_) => &[],
+        }
+    }
+}
+
+/// Returns the range of ids in a successful reply to [`Header::Verify`].
+pub(crate) fn issued_ids(reply: &[u8]) -> Option<Range<u64>> {
+    let mut numbers = reply.strip_prefix(ISSUED)?;
+    Some(numbers.number()?..numbers.number()?)
+}
+
+impl Sessions {
+    /// Ends all sessions, and issues ids from `first_id` on.
+    pub(crate) fn restart(&mut self, first_id: u64) {
+        *self = Self {
+            issued: first_id..first_id,
+            ..Self::default()
+        };
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.table.count()
+    }
+
+    const fn tick(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
+    }
+
+    fn open(&mut self, epoch: u64) -> u64 {
+        if self.issued.end == 0 {
+            // An epoch from an earlier release has no first id. 48 bits of its hash are below the
+            // first ids of all later epochs.
+            let first = 1 + first_id(epoch).max(mix(epoch, 0) >> 16);
+            self.issued = first..first;
+        }
+        let (id, now) = (self.issued.end, self.tick());
+        self.issued.end += 1;
+        self.table.open(id, now);
+        id
+    }
+
+    fn verify(&self, id: u64) -> Vec<u8> {
+        if !self.issued.contains(&id) {
+            return no_session(id).into();
+        }
+        let mut reply = ISSUED.to_vec();
+        reply.number(self.issued.start);
+        reply.number(self.issued.end);
+        reply
+    }
+
+    /// Returns `None` if the agent must handle the request, and otherwise what to tell `sender`.
+    fn admit(&mut self, id: RequestId, sender: &Address, is_sharded: bool) -> Option<Outcome> {
+        let now = self.tick();
+        if is_sharded && id.session > self.evicted && self.table.get(id.session).is_none() {
+            self.table.open(id.session, now);
+        }
+        let mut outcome = match self.table.admit(id, now) {
+            Admission::New => return None,
+            Admission::Repeated(outcome) => outcome.clone(),
+            Admission::Refused(error) => Outcome::Answered(error.into()),
+        };
+        if let Outcome::Deferred(deferred) = &mut outcome {
+            deferred.latest = sender.clone();
+            deferred.retries += 1;
+            self.table.record(id, outcome.clone());
+        }
+        Some(outcome)
+    }
+
+    /// Records what an agent did with a request from `sender`.
+    pub(super) fn record(
+        &mut self,
+        id: RequestId,
+        sender: &Address,
+        answer: Option<&[u8]>,
+        is_one_way: bool,
+    ) {
+        let outcome = match answer {
+            Some(text) => Outcome::Answered(text.into()),
+            None if is_one_way => Outcome::OneWay,
+            None => Outcome::Deferred(Box::new(Deferred {
+                original: sender.clone(),
+                latest: sender.clone(),
+                retries: 0,
+            })),
+        };
+        self.index(id, &outcome);
+        self.table.record(id, outcome);
+    }
+
+    fn index(&mut self, id: RequestId, outcome: &Outcome) {
+        let Outcome::Deferred(deferred) = outcome else {
+            return;
+        };
+        if self.deferred.len() >= 2 * self.table.count() {
+            self.deferred
+                .retain(|_, id| pending(&self.table, *id).is_some());
+        }
+        self.deferred.insert(deferred.original.clone(), id);
+    }
+
+    fn insert(&mut self, id: u64, session: Session<Outcome>) {
+        self.index(
+            RequestId {
+                session: id,
+                number: session.number,
+            },
+            &session.reply,
+        );
+        self.table.insert(id, session);
+    }
+
+    /// Records an agent's answer to an earlier request. Returns the address of a retry that waits
+    /// for the answer too.
+    pub(super) fn answer_deferred(&mut self, to: &Address, text: &[u8]) -> Option<Address> {
+        let id = self.deferred.remove(to)?;
+        let latest = pending(&self.table, id)?.latest.clone();
+        let (reply, last_used) = (Outcome::Answered(text.into()), self.tick());
+        self.table.insert(
+            id.session,
+            Session {
+                number: id.number,
+                reply,
+                last_used,
+            },
+        );
+        (latest != *to).then_some(latest)
+    }
+
+    fn evict(&mut self, capacity: Capacity) {
+        self.evicted = self.evicted.max(self.table.evict(capacity).unwrap_or(0));
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        for number in [self.clock, self.evicted, self.issued.start, self.issued.end] {
+            out.number(number);
+        }
+        for clocks in [&self.exported, &self.imported] {
+            out.list(clocks, |out, (group, clock)| {
+                out.number(*group);
+                out.number(*clock);
+            });
+        }
+        out.list(self.table.iter(), |out, (id, session)| {
+            write_session(id, session, out)
+        });
+    }
+
+    pub(super) fn read(from: &mut &[u8]) -> Option<Self> {
+        let clock = |from: &mut &[u8]| from.number().zip(from.number());
+        let mut sessions = Self {
+            clock: from.number()?,
+            evicted: from.number()?,
+            issued: from.number()?..from.number()?,
+            exported: from.list(clock)?.into_iter().collect(),
+            imported: from.list(clock)?.into_iter().collect(),
+            ..Self::default()
+        };
+        for (id, session) in from.list(read_session)? {
+            sessions.insert(id, session);
+        }
+        Some(sessions)
+    }
+}
+
+/// Returns a request that is deferred, and still the last of its session.
+fn pending(table: &SessionTable<Outcome>, id: RequestId) -> Option<&Deferred> {
+    let session = table
+        .get(id.session)
+        .filter(|session| session.number == id.number)?;
+    match &session.reply {
+        Outcome::Deferred(deferred) => Some(deferred),
+        Outcome::OneWay | Outcome::Answered(_) => None,
+    }
+}
+
+fn write_session(id: u64, session: &Session<Outcome>, out: &mut Vec<u8>) {
+    for number in [id, session.number, session.last_used] {
+        out.number(number);
+    }
+    match &session.reply {
+        Outcome::OneWay => out.push(0),
+        Outcome::Deferred(deferred) => {
+            out.push(1);
+            deferred.original.write(out);
+            deferred.latest.write(out);
+            out.number(deferred.retries);
+        }
+        Outcome::Answered(text) => {
+            out.push(2);
+            out.bytes(text);
+        }
+    }
+}
+
+fn read_session(from: &mut &[u8]) -> Option<(u64, Session<Outcome>)> {
+    let (id, number, last_used) = (from.number()?, from.number()?, from.number()?);
+    let reply = match from.byte()? {
+        0 => Outcome::OneWay,
+        1 => Outcome::Deferred(Box::new(Deferred {
+            original: Address::read(from)?,
+            latest: Address::read(from)?,
+            retries: from.number()?,
+        })),
+        2 => Outcome::Answered(from.bytes()?.into()),
+        _ => return None,
+    };
+    Some((
+        id,
+        Session {
+            number,
+            reply,
+            last_used,
+        },
+    ))
+}
+
+/// Returns whether a store's reply tells the client to repeat a request that had no effect. The
+/// session must not keep such a reply.
+pub(super) fn is_transient(reply: &[u8]) -> bool {
+    let reason = reply
+        .strip_prefix(b"error ")
+        .and_then(|reason| str::from_utf8(reason).ok());
+    reason.map(KeyValue::error_code) == Some(ErrorCode::Unavailable)
+}
+
+impl State {
+    /// Handles a client's request that has a session header.
+    pub(super) fn handle_request(
+        &mut self,
+        scope: Scope<'_>,
+        bucket: u16,
+        mut source: Source<'_>,
+        request: &Request<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Stop> {
+        let sessions = &mut self.sessions;
+        let known = match request.header {
+            Header::None => None,
+            Header::Open => Some(Outcome::Answered(
+                format!("session {}", sessions.open(self.epoch)).into(),
+            )),
+            Header::Verify { session } => Some(Outcome::Answered(sessions.verify(session))),
+            Header::Once(id) => {
+                source.request = Some(id);
+                sessions.admit(id, source.sender, scope.agent.is_sharded)
+            }
+        };
+        let (answer, is_one_way) = match known {
+            None => return self.handle(scope, bucket, "", source, &request.message, effects),
+            Some(Outcome::OneWay) => (None, true),
+            Some(Outcome::Deferred(_)) => (None, false),
+            Some(Outcome::Answered(text)) => (Some(text), false),
+        };
+        // The first reply may still wait for the leader's confirmation, so this one waits too.
+        if let Some(batch) = &mut effects.batch {
+            batch.record(0, &[]);
+        }
+        self.reply_to_client(bucket, source, answer, is_one_way, effects);
+        Ok(())
+    }
+
+    pub(super) fn evict_sessions(&mut self) {
+        let high_water = self
+            .bounds
+            .map_or_else(|| Limits::default().high_water, |bounds| bounds.high_water);
+        self.sessions.evict(Capacity {
+            sessions: high_water / HIGH_WATER_PER_SESSION,
+            reply_bytes: high_water.saturating_mul(MAX_REPLIES),
+        });
+    }
+}

@@ -1,0 +1,118 @@
+//! Passes a group's sessions to the group that takes over one of its buckets.
+//!
+//! A session keeps only its last request, but a delayed copy of an earlier one may still be on its
+//! way to any bucket. So the receiver needs all sessions. The first bucket takes the whole table
+//! along, and later ones take only the sessions that were used since.
+
+use super::{ISSUING_BUCKET, Outcome, Sessions, read_session, write_session};
+use crate::codec::{Read, Write};
+use crate::keys::GroupId;
+use alloc::vec::Vec;
+use chatroom_replica::sessions::Session;
+use core::ops::Range;
+
+#[derive(Debug)]
+pub(crate) struct Handover {
+    from: GroupId,
+    /// The sender's clock at its previous handover to the receiver, and at this one.
+    period: Range<u64>,
+    /// The highest id that the sender has evicted.
+    evicted: u64,
+    /// The highest id in the sender's table.
+    highest: u64,
+    issued: Range<u64>,
+    /// The sessions that were used during `period`, with their ids.
+    sessions: Vec<(u64, Session<Outcome>)>,
+}
+
+/// Orders the states through which one session goes.
+fn progress(session: &Session<Outcome>) -> (u64, u64) {
+    let stage = match &session.reply {
+        Outcome::Deferred(deferred) => deferred.retries,
+        Outcome::OneWay | Outcome::Answered(_) => u64::MAX,
+    };
+    (session.number, stage)
+}
+
+impl Sessions {
+    /// Returns what a bucket takes along, or `None` if the group has never had a session.
+    pub(crate) fn export(&self, from: GroupId, to: GroupId) -> Option<Handover> {
+        let since = self.exported.get(&to).copied().unwrap_or(0);
+        let used = self.table.used_after(since);
+        (self.clock > 0 || self.issued.end > 0).then(|| Handover {
+            from,
+            period: since..self.clock,
+            evicted: self.evicted,
+            highest: self.table.iter().next_back().map_or(0, |(id, _)| id),
+            issued: self.issued.clone(),
+            sessions: used.map(|(id, session)| (id, session.clone())).collect(),
+        })
+    }
+
+    /// Notes that `to` will have imported the current table before the next export.
+    pub(crate) fn note_exported(&mut self, to: GroupId) {
+        if self.clock > 0 {
+            self.exported.insert(to, self.clock);
+        }
+    }
+
+    pub(crate) fn import(&mut self, bucket: u16, handover: Handover) {
+        self.tick();
+        if bucket == ISSUING_BUCKET {
+            self.issued = handover.issued;
+        }
+        // A session that the sender has evicted may have had later requests than this group knows.
+        // So may any session, if this group has lost its state and with it an earlier handover.
+        let mut unknown = handover.evicted;
+        let known = self.imported.insert(handover.from, handover.period.end);
+        if known.unwrap_or(0) < handover.period.start {
+            unknown = unknown.max(handover.highest);
+        }
+        self.table.remove_through(unknown);
+        self.evicted = self.evicted.max(unknown);
+        for (id, session) in handover.sessions {
+            let own = self.table.get(id);
+            if own.map_or(id > self.evicted, |own| progress(own) < progress(&session)) {
+                let last_used = self.tick();
+                self.insert(
+                    id,
+                    Session {
+                        last_used,
+                        ..session
+                    },
+                );
+            }
+        }
+    }
+}
+
+impl Handover {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        let Self { period, issued, .. } = self;
+        for number in [
+            self.from,
+            period.start,
+            period.end,
+            self.evicted,
+            self.highest,
+            issued.start,
+            issued.end,
+        ] {
+            out.number(number);
+        }
+        out.list(&self.sessions, |out, (id, session)| {
+            write_session(*id, session, out)
+        });
+    }
+
+    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            from: from.number()?,
+            period: from.number()?..from.number()?,
+            evicted: from.number()?,
+            highest: from.number()?,
+            issued: from.number()?..from.number()?,
+            sessions: from.list(read_session)?,
+        })
+    }
+}
