@@ -123,6 +123,14 @@ impl Agents {
                 bucket: ISSUING_BUCKET,
             },
         };
+        // Earlier formats route only the commands for which `key` returns one.
+        if let Some(message) = message
+            && self.format < Format::V2
+            && spec.is_sharded_store()
+            && (spec.kind.key)(message) == Key::All
+        {
+            return Err((ErrorCode::Unavailable, OLD_RULES.into()));
+        }
         let Some(group) = self.group_of(Endpoint::Agent(address)) else {
             return Ok(address);
         };
