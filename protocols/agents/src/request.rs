@@ -12,9 +12,9 @@ use chatroom_replica::sessions::RequestId;
 const OPEN: &[u8] = b"@grid session";
 /// The prefix of a request in a session, before `ID NUMBER MESSAGE`.
 const ONCE: &[u8] = b"@grid once ";
-/// The first byte of a logged request that has a [`Header`]. Before format 2 all requests were
-/// UTF-8, in which this byte never occurs.
-const HAS_HEADER: u8 = 0xfe;
+/// The start of a logged request that has a [`Header`]. No request before format 2 begins so:
+/// clients sent UTF-8, and servers sent varints in their shortest form.
+const HAS_HEADER: &[u8] = &[0xfe, 0];
 
 /// How a request relates to sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,18 +82,20 @@ impl<'a> Request<'a> {
 
     /// Appends the request as the log stores it.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        match self.header {
-            Header::None if self.message.first() != Some(&HAS_HEADER) => {}
-            Header::None => out.extend([HAS_HEADER, 0]),
-            Header::Open => out.extend([HAS_HEADER, 1]),
-            Header::Once(id) => {
-                out.extend([HAS_HEADER, 2]);
-                out.number(id.session);
-                out.number(id.number);
-            }
-            Header::Verify { session } => {
-                out.extend([HAS_HEADER, 3]);
-                out.number(session);
+        if self.header != Header::None || self.message.starts_with(HAS_HEADER) {
+            out.extend_from_slice(HAS_HEADER);
+            match self.header {
+                Header::None => out.push(0),
+                Header::Open => out.push(1),
+                Header::Once(id) => {
+                    out.push(2);
+                    out.number(id.session);
+                    out.number(id.number);
+                }
+                Header::Verify { session } => {
+                    out.push(3);
+                    out.number(session);
+                }
             }
         }
         out.extend_from_slice(&self.message);
@@ -101,7 +103,7 @@ impl<'a> Request<'a> {
 
     /// Reads a logged request. Returns `None` if it is a bare message.
     pub(crate) fn read(body: &'a [u8]) -> Option<Self> {
-        let mut rest = body.strip_prefix(&[HAS_HEADER])?;
+        let mut rest = body.strip_prefix(HAS_HEADER)?;
         let header = match rest.byte()? {
             0 => Header::None,
             1 => Header::Open,
