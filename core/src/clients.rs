@@ -516,6 +516,20 @@ impl Clients {
         }
     }
 
+    /// Closes the clients with a queued range of shared bytes that begins before `first`.
+    pub(crate) fn discard_shared(&mut self, out: &mut Outputs, first: u64) {
+        let is_gone = |item: &Item| matches!(item, Item::Shared { from, .. } if *from < first);
+        for slot in 0..self.clients.len() {
+            if let Some(client) = self
+                .at(slot)
+                .filter(|client| client.queued.iter().any(is_gone))
+            {
+                let conn = client.conn;
+                self.end(out, conn, CloseReason::FellBehind, false);
+            }
+        }
+    }
+
     /// Sends a line to every client that watches.
     ///
     /// # Panics

@@ -735,6 +735,12 @@ impl<E> Context<'_, E> {
         self.clients.queue_shared(self.out, client, from, to);
     }
 
+    /// Declares that the [shared](Protocol::shared) bytes before the offset `first` are gone, and
+    /// closes the clients whose unsent replies begin there.
+    pub fn discard_shared(&mut self, first: u64) {
+        self.clients.discard_shared(self.out, first);
+    }
+
     /// Sends `error REASON` to a client. A newline in the reason becomes a space. If the client has
     /// asked for codes, it receives [`error_code`](Self::error_code) before the reason.
     pub fn refuse(&mut self, client: Conn, reason: &str) {

@@ -114,3 +114,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations: {summary: a has no descriptors or threads left for new connections}
+  - name: One of two shards nears its quota
+    interval: 10s
+    input_series:
+      - {series: 'chatroom_used_bytes{instance="a", agent="store/0"}', values: "790x20"}
+      - {series: 'chatroom_used_bytes{instance="a", agent="store/1"}', values: "800x20"}
+      - {series: 'chatroom_quota_bytes{instance="a", agent="store/0"}', values: "1000x20"}
+      - {series: 'chatroom_quota_bytes{instance="a", agent="store/1"}', values: "1000x20"}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: ChatroomNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, agent: store/1}
+            exp_annotations: {summary: a has used 80% of a quota}

@@ -56,6 +56,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A peer of {{ $labels.instance }} reads more slowly than messages arrive"
+      - alert: ChatroomNearlyFull
+        expr: chatroom_used_bytes / chatroom_quota_bytes >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of a quota"
       - alert: ChatroomOutOfResources
         expr: increase(chatroom_starved_accepts_total[5m]) > 0
         labels: {severity: warning}

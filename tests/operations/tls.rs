@@ -340,12 +340,14 @@ fn connections_without_a_valid_certificate_are_refused() {
             let text = fs::read_to_string(path).unwrap();
             let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
             let names = text.split(|c| !is_name(c));
-            // A chat has neither a quorum nor replicas: see tests/operations/metrics.rs and
+            // A chat has no quorum, quota or replicas: see tests/operations/metrics.rs and
             // tests/operations/readiness.rs.
             let replicated = [
                 "chatroom_quorum",
                 "chatroom_lacking",
                 "chatroom_peer_removed",
+                "chatroom_used_bytes",
+                "chatroom_quota_bytes",
             ];
             let of_all = |name: &&str| name.starts_with("chatroom_") && !replicated.contains(name);
             for name in names.filter(of_all) {

@@ -1,12 +1,19 @@
 //! The totally ordered chat: all servers deliver the same messages in the same order.
 
 use crate::value::number_text;
+use alloc::borrow::Cow;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_replica::numbers::push_number_text;
-use chatroom_replica::state_machine::{Answer, Consistency, Origin, Reply, Request, StateMachine};
+use chatroom_core::ErrorCode;
+use chatroom_machine::Role;
+use chatroom_replica::escape::to_text;
+use chatroom_replica::numbers::{push_number_text, whole_number};
+use chatroom_replica::state_machine::{
+    Answer, Consistency, OLD_RULES, Origin, Reply, Request, StateMachine,
+};
+use chatroom_replica::usage::{EXPECTED_SIZE, Usage, parse_size};
 use core::hash::{Hash, Hasher};
 
 /// The maximum size of the log, in bytes. Beyond it the log is full, on all servers at the same
@@ -16,12 +23,17 @@ const MAX_SIZE: usize = 48 << 20;
 const MAX_REPLAY: usize = 10_000;
 /// The maximum total size of the messages that `watch COUNT` replays, in bytes.
 const MAX_REPLAY_BYTES: usize = 4 << 20;
+/// The prefix of `trim` in the log. It is not UTF-8, so no message begins with it.
+const TRIM: &[u8] = b"\xfftrim ";
 
 /// The state machine of a totally ordered chat. It keeps all messages, joined by commas, up to 48
-/// MiB.
+/// MiB. The command `trim SIZE` drops the oldest ones.
 #[derive(Clone, Debug, Default)]
 pub struct OrderedChat {
     text: String,
+    /// How many bytes were dropped from the start of `text`. `None` under version 0 of the rules,
+    /// which has no `trim`.
+    trimmed: Option<u64>,
     /// The number of messages from each server, indexed by id. Trailing zeros are omitted.
     counts: Vec<u64>,
     /// The sender and length of each recent message. This index is stored beside a snapshot, not in
@@ -33,11 +45,34 @@ pub struct OrderedChat {
 /// snapshots that they restored.
 impl Hash for OrderedChat {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.text, &self.counts).hash(state);
+        (&self.text, self.trimmed, &self.counts).hash(state);
     }
 }
 
 impl OrderedChat {
+    /// Keeps at most the last `size` bytes. The cut is at a comma, since servers agree only on the
+    /// text, and not on where its messages begin.
+    fn trim(&mut self, size: usize) -> Reply {
+        let Some(trimmed) = &mut self.trimmed else {
+            return Reply::Client(format!("error {OLD_RULES}").into());
+        };
+        let length = self.text.len();
+        if size < length {
+            let comma = (length - size - 1..length).find(|at| self.text.as_bytes()[*at] == b',');
+            let cut = comma.map_or(length, |at| at + 1);
+            self.text = self.text.split_off(cut);
+            *trimmed += cut as u64;
+        }
+        // Each message counts with a comma, which the first one lacks.
+        let mut indexed: usize = self.latest.iter().map(|(_, length)| length + 1).sum();
+        while indexed > self.text.len() + 1
+            && let Some((_, length)) = self.latest.pop_front()
+        {
+            indexed -= length + 1;
+        }
+        Reply::Client("ok".into())
+    }
+
     /// Parses an index, or returns `None` if it does not describe the end of this log.
     fn parse_index(&self, mut index: &str) -> Option<VecDeque<(u32, usize)>> {
         let (mut latest, mut counts) = (VecDeque::new(), self.counts.clone());
@@ -67,9 +102,69 @@ fn count_of(query: &str) -> Option<usize> {
 /// A command is the payload of a broadcast.
 impl StateMachine for OrderedChat {
     const WORD: &'static str = "order";
-    const FULL: &'static str = "the log is full: its limit is 48 MiB";
+    const FULL: &'static str = "the log is full: its limit is 48 MiB, and `trim SIZE` makes room";
     const WATCH_ARGUMENTS: bool = true;
     const INDEXES_PAST: bool = true;
+    const LATEST_RULES: u32 = 1;
+
+    fn rules_version(&self) -> u32 {
+        self.trimmed.is_some().into()
+    }
+
+    fn set_rules_version(&mut self, version: u32) {
+        self.trimmed = self.trimmed.or((version >= 1).then_some(0));
+    }
+
+    fn required_rules_version(command: &[u8]) -> u32 {
+        command.starts_with(TRIM).into()
+    }
+
+    fn needed_role(command: &[u8]) -> Role {
+        if command.starts_with(TRIM) {
+            Role::Admin
+        } else {
+            Role::Speak
+        }
+    }
+
+    fn error_code(reason: &str) -> ErrorCode {
+        match reason {
+            Self::FULL => ErrorCode::Full,
+            OLD_RULES => ErrorCode::Unavailable,
+            _ => ErrorCode::Rejected,
+        }
+    }
+
+    fn usage(&self) -> Option<Usage> {
+        Some(Usage {
+            used: self.text.len(),
+            quota: MAX_SIZE,
+        })
+    }
+
+    fn parse_bytes(line: &[u8], max_len: usize) -> Result<Request<'_, [u8]>, String> {
+        let line = to_text(line);
+        if let Some(size) = line.strip_prefix("trim ") {
+            let size =
+                parse_size(size).ok_or_else(|| format!("trim \"{size:.40}\": {EXPECTED_SIZE}"))?;
+            return Ok(Request::Command(
+                [TRIM, format!("{size}").as_bytes()].concat().into(),
+            ));
+        }
+        Ok(match line {
+            Cow::Borrowed(line) => Self::parse(line, max_len)?.into(),
+            Cow::Owned(line) => Request::from(Self::parse(&line, max_len)?).into_owned(),
+        })
+    }
+
+    fn apply_bytes(&mut self, origin: Origin, command: &[u8]) -> Reply {
+        match command.strip_prefix(TRIM).and_then(whole_number) {
+            Some(size) => self.trim(size),
+            None => {
+                str::from_utf8(command).map_or(Reply::None, |message| self.apply(origin, message))
+            }
+        }
+    }
 
     fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
         match line.strip_prefix("broadcast ") {
@@ -88,8 +183,8 @@ impl StateMachine for OrderedChat {
             Some(_) | None => {
                 let echo: String = line.chars().take(40).collect();
                 Err(format!(
-                    "unknown command {echo:?}: expected get, alive, broadcast TEXT, watch, status or \
-                     crash"
+                    "unknown command {echo:?}: expected get, alive, broadcast TEXT, watch, trim SIZE, \
+                     status or crash"
                 ))
             }
         }
@@ -99,7 +194,7 @@ impl StateMachine for OrderedChat {
         if self.text.len() + command.len() >= MAX_SIZE {
             return Reply::Client(format!("error {}", Self::FULL).into());
         }
-        if !self.counts.is_empty() {
+        if !self.text.is_empty() {
             self.text.push(',');
         }
         self.text.push_str(command);
@@ -158,18 +253,28 @@ impl StateMachine for OrderedChat {
     fn read(&self, _: &str) -> Answer {
         Answer {
             head: String::from("messages "),
-            from: 0,
-            to: self.text.len() as u64,
+            from: self.first_shared(),
+            to: self.first_shared() + self.text.len() as u64,
         }
     }
 
+    fn first_shared(&self) -> u64 {
+        self.trimmed.unwrap_or(0)
+    }
+
     fn shared(&self, from: u64, to: u64) -> &[u8] {
-        let at = |offset| usize::try_from(offset).unwrap_or(usize::MAX);
+        let at = |offset: u64| {
+            usize::try_from(offset.wrapping_sub(self.first_shared())).unwrap_or(usize::MAX)
+        };
         self.text.as_bytes().get(at(from)..at(to)).unwrap_or(&[])
     }
 
     fn snapshot(&self, text: &mut String) {
-        text.reserve(self.text.len() + 20 * (self.counts.len() + 1));
+        text.reserve(self.text.len() + 20 * (self.counts.len() + 3));
+        if let Some(trimmed) = self.trimmed {
+            text.push_str("v1 ");
+            push_number_text(text, trimmed);
+        }
         push_number_text(text, self.counts.len() as u64);
         for count in &self.counts {
             push_number_text(text, *count);
@@ -178,11 +283,17 @@ impl StateMachine for OrderedChat {
     }
 
     fn restore(mut snapshot: &str) -> Option<Self> {
+        let mut trimmed = None;
+        if let Some(rest) = snapshot.strip_prefix("v1 ") {
+            snapshot = rest;
+            trimmed = Some(number_text(&mut snapshot).filter(|bytes| *bytes < u64::MAX / 2)?);
+        }
         let servers = number_text(&mut snapshot)?;
         let counts = (0..servers).map(|_| number_text(&mut snapshot));
         Some(Self {
             counts: counts.collect::<Option<_>>()?,
             text: snapshot.into(),
+            trimmed,
             latest: VecDeque::new(),
         })
     }
@@ -236,6 +347,35 @@ mod tests {
         assert_eq!(past(&chat, "watch 9").len(), 4);
         for line in ["watch x", "watch +1", "watch 1000000000"] {
             assert!(OrderedChat::parse(line, 9).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn trim_keeps_the_newest_messages_at_their_offsets() {
+        for (size, kept) in [
+            (9, "ab,c,de"),
+            (7, "ab,c,de"),
+            (6, "c,de"),
+            (4, "c,de"),
+            (3, "de"),
+            (1, ""),
+            (0, ""),
+        ] {
+            let mut chat = OrderedChat::default();
+            chat.set_rules_version(1);
+            for message in ["ab", "c", "de"] {
+                chat.apply(
+                    Origin {
+                        index: 0,
+                        server: 0,
+                    },
+                    message,
+                );
+            }
+            chat.trim(size);
+            assert_eq!(chat.latest.len(), kept.split_terminator(',').count());
+            let chat = OrderedChat::restore(&snapshot_of(&chat)).expect("it is one");
+            assert_eq!(chat.shared(chat.read("").from, 7), kept.as_bytes());
         }
     }
 

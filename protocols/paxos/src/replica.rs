@@ -186,6 +186,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             value.commands().next()
         });
         let window = injected_bugs::inject_short_window(&self.rules, ALPHA);
+        let first_shared = self.state.machine.first_shared();
         self.state.apply(window, value, |entry, reply| {
             let own = entry.server == id && entry.epoch == requests.epoch;
             let sender = if own {
@@ -209,6 +210,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                 }
             }
         });
+        if self.state.machine.first_shared() > first_shared {
+            cx.discard_shared(self.state.machine.first_shared());
+        }
         self.report_members(cx);
         self.compare(cx);
     }

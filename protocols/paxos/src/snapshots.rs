@@ -486,6 +486,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let members = state.memberships.clone();
         self.consensus.restore(cx.now(), slot, members);
         self.state = self.inject_lost_dedup_state(state);
+        cx.discard_shared(self.state.machine.first_shared());
         cx.emit(PaxosEvent::Restored { slot });
         (self.snapshots.since, self.snapshots.writing) = (0, None);
         if !cx.is_ephemeral() {

@@ -41,22 +41,21 @@ impl Timers {
         self.queue
             .extend(new.map(|(timer, after)| (now + after, timer)));
         self.newest = known.max(Some(newest));
+        let is_running = machine.timer_lookup();
         let mut unswept = self.queue.range(self.swept..).copied();
         let checked = Vec::from_iter(unswept.by_ref().take(2 * (self.queue.len() - before)));
         self.swept = unswept.next().unwrap_or_default();
-        for cancelled in checked
-            .iter()
-            .filter(|(_, timer)| !machine.has_timer(*timer))
-        {
+        for cancelled in checked.iter().filter(|(_, timer)| !is_running(*timer)) {
             self.queue.remove(cancelled);
         }
     }
 
     /// Returns the first timers that are due, and forgets the cancelled ones among them.
     fn due(&mut self, now: Instant, machine: &impl StateMachine) -> Vec<u64> {
+        let is_running = machine.timer_lookup();
         let (mut due, mut cancelled) = (Vec::new(), Vec::new());
         for &(at, timer) in self.queue.range(..=(now, u64::MAX)) {
-            if !machine.has_timer(timer) {
+            if !is_running(timer) {
                 cancelled.push((at, timer));
             } else if due.len() < MAX_AT_ONCE {
                 due.push(timer);

@@ -4,25 +4,31 @@
 use crate::disk::Disk;
 use chatroom_core::{Config, LINKS, MASTERS, Node};
 use chatroom_machine::{Conn, Duration, Incoming, Instant, ListenerId, Machine};
-use chatroom_paxos::{KeyValue, LOG, Options, Paxos, SNAPSHOT, StateMachine};
+use chatroom_paxos::{KeyValue, LOG, Options, OrderedChat, Paxos, SNAPSHOT, StateMachine};
 
 /// Server 0, on a disk that stores at once.
-struct Server {
-    node: Node<Paxos<KeyValue>>,
+struct Server<S: StateMachine = KeyValue> {
+    node: Node<Paxos<S>>,
     disk: Disk,
     now: Instant,
 }
 
 impl Server {
     fn new(config: Config<Options>, disk: Disk) -> Self {
-        let (mut node, now) = (Node::new(config).expect("it is valid"), Instant::ZERO);
-        disk.recover(&mut node);
-        node.handle_start(now);
-        Self { node, disk, now }
+        Self::start(config, disk)
     }
 
     fn single(disk: Disk) -> Self {
         Self::new(Config::new(0, 1), disk)
+    }
+}
+
+impl<S: StateMachine> Server<S> {
+    fn start(config: Config<Options>, disk: Disk) -> Self {
+        let (mut node, now) = (Node::new(config).expect("it is valid"), Instant::ZERO);
+        disk.recover(&mut node);
+        node.handle_start(now);
+        Self { node, disk, now }
     }
 
     fn accept(&mut self, listener: ListenerId) -> Conn {
@@ -243,10 +249,10 @@ fn beside_learner(incarnation: u64, version: u32, disk: Disk) -> (Server, Conn) 
 
 #[test]
 fn lease_survives_a_restart_but_not_a_new_history() {
-    let (mut server, client) = beside_learner(9, 3, Disk::default());
+    let (mut server, client) = beside_learner(9, 4, Disk::default());
     let lease = server.ask(client, "lease 1000");
     for (disk, expected) in [(server.disk, "ok"), (Disk::default(), "error expired ")] {
-        let (mut server, client) = beside_learner(10, 3, disk);
+        let (mut server, client) = beside_learner(10, 4, disk);
         assert_ne!(server.ask(client, "lease 1000"), lease);
         let reply = server.ask(client, &lease.replace("lease", "renew"));
         assert!(reply.starts_with(expected), "{reply}");
@@ -257,6 +263,54 @@ fn lease_survives_a_restart_but_not_a_new_history() {
 fn log_begun_beside_an_earlier_release_keeps_its_ids() {
     let (mut server, client) = beside_learner(9, 2, Disk::default());
     assert_eq!(server.ask(client, "lease 1000"), "lease 1");
-    let (mut server, client) = beside_learner(10, 3, server.disk);
+    let (mut server, client) = beside_learner(10, 4, server.disk);
     assert_eq!(server.ask(client, "lease 1000"), "lease 2");
+}
+
+#[test]
+fn old_log_switches_its_rules_when_a_client_needs_it_and_all_servers_can() {
+    let (mut server, client) = beside_learner(9, 2, Disk::default());
+    assert_eq!(server.ask(client, "put a %ff"), "ok");
+    for line in ["stat a", "commit put a 2", "ttl 100 a 2"] {
+        let reply = server.ask(client, line);
+        assert!(
+            reply.starts_with("error rejected ") && reply.ends_with("server 1"),
+            "{reply}"
+        );
+    }
+    let (mut server, client) = beside_learner(10, 4, server.disk);
+    assert_eq!(server.ask(client, "put b 1"), "ok");
+    assert_eq!(server.node.protocol().machine().rules_version(), 0);
+    assert_eq!(server.ask(client, "stat a"), "stat 1 %ff");
+    assert_eq!(server.ask(client, "put b 2"), "ok");
+    let (mut server, client) = beside_learner(11, 4, server.disk);
+    assert_eq!(server.ask(client, "stat b"), "stat 2 2");
+}
+
+#[test]
+fn full_chat_says_so_and_goes_on_after_a_trim() {
+    let mut config = Config::<Options>::new(0, 1);
+    config.protocol.snapshot = 1 << 30;
+    let mut server = Server::<OrderedChat>::start(config, Disk::default());
+    let (client, slow) = (server.client(), server.client());
+    let line = format!("broadcast {}", "x".repeat(60_000));
+    let refusal = (0..1_000)
+        .map(|_| server.ask(client, &line))
+        .find(|reply| !reply.is_empty());
+    assert!(
+        refusal.is_some_and(|reply| reply.starts_with("error full ") && reply.contains("trim"))
+    );
+    assert!(server.ask(client, "status").contains(" quota=full"));
+    assert_eq!(server.node.warnings().len(), 1);
+    server
+        .node
+        .handle_bytes(server.now, slow, b"get\n")
+        .expect("it is open");
+    assert_eq!(server.ask(client, "broadcast a\ntrim 1KiB"), "ok");
+    assert!(
+        server.node.pending(slow, 0).is_empty(),
+        "its reply is gone, so it is closed"
+    );
+    assert_eq!(server.ask(client, "broadcast b\nget"), "messages a,b");
+    assert!(!server.ask(client, "status").contains(" quota="));
 }

@@ -224,8 +224,8 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         self.service.usage()
     }
 
-    fn has_timer(&self, timer: u64) -> bool {
-        self.service.has_timer(timer)
+    fn timer_lookup(&self) -> impl Fn(u64) -> bool {
+        self.service.timer_lookup()
     }
 
     fn past(&self, query: &str) -> Option<Vec<String>> {
@@ -250,6 +250,10 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn timer_command(timer: u64) -> Vec<u8> {
         [b"=", &*S::timer_command(timer)].concat()
+    }
+
+    fn first_shared(&self) -> u64 {
+        self.service.first_shared()
     }
 
     fn shared(&self, from: u64, to: u64) -> &[u8] {

@@ -287,9 +287,11 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
         core::iter::empty()
     }
 
-    /// Returns whether a [timer](Self::timers) is still running. The default searches all timers.
-    fn has_timer(&self, timer: u64) -> bool {
-        self.timers().any(|(id, _)| id == timer)
+    /// Returns a test of whether a [timer](Self::timers) is running. The default lists all timers,
+    /// ten times a second, so a service with very many should use its own index.
+    fn timer_lookup(&self) -> impl Fn(u64) -> bool {
+        let running = Vec::from_iter(self.timers().map(|(timer, _)| timer));
+        move |timer| running.binary_search(&timer).is_ok()
     }
 
     /// Returns the command to propose when the [timer](Self::timers) with this id expires.
@@ -304,6 +306,12 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     fn shared(&self, from: u64, to: u64) -> &[u8] {
         let _ = (from, to);
         &[]
+    }
+
+    /// Returns the offset of the first [shared](Self::shared) byte that still exists. The server
+    /// disconnects clients that have yet to read earlier ones.
+    fn first_shared(&self) -> u64 {
+        0
     }
 
     /// Appends the whole state to `text`. The service must limit its size, for example to 48 MiB: a

@@ -200,6 +200,14 @@ impl StateMachine for KeyValue {
     }
 
     fn error_code(reason: &str) -> ErrorCode {
+        // A syntax error begins with the quoted line, or with the command's name and a colon.
+        if reason.starts_with('"')
+            || reason
+                .split_once(' ')
+                .is_some_and(|(name, _)| name.ends_with(':'))
+        {
+            return ErrorCode::Invalid;
+        }
         let codes = [
             (Self::FULL, ErrorCode::Full),
             (NO_ROOM, ErrorCode::Full),
@@ -348,8 +356,8 @@ impl StateMachine for KeyValue {
         })
     }
 
-    fn has_timer(&self, timer: u64) -> bool {
-        self.leases.of_timer(timer).is_some()
+    fn timer_lookup(&self) -> impl Fn(u64) -> bool {
+        |timer| self.leases.of_timer(timer).is_some()
     }
 
     fn has_no_news(&self, query: &mut String) -> bool {

@@ -9,8 +9,8 @@ use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{judge, run_seed};
 use chatroom_worlds::kv::{
-    Call, EXPIRY, Judge, LEASE, LINEARIZABLE, ONCE, Operation, REPLY, Store, UNIQUE, Verdict,
-    WATCH, check_linearizable,
+    Call, EXPIRY, FENCING, Judge, LEASE, LINEARIZABLE, ONCE, Operation, REPLY, Store, UNIQUE,
+    Verdict, WATCH, check_linearizable,
 };
 use chatroom_worlds::paxos::{Defect, Servers, Service};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
@@ -64,6 +64,10 @@ const REUSING_AFTER_RESTORE: u8 = 5;
 const MUTE: u8 = 6;
 /// It replies twice to `session`.
 const ECHOING: u8 = 7;
+/// It ignores the condition `rev`.
+const UNFENCED: u8 = 8;
+/// A key with a time to live lasts a quarter of it.
+const SHORT_LIVED: u8 = 9;
 
 impl<const FLAW: u8> StateMachine for Flawed<FLAW> {
     const WORD: &'static str = Store::WORD;
@@ -74,12 +78,23 @@ impl<const FLAW: u8> StateMachine for Flawed<FLAW> {
         self.0.set_first_id(first_id);
     }
 
+    fn set_rules_version(&mut self, version: u32) {
+        self.0.set_rules_version(version);
+    }
+
     fn error_code(reason: &str) -> ErrorCode {
         Store::error_code(reason)
     }
 
     fn parse(line: &str, max_len: usize) -> Result<Request<'_>, String> {
-        Store::parse(line, max_len)
+        let altered = match line.split_once(" put ") {
+            Some((head, write)) if FLAW == UNFENCED && head.starts_with("commit rev ") => {
+                format!("commit put {write}")
+            }
+            _ if FLAW == SHORT_LIVED => line.replace("ttl 400 ", "ttl 100 "),
+            _ => return Store::parse(line, max_len),
+        };
+        Store::parse(&altered, max_len).map(Request::into_owned)
     }
 
     fn apply(&mut self, origin: Origin, command: &str) -> Reply {
@@ -198,6 +213,12 @@ fn command_applied_again_in_its_session_is_caught() {
 #[test]
 fn lease_that_ends_early_is_caught() {
     assert_eq!(caught::<HASTY>(Profile::Calm), Some(LEASE));
+    assert_eq!(caught::<SHORT_LIVED>(Profile::Calm), Some(LEASE));
+}
+
+#[test]
+fn write_with_a_stale_revision_is_caught() {
+    assert_eq!(caught::<UNFENCED>(Profile::Calm), Some(FENCING));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The properties that every run of the replicated key-value store must have.
 
 use super::changes::Changes;
+use super::fencing::Fencing;
 use super::generate::LAST_COMMANDS;
 use super::ids::Ids;
 use super::leases::Leases;
@@ -67,6 +68,9 @@ struct History {
     numbered: BTreeMap<String, (String, usize)>,
     changes: Changes,
     leases: Leases,
+    /// The keys with a time to live.
+    ttls: Leases,
+    fencing: Fencing,
     /// Whether the restore of a backup has begun and its completion is not acknowledged yet.
     is_restoring: bool,
     /// The fault, if any, that excused this history's replies from checks when it ended.
@@ -80,6 +84,8 @@ impl History {
             numbered: BTreeMap::new(),
             changes: Changes::default(),
             leases: Leases::new(plan),
+            ttls: Leases::new(plan),
+            fencing: Fencing::default(),
             is_restoring: false,
             final_doubt: None,
         }
@@ -116,6 +122,8 @@ impl Judge {
             "judged progress",
             "answered again in a session",
             "saw a revision again",
+            "refused a stale revision",
+            "wrote at a known revision",
             "saw a lease end",
             "judged an expiry",
             "began a new history",
@@ -262,6 +270,10 @@ impl Judge {
             sometimes.add(doubt.exemption(), u64::from(!is_error));
             return Ok(None);
         }
+        history.fencing.check(&exchange, sometimes)?;
+        history
+            .ttls
+            .check_ttl(&exchange, healthy_since, sometimes)?;
         history.leases.check(&exchange, healthy_since, sometimes)?;
         history
             .changes

@@ -33,7 +33,7 @@ pub fn generate(seed: u64, profile: Profile) -> Plan {
         slow::draw(plan, profile, choice);
         plan.notes.insert("protocol".to_owned(), "kv".to_owned());
         plan.notes.insert("profile".to_owned(), profile.to_string());
-        let recalled = "session lease revision changes restore";
+        let recalled = "session lease revision changes restore stat";
         plan.notes.insert("recall".to_owned(), recalled.to_owned());
         draw_durability(plan, choice);
         Clients { profile }
@@ -96,6 +96,44 @@ fn add_changes(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
             .on("at")
             .between(first, until.min(builder.heal).max(first));
         builder.say(host, 0, at, line.into_bytes());
+    }
+}
+
+/// Lets clients race for the key `fence` with the revisions that they have read, and probes a key
+/// with a time to live around its expiry.
+fn add_fencing(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
+    let choice = builder.choice.on("fencing").at(host.0.into());
+    for i in 0..choice.on("count").between(4, 12) {
+        let choice = choice.at(i);
+        let at = choice.on("at").between(300 * MS, builder.heal);
+        builder.say(host, 0, at, b"stat fence\n".to_vec());
+        let condition = if choice.on("blind").chance(300) {
+            String::new()
+        } else {
+            format!("rev fence {{stat {host}/0}} ")
+        };
+        let line = format!("commit {condition}put fence {host}.{i}\n");
+        builder.say(
+            host,
+            0,
+            at + choice.on("later").between(MS, 300 * MS),
+            line.into_bytes(),
+        );
+    }
+    let written = builder.moment(choice.on("ttl"));
+    builder.open(host, 1, written - 20 * MS);
+    builder.say(
+        host,
+        1,
+        written,
+        format!("ttl 400 ttl{host} v\n").into_bytes(),
+    );
+    for at in [
+        written + 350 * MS,
+        written + 700 * MS,
+        builder.heal + LAST_COMMANDS + 1_000 * MS,
+    ] {
+        builder.say(host, 1, at, format!("stat ttl{host}\n").into_bytes());
     }
 }
 
@@ -213,6 +251,9 @@ impl Commands for Clients {
         if loses_all || builder.choice.on("changes").chance(300) {
             add_changes(builder, host);
             add_lease(builder, host);
+        }
+        if builder.choice.on("fences").chance(300) {
+            add_fencing(builder, host);
         }
         let hosts = u64::from(builder.plan.hosts);
         for i in 0..choice.on("count").between(8, 40) {

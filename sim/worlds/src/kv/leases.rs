@@ -142,6 +142,36 @@ impl Leases {
             .map_or(Ok(()), |ended| self.check_end(id, ended, sometimes))
     }
 
+    /// Checks a reply about the key `ttlN`, which is written once with a time to live and so must
+    /// last as long as a lease N would.
+    pub(super) fn check_ttl(
+        &mut self,
+        exchange: &Exchange<'_>,
+        healthy_since: Option<Instant>,
+        sometimes: &mut Sometimes,
+    ) -> Result<(), Finding> {
+        let Some((command, rest)) = exchange.request.split_once(" ttl") else {
+            return Ok(());
+        };
+        let [id, kind] =
+            [rest, exchange.reply].map(|words| words.split(' ').next().unwrap_or_default());
+        let (request, reply) = &match (command.strip_prefix("ttl "), kind) {
+            (Some(millis), "ok") => (format!("lease {millis}"), format!("lease {id}")),
+            (None, "stat") => (format!("hold {id}"), "ok".into()),
+            (None, "none") => (format!("hold {id}"), "error no lease".into()),
+            _ => return Ok(()),
+        };
+        self.check(
+            &Exchange {
+                request,
+                reply,
+                ..*exchange
+            },
+            healthy_since,
+            sometimes,
+        )
+    }
+
     /// Records that lease `id` is gone at `now`, and checks that it did not expire early.
     pub(super) fn check_end(
         &mut self,

@@ -7,6 +7,7 @@
 
 mod changes;
 mod checker;
+mod fencing;
 mod generate;
 mod ids;
 mod leases;
@@ -16,6 +17,7 @@ mod replies;
 
 pub use changes::WATCH;
 pub use checker::{Judge, LINEARIZABLE, ONCE};
+pub use fencing::FENCING;
 pub use generate::generate;
 pub use ids::UNIQUE;
 pub use leases::{EXPIRY, LEASE};

@@ -43,10 +43,12 @@ fn fits(request: &str, reply: &str) -> bool {
     match name {
         _ if kind == "error" => true,
         "restore" if command != name => kind == "ok",
-        "put" | "hold" | "renew" | "revoke" | "add" | "remove" | "replace" => kind == "ok",
+        "put" | "ttl" | "hold" | "renew" | "revoke" | "add" | "remove" | "replace" => kind == "ok",
         "get" => matches!(kind, "value" | "none"),
         "delete" => matches!(kind, "ok" | "none"),
         "cas" | "cad" | "txn" => matches!(kind, "ok" | "differs"),
+        "stat" => matches!(kind, "stat" | "none"),
+        "commit" => matches!(kind, "revision" | "differs"),
         "scan" => kind == "pairs",
         "watch" => kind == "changes",
         "backup" => matches!(kind, "backup" | "part" | "last"),
