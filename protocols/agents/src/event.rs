@@ -130,6 +130,17 @@ pub enum AgentsEvent {
         /// Why, and what to do about it.
         reason: String,
     },
+    /// The request of the preceding `Asked` event belongs to a client's session. If it is a retry,
+    /// it is answered without a `Handled` event.
+    #[non_exhaustive]
+    InSession {
+        /// The sender address of the request.
+        sender: Address,
+        /// The id of the session.
+        session: u64,
+        /// The number of the request in the session.
+        number: u64,
+    },
 }
 
 impl Event for AgentsEvent {
@@ -138,6 +149,7 @@ impl Event for AgentsEvent {
             Self::Leading { .. }
             | Self::Restored { .. }
             | Self::Asked { .. }
+            | Self::InSession { .. }
             | Self::Answered { .. }
             | Self::Read { .. }
             | Self::Handled { .. } => Level::Debug,
@@ -169,6 +181,7 @@ impl Event for AgentsEvent {
             Self::Disagreement { .. } => ("disagreement", None),
             Self::Restored { .. } => ("restored", None),
             Self::Asked { .. } => ("asked", None),
+            Self::InSession { .. } => ("in_session", None),
             Self::Answered { .. } => ("answered", None),
             Self::Read { .. } => ("read", None),
             Self::Handled { .. } => ("handled", None),
@@ -229,6 +242,9 @@ impl fmt::Display for AgentsEvent {
             } => {
                 let (sender, message) = (sender.describe(), String::from_utf8_lossy(message));
                 write!(f, "{sender} asks {agent}: {message}")
+            }
+            Self::InSession { sender, session, number } => {
+                write!(f, "{} is number {number} of session {session}", sender.describe())
             }
             Self::Answered {
                 sender, is_error, ..

@@ -7,6 +7,7 @@
 
 mod progress;
 mod reads;
+mod retries;
 
 pub use progress::{Dependency, Pending};
 
@@ -16,6 +17,7 @@ use crate::directory::{Agent, Directory};
 use crate::event::AgentsEvent;
 use crate::keys::{GroupId, hash};
 use crate::probe::Probe;
+use crate::reply::NO_LINES;
 use crate::settings::Settings;
 use crate::state::Observed;
 use crate::table::Table;
@@ -27,6 +29,8 @@ use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Duration};
+use chatroom_replica::sessions::RequestId;
+use retries::{Retries, RetryKey};
 
 /// How many recent messages of each stream the model keeps even after delivery, and how many past
 /// states of a key bucket it keeps to check local reads.
@@ -49,6 +53,7 @@ pub struct Reference {
     lost_disks: BTreeSet<u32>,
     buckets: BTreeMap<BucketAddress, Bucket>,
     gateways: BTreeMap<(u32, u64), Gateway>,
+    retries: Retries,
     /// The version of the table that each running server has.
     known: BTreeMap<u32, Arc<Directory>>,
 }
@@ -178,6 +183,8 @@ struct Request {
     /// The target agent and bucket, according to the table version of the client's server.
     agent: Option<(Arc<str>, BucketAddress)>,
     message: Vec<u8>,
+    /// Set for a request in a session.
+    retry: Option<RetryKey>,
     /// Whether the client was sent an error. The message may take effect nevertheless.
     is_over: bool,
     /// Whether the agent neither replied nor kept the sender's address. Later replies don't wait
@@ -292,6 +299,7 @@ impl Reference {
             lost_disks: BTreeSet::new(),
             buckets: BTreeMap::new(),
             gateways: BTreeMap::new(),
+            retries: Retries::default(),
             known: BTreeMap::new(),
         };
         reference.add_version(0, directory.into());
@@ -421,8 +429,23 @@ impl Reference {
                 client,
                 sender,
                 is_error,
-                ..
-            } => return self.answered(step, *client, sender, *is_error).map(Some),
+                text,
+            } => {
+                return self
+                    .answered(step, *client, sender, *is_error, text)
+                    .map(Some);
+            }
+            AgentsEvent::InSession {
+                sender,
+                session,
+                number,
+            } => self.note_session(
+                sender,
+                RequestId {
+                    session: *session,
+                    number: *number,
+                },
+            ),
             AgentsEvent::Handled {
                 agent, observed, ..
             } => self.handled(step, server, agent, observed)?,
@@ -498,6 +521,7 @@ impl Reference {
                 message: message.into(),
                 is_over: false,
                 is_one_way: false,
+                retry: None,
                 seen: None,
                 answers: Vec::new(),
             });
@@ -515,6 +539,7 @@ impl Reference {
         client: Conn,
         sender: &Address,
         is_error: bool,
+        reply: &[u8],
     ) -> Result<Answer, Fault> {
         let Origin::Client {
             server,
@@ -551,11 +576,18 @@ impl Reference {
             found.is_over = true;
             return Ok(Answer::Error);
         }
-        let texts: Vec<_> = found
+        let mut texts: Vec<_> = found
             .answers
             .iter()
             .filter_map(|(_, text)| text.clone())
             .collect();
+        if texts.is_empty()
+            && found
+                .retry
+                .is_some_and(|key| self.retries.allows(key, reply))
+        {
+            texts.push(reply.into());
+        }
         check(!texts.is_empty(), Self::ANSWERS, [found.step, step], || {
             let (sender, message) = (sender.describe(), echo(&found.message));
             format!("{sender}, {message}, is answered, though no agent has answered it")
@@ -971,6 +1003,10 @@ impl Reference {
                 && let Some(gateway) = self.gateways.get_mut(&(server, incarnation))
                 && let Some(request) = gateway.get(request)
             {
+                if let Some(key) = request.retry {
+                    let receipt = (is_one_way && to == *sender).then_some(NO_LINES);
+                    self.retries.record(key, answer.as_deref().or(receipt));
+                }
                 request.answers.push((author, answer));
                 request.advanced = step;
                 request.is_one_way |= is_one_way && to == *sender;

@@ -7,6 +7,9 @@ use chatroom_replica::StateMachine;
 use chatroom_replica::sessions::NO_SESSION;
 use chatroom_store::KeyValue;
 
+/// The reply to a one-way message in a session.
+pub(crate) const NO_LINES: &[u8] = b"@lines 0";
+
 /// The result of a client's request. `Text(None)` means that the agent has handled the request and
 /// may reply later.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -175,6 +175,16 @@ impl AgentsEvent {
                 out.push(5);
                 out.bytes(agent.as_bytes());
             }
+            Self::InSession {
+                sender,
+                session,
+                number,
+            } => {
+                out.push(9);
+                sender.write(&mut out);
+                out.number(*session);
+                out.number(*number);
+            }
             Self::Leading { .. }
             | Self::Lost { .. }
             | Self::Outdated
@@ -218,6 +228,11 @@ impl AgentsEvent {
             },
             5 => Self::Unreadable {
                 agent: from.text()?.into(),
+            },
+            9 => Self::InSession {
+                sender: Address::read(from)?,
+                session: from.number()?,
+                number: from.number()?,
             },
             _ => return None,
         };

@@ -55,3 +55,17 @@ fn least_recently_used_session_is_evicted() {
     assert_eq!(execute(&mut store, 5_002, "@0 2 put a 1"), "ok");
     assert!(execute(&mut store, 5_003, "@1 1 put a 1").starts_with("error"));
 }
+
+#[test]
+fn a_full_table_asks_for_the_rules_that_hold_more() {
+    let mut store = Sessions::<KeyValue>::default();
+    for index in 0..=65_536 {
+        if store.rules_version() < store.wanted_rules_version(b"session") {
+            assert_eq!(index, MAX_SESSIONS as u64);
+            store.set_rules_version(1);
+        }
+        execute(&mut store, index, "session");
+    }
+    assert!(execute(&mut store, 70_000, "@0 1 put a 1").starts_with("error no session"));
+    assert_eq!(execute(&mut store, 70_001, "@1 1 put a 1"), "ok");
+}

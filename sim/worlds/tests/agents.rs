@@ -103,6 +103,7 @@ const FLAWS: [(Flaw, &str); 41] = [
 
 const DEFECTS: &[(Defect, &str)] = &[
     (Defect::AbsentAwaited, PROGRESS),
+    (Defect::MovedWithoutSessions, "exactly-once"),
     (Defect::AbsentMisnamed, PROGRESS),
     (Defect::RemovalIgnored, "drained"),
     (Defect::NeverBalanced, "balanced"),

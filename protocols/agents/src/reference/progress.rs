@@ -2,6 +2,7 @@
 
 use super::{Gateway, Group, History, Reference, Unfinished, echo};
 use crate::agent::BucketAddress;
+use crate::state::ISSUING_BUCKET;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -129,6 +130,20 @@ impl Reference {
         self.describe(groups, Some(server))
     }
 
+    /// Returns the groups that a client of `server` needs to open a session with `agent`, or to use
+    /// one that is new to that server.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn session_dependencies(&self, server: u32, agent: &str) -> Vec<Dependency> {
+        let known = self.directory_of(server);
+        let issuer = known.find(agent).map(|index| BucketAddress {
+            agent: known.agents[index].id,
+            bucket: ISSUING_BUCKET,
+        });
+        let groups = issuer.and_then(|issuer| self.groups_of(issuer));
+        self.describe(groups.unwrap_or_default(), Some(server))
+    }
+
     /// Adds the timers of a key bucket, and the first undelivered message to each receiver.
     fn add_outputs(&self, from: BucketAddress, history: &History, found: &mut Vec<Pending>) {
         let group = self.fixed_group(from).map(|id| &self.groups[&id]);
@@ -180,7 +195,13 @@ impl Reference {
                 Some(((by, epochs), _)) if is_kept(*by, *epochs) => {
                     (*by, "has not read the answer")
                 }
-                None if request.answers.is_empty() => (*address, "waits for the answer"),
+                None if request.answers.is_empty()
+                    && !request
+                        .retry
+                        .is_some_and(|key| self.retries.is_deferred(key)) =>
+                {
+                    (*address, "waits for the answer")
+                }
                 Some(_) | None => {
                     blocked.insert(request.client);
                     continue;

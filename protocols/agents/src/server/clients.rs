@@ -6,7 +6,7 @@ use crate::envelope::Content;
 use crate::event::AgentsEvent;
 use crate::gateway::Replies;
 use crate::message::Endpoint;
-use crate::reply::Reply;
+use crate::reply::{NO_LINES, Reply};
 use crate::request::{Header, Request};
 use crate::trace;
 use alloc::format;
@@ -18,8 +18,6 @@ use chatroom_replica::framing;
 
 /// The prefix of the line that announces how many lines a reply has.
 const LINE_COUNT: &str = "@lines ";
-/// The reply to a one-way message in a session.
-const NO_LINES: &[u8] = b"@lines 0";
 
 impl Agents {
     /// Handles a client's line: answers or refuses it here, or submits it to its agent.

@@ -146,6 +146,8 @@ injected_bugs! {
 
     /// A change waits for a minority that is down.
     AbsentAwaited: "absent-awaited",
+    /// A bucket moves to another shard without the sessions that have used it.
+    MovedWithoutSessions: "moved-without-sessions",
     /// A server that is down becomes a voter with a disk that it never had.
     AbsentMisnamed: "absent-misnamed",
     /// A server that the operator removes keeps its replicas.

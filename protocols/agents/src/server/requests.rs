@@ -183,6 +183,14 @@ impl Agents {
                 message: request.message.into(),
             };
             trace::emit(cx, asked);
+            if let Header::Once(id) = request.header {
+                let event = AgentsEvent::InSession {
+                    sender: self.gateway.sender(number),
+                    session: id.session,
+                    number: id.number,
+                };
+                trace::emit(cx, event);
+            }
         }
         Ok(())
     }

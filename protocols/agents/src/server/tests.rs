@@ -1,5 +1,7 @@
 //! Replies and flow control, on a few servers with small limits whose links carry little at a time.
 
+mod sessions;
+
 use crate::{Address, Agent, AgentSpec, AgentType, Agents, AgentsEvent, Composition, Turn, types};
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};

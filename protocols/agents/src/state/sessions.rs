@@ -94,18 +94,6 @@ pub(crate) fn issued_ids(reply: &[u8]) -> Option<Range<u64>> {
 }
 
 impl Sessions {
-    /// Ends all sessions, and issues ids from `first_id` on.
-    pub(crate) fn restart(&mut self, first_id: u64) {
-        *self = Self {
-            issued: first_id..first_id,
-            ..Self::default()
-        };
-    }
-
-    pub(crate) fn count(&self) -> usize {
-        self.table.count()
-    }
-
     const fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock

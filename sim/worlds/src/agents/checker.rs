@@ -5,6 +5,7 @@ use super::availability::{Availability, NOT_ANSWERED, TRUE_ERRORS};
 use super::clients::{Exchange, ONE_REPLY, Pipeline, Request};
 use super::history::History;
 use super::locks::Locks;
+use super::retries::Retries;
 use super::scenario::{Scenario, is_deployed};
 use super::servers::Servers;
 use super::writes::Writes;
@@ -32,6 +33,7 @@ pub struct Judge {
     reference: Reference,
     availability: Availability,
     locks: Locks,
+    retries: Retries,
     writes: Writes,
     history: History,
     /// Only in the scenario in which servers join and leave.
@@ -148,6 +150,7 @@ impl Judge {
             reference,
             availability: Availability::new(plan),
             locks: Locks::default(),
+            retries: Retries::default(),
             writes: Writes::default(),
             history: History::default(),
             servers: matches!(Scenario::of(plan), Ok(Some(Scenario::Servers)))
@@ -232,6 +235,7 @@ impl Judge {
     fn check_reply(&mut self, exchange: &Exchange<'_>) -> Result<(), Violation> {
         let (availability, counts) = (&self.availability, &mut self.sometimes);
         self.locks.check(exchange, availability, counts)?;
+        self.retries.check(exchange, counts)?;
         self.writes.check(exchange, counts)?;
         self.history.check(exchange)?;
         if self.has_two_handlers && exchange.reply.starts_with("payments") {
@@ -337,6 +341,7 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
                 context.now,
             );
             self.locks.sent(&request);
+            self.retries.sent(&request);
             connection.pipeline.sent(request);
         }
         Ok(())

@@ -10,6 +10,16 @@ use std::fmt;
 /// Property: each request gets one reply, in order.
 pub(super) const ONE_REPLY: &str = "one-reply";
 
+const OPEN_SESSION: &str = "@grid session";
+const ONCE: &str = "@grid once ";
+
+/// Splits a request in a session into (id, number) and its message.
+fn split_session(line: &str) -> Option<((u64, u64), &str)> {
+    let (id, rest) = line.strip_prefix(ONCE)?.split_once(' ')?;
+    let (number, message) = rest.split_once(' ')?;
+    Some(((id.parse().ok()?, number.parse().ok()?), message))
+}
+
 /// A line that a client sent.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
@@ -19,7 +29,9 @@ pub(super) struct Request {
     /// The id of the agent, unless it was missing or replaced at any time since the request was
     /// sent.
     pub(super) agent_id: Option<u64>,
+    /// The line without `@grid once ID NUMBER`, whose numbers are in `session`.
     pub(super) line: String,
+    pub(super) session: Option<(u64, u64)>,
     pub(super) step: u64,
     pub(super) sent: Instant,
     /// When the request became the oldest unanswered one on its connection.
@@ -37,23 +49,44 @@ impl Request {
         step: u64,
         now: Instant,
     ) -> Self {
-        let groups = reference.dependencies(server, agent, line);
-        Self {
+        let line = String::from_utf8_lossy(line);
+        let (session, message) = split_session(&line).unzip();
+        let mut request = Self {
             server,
             agent: agent.into(),
-            agent_id: groups.first().map(|group| group.agent),
-            line: String::from_utf8_lossy(line).into(),
+            agent_id: None,
+            line: message.unwrap_or(&line).into(),
+            session,
             step,
             sent: now,
             first_in_line: now,
-            groups,
+            groups: Vec::new(),
+        };
+        request.groups = request.dependencies(reference);
+        request.agent_id = request.groups.first().map(|group| group.agent);
+        request
+    }
+
+    pub(super) fn opens_session(&self) -> bool {
+        self.line == OPEN_SESSION
+    }
+
+    fn dependencies(&self, reference: &Reference) -> Vec<Dependency> {
+        let issuers = || reference.session_dependencies(self.server, &self.agent);
+        if self.opens_session() {
+            return issuers();
         }
+        let mut groups = reference.dependencies(self.server, &self.agent, self.line.as_bytes());
+        if self.session.is_some() {
+            groups.extend(issuers());
+        }
+        groups
     }
 
     /// Adds the replica groups that the request depends on now, which a reconfiguration may have
     /// changed.
     pub(super) fn refresh(&mut self, reference: &Reference) {
-        let groups = reference.dependencies(self.server, &self.agent, self.line.as_bytes());
+        let groups = self.dependencies(reference);
         if self.agent_id != groups.first().map(|group| group.agent) {
             self.agent_id = None;
         }
@@ -161,7 +194,9 @@ impl Pipeline {
     /// Returns the name of the agent that `line` is addressed to, or "" if the server itself
     /// handles it.
     pub(super) fn receiver<'a>(&'a self, line: &[u8], default: &'a str) -> &'a str {
-        if line.starts_with(b"@grid ")
+        let is_session_command =
+            line == OPEN_SESSION.as_bytes() || line.starts_with(ONCE.as_bytes());
+        if line.starts_with(b"@grid ") && !is_session_command
             || line.starts_with(b"agent ")
             || line == b"codes"
             || line == b"status"

@@ -13,6 +13,7 @@ mod faults;
 mod generate;
 mod history;
 mod locks;
+mod retries;
 mod scenario;
 mod servers;
 mod writes;

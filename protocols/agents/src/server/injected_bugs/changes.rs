@@ -61,6 +61,9 @@ impl Flawed {
             Some(Flaw::MovedWithoutTime) => packed.now = 0,
             _ => {}
         }
+        if self.defect == Some(super::Defect::MovedWithoutSessions) {
+            packed.sessions = None;
+        }
         packed.to_bytes()
     }
 

@@ -116,3 +116,45 @@ impl Handover {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::{Address, Origin};
+    use chatroom_replica::sessions::{Capacity, RequestId};
+
+    /// Returns whether a shard applies a request.
+    fn applies(shard: &mut Sessions, session: u64, number: u64) -> bool {
+        let (id, sender) = (RequestId { session, number }, Address::new(Origin::Timer));
+        let is_new = shard.admit(id, &sender, true).is_none();
+        if is_new {
+            shard.record(id, &sender, Some(b"ok"), false);
+        }
+        is_new
+    }
+
+    #[test]
+    fn an_older_record_does_not_revive_an_evicted_session() {
+        let [mut evicts, mut keeps] = <[Sessions; 2]>::default();
+        assert!(
+            applies(&mut keeps, 1, 1) && applies(&mut evicts, 1, 2) && applies(&mut evicts, 2, 1)
+        );
+        evicts.evict(Capacity {
+            sessions: 1,
+            reply_bytes: 0,
+        });
+        evicts.import(5, keeps.export(1, 0).unwrap());
+        keeps.import(6, evicts.export(0, 1).unwrap());
+        assert!(!applies(&mut evicts, 1, 2) && !applies(&mut keeps, 1, 2));
+        assert!(!applies(&mut keeps, 2, 1) && applies(&mut keeps, 2, 2));
+    }
+
+    #[test]
+    fn a_lost_handover_repeats_no_request() {
+        let [mut sender, mut receiver] = <[Sessions; 2]>::default();
+        assert!(applies(&mut sender, 1, 1));
+        sender.note_exported(1);
+        receiver.import(5, sender.export(0, 1).unwrap());
+        assert!(!applies(&mut receiver, 1, 1) && applies(&mut receiver, 2, 1));
+    }
+}

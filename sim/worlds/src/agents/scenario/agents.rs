@@ -1,6 +1,7 @@
 //! The agents that only scenarios have.
 
-use chatroom_agents::{Address, Agent, Turn};
+use chatroom_agents::{Address, Agent, Key, Turn};
+use chatroom_machine::Duration;
 use std::collections::VecDeque;
 
 /// Makes payments of up to `LIMIT`, and tells the [`Bank`]. Two values of `LIMIT` stand for two
@@ -18,6 +19,64 @@ pub(super) struct Bank(Vec<u8>);
 pub(super) struct Broker {
     /// For each reply that the store owes: the client, and the name of its lock or else its lease.
     waiting: VecDeque<(Address, String)>,
+}
+
+/// Counts how often each key was added. It answers at once, later, or not at all.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Tally(Vec<String>);
+
+impl Agent for Tally {
+    const MESSAGES: &'static [&'static str] = &[
+        "add NAME",
+        "add-slowly NAME",
+        "add-silently NAME",
+        "tally NAME",
+    ];
+
+    fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+        let text = String::from_utf8_lossy(message);
+        let (verb, key) = text.split_once(' ').unwrap_or_default();
+        if turn.port() == Turn::TIMER {
+            let (client, reply) = (verb.parse().expect("it was printed"), key);
+            return turn.answer(&client, reply);
+        }
+        if verb.starts_with("add") {
+            self.0.push(key.into());
+        }
+        let count = self.0.iter().filter(|added| *added == key).count();
+        let reply = format!("tally {key} {count}");
+        match verb {
+            "add-silently" => {}
+            "add-slowly" => turn.wake(
+                Duration::from_millis(200),
+                format!("{} {reply}", turn.sender()),
+            ),
+            _ => turn.reply(reply),
+        }
+    }
+
+    fn snapshot(&self, out: &mut Vec<u8>) {
+        out.extend(self.0.join("\n").bytes());
+    }
+
+    fn restore(snapshot: &[u8]) -> Option<Self> {
+        Some(Self(
+            str::from_utf8(snapshot)
+                .ok()?
+                .lines()
+                .map(String::from)
+                .collect(),
+        ))
+    }
+
+    fn key(message: &[u8]) -> Key<'_> {
+        Key::One(
+            message
+                .split(|byte| *byte == b' ')
+                .nth(1)
+                .unwrap_or_default(),
+        )
+    }
 }
 
 impl<const LIMIT: u64> Agent for Wallet<LIMIT> {

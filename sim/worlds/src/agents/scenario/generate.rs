@@ -1,6 +1,7 @@
 //! Generates the plans of scenarios. Most have a few faults that are seconds apart: between the
 //! dense faults of other plans no lock runs out undisturbed, and little has to be available.
 
+mod retries;
 mod servers;
 
 use super::{DEPLOYS, LAG, MAX_MESSAGE, SCENARIO, Scenario, VARIANT};
@@ -63,6 +64,7 @@ impl Scenario {
         }
         match self {
             Self::Locks => script.add_locks(choice),
+            Self::Retries => script.add_retries(choice),
             Self::Keys => script.add_keys(families, choice),
             Self::Servers => script.add_server_changes(families, choice),
             Self::Flood => script.add_flood(families, choice),

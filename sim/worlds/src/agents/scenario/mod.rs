@@ -5,7 +5,7 @@ mod agents;
 mod generate;
 
 use super::VARIANT;
-use agents::{Bank, Broker, Wallet};
+use agents::{Bank, Broker, Tally, Wallet};
 use chatroom_agents::{AgentSpec, AgentType, Composition, types};
 use chatroom_core::Limits;
 use chatroom_sim::generate::Profile;
@@ -32,6 +32,8 @@ pub(super) const CHANGED_WALLET: AgentType = AgentType::of::<Wallet<500>>("walle
 pub(super) enum Scenario {
     /// Clients compete for locks and leases, of durable agents and others.
     Locks,
+    /// Clients repeat requests in sessions at any server, while shards split and merge.
+    Retries,
     /// Clients create and read keys in several spellings, and a disk is lost.
     Keys,
     /// An operator adds a server, changes agents while one is down, and removes one.
@@ -46,6 +48,7 @@ impl Scenario {
     const fn name(self) -> &'static str {
         match self {
             Self::Locks => "locks",
+            Self::Retries => "retries",
             Self::Keys => "keys",
             Self::Servers => "servers",
             Self::Flood => "flood",
@@ -62,6 +65,7 @@ impl Scenario {
             3 => Some(Self::Keys),
             4 => Some(Self::Flood),
             5 => Some(Self::Deploy),
+            13 => Some(Self::Retries),
             15 => Some(Self::Servers),
             _ => None,
         }
@@ -73,6 +77,7 @@ impl Scenario {
         };
         let all = [
             Self::Locks,
+            Self::Retries,
             Self::Keys,
             Self::Servers,
             Self::Flood,
@@ -81,7 +86,9 @@ impl Scenario {
         match all.into_iter().find(|scenario| scenario.name() == name) {
             None => fault(
                 0,
-                format!("note {SCENARIO} {name:?}: expected locks, keys, servers, flood or deploy"),
+                format!(
+                    "note {SCENARIO} {name:?}: expected locks, retries, keys, servers, flood or deploy"
+                ),
             ),
             found => Ok(found),
         }
@@ -134,6 +141,13 @@ impl Scenario {
                 volatile("volatile-store", "kv"),
                 replicated("store", "kv"),
             ],
+            Self::Retries => {
+                let tally = AgentSpec {
+                    shards: (!varies("tally", "unsharded", 200)).then_some(2),
+                    ..replicated("tally", "tally")
+                };
+                vec![tally, sharded(2)]
+            }
             Self::Keys => vec![sharded(2), single],
             Self::Servers => {
                 let anywhere = |spec, voters| AgentSpec {
@@ -161,6 +175,7 @@ impl Scenario {
             AgentType::of::<Bank>("bank"),
             AgentType::of::<Broker>("broker"),
         ]);
+        types.extend((self == Self::Retries).then(|| AgentType::of::<Tally>("tally")));
         Composition {
             types,
             agents,
