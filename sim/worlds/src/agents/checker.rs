@@ -274,7 +274,7 @@ impl Judge {
     ) -> Result<(), Violation> {
         self.count(event);
         if let Some(servers) = &mut self.servers {
-            servers.emitted(step, now, who.host.0.into(), event);
+            servers.emitted(step, now, event);
         }
         self.availability.note_time(step, now);
         if self.has_two_handlers
@@ -358,7 +358,7 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
         }
         let (step, received, reply) = (context.step, context.now, &*String::from_utf8_lossy(line));
         if let Some(servers) = &mut self.servers {
-            servers.client_received(step, reply);
+            servers.client_received(step, received, client.host.0.into(), reply);
         }
         let link = self.links.get(&client).copied().unwrap_or(u64::MAX);
         let connection = self.connections.entry(link).or_default();

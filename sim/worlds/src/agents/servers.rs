@@ -1,7 +1,7 @@
 //! Checks where replicas and leaders end up after an operator has added and removed servers.
 
 use super::faults::Faults;
-use chatroom_agents::{AgentsEvent, Table};
+use chatroom_agents::{AgentsEvent, Placement, Table};
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::observer::Violation;
 use chatroom_sim::sometimes::Sometimes;
@@ -17,9 +17,10 @@ const BALANCED: &str = "balanced";
 /// How long after the last fault or reconfiguration leaders may still move.
 pub(super) const SETTLING: Duration = Duration::from_millis(10_000);
 
+/// A server's answer to `status`.
 #[derive(Debug)]
-struct Election {
-    server: u32,
+struct Status {
+    leads: Vec<String>,
     step: u64,
     at: Instant,
 }
@@ -29,8 +30,11 @@ pub(super) struct Servers {
     /// The latest table, and when it appeared.
     table: Arc<Table>,
     changed_at: Instant,
-    /// The last election of each group, by `AGENT/SHARD`.
-    elections: BTreeMap<String, Election>,
+    /// The step and time of the last election in any group.
+    last_election: (u64, Instant),
+    /// The last status of each server. Events can't tell who leads: of two candidates that win
+    /// together, the one that is deposed may report last.
+    statuses: BTreeMap<u32, Status>,
     /// The servers that the operator's last request lists, without those that it removes.
     wanted: Vec<u32>,
     /// The step at which the operator read that this request was accepted, and the table version.
@@ -47,16 +51,20 @@ impl Servers {
         }
     }
 
-    pub(super) fn client_received(&mut self, step: u64, line: &str) {
+    pub(super) fn client_received(&mut self, step: u64, at: Instant, server: u32, line: &str) {
         if let Some(Ok(version)) = line.strip_prefix("applied ").map(str::parse) {
             self.applied = Some((step, version));
+        } else if let Some((_, rest)) = line.split_once(" leads=[")
+            && let Some((names, _)) = rest.split_once(']')
+        {
+            let leads = names.split_terminator(',').map(String::from).collect();
+            self.statuses.insert(server, Status { leads, step, at });
         }
     }
 
-    pub(super) fn emitted(&mut self, step: u64, at: Instant, server: u32, event: &AgentsEvent) {
-        if let AgentsEvent::Leading { agent, shard } = event {
-            let election = Election { server, step, at };
-            self.elections.insert(format!("{agent}/{shard}"), election);
+    pub(super) fn emitted(&mut self, step: u64, at: Instant, event: &AgentsEvent) {
+        if let AgentsEvent::Leading { .. } = event {
+            self.last_election = (step, at);
         } else if let AgentsEvent::Table(table) = event
             && table.version() > self.table.version()
         {
@@ -77,8 +85,7 @@ impl Servers {
         let disturbances = faults.transitions().filter(|at| *at <= end);
         let settled_at = disturbances.fold(self.changed_at, Instant::max) + SETTLING;
         if settled_at < end {
-            counts.hit("checked the balance of leaders");
-            self.check_balance(settled_at, |server| !faults.was_down(server, &(end..end)))?;
+            self.check_balance(settled_at, counts)?;
         }
         Ok(())
     }
@@ -104,33 +111,28 @@ impl Servers {
         })
     }
 
-    fn check_balance(
-        &self,
-        settled_at: Instant,
-        is_up: impl Fn(u32) -> bool,
-    ) -> Result<(), Violation> {
-        let led = self.table.placements().filter_map(|group| {
-            let running = Vec::from_iter(group.voters.iter().copied().filter(|id| is_up(*id)));
-            let election = self.elections.get(&group.name)?;
-            (2 * running.len() > group.voters.len()).then_some((group.name, running, election))
-        });
-        let led = Vec::from_iter(led);
-        let count = |server: u32| {
-            led.iter()
-                .filter(|(.., election)| election.server == server)
-                .count()
-        };
-        for (name, running, Election { server, step, at }) in &led {
-            Violation::unless(*at <= settled_at, BALANCED, [*step], || {
-                format!(
-                    "{name} changed its leader at {at}, more than {SETTLING} after the last fault or change"
-                )
-            })?;
-            for voter in running {
-                let (more, fewer) = (count(*server), count(*voter));
-                Violation::unless(more < fewer + 2, BALANCED, [*step], || {
+    fn check_balance(&self, settled_at: Instant, counts: &mut Sometimes) -> Result<(), Violation> {
+        let (step, at) = self.last_election;
+        Violation::unless(at <= settled_at, BALANCED, [step], || {
+            format!("a leader changed at {at}, more than {SETTLING} after the last fault or change")
+        })?;
+        for Placement { name, voters, .. } in self.table.placements() {
+            let statuses = self
+                .statuses
+                .iter()
+                .filter(|(server, status)| voters.contains(server) && status.at >= settled_at);
+            let Some((leader, own)) = statuses
+                .clone()
+                .find(|(_, status)| status.leads.contains(&name))
+            else {
+                continue;
+            };
+            counts.hit("checked the balance of leaders");
+            for (voter, other) in statuses {
+                let (more, fewer) = (own.leads.len(), other.leads.len());
+                Violation::unless(more < fewer + 2, BALANCED, [own.step, other.step], || {
                     format!(
-                        "server {server} leads {more} groups, among them {name}, whose voter {voter} leads {fewer}"
+                        "server {leader} leads {more} groups, among them {name}, whose voter {voter} leads {fewer}"
                     )
                 })?;
             }

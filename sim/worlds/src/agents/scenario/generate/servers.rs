@@ -64,6 +64,13 @@ impl Script {
         let phases = &mut self.plan.phases;
         [phases.trouble, phases.heal, phases.end] =
             [heal, heal, heal + END].map(Instant::from_micros);
+        for host in (0..hosts).map(Host) {
+            let operator = Client {
+                host,
+                number: OPERATOR,
+            };
+            self.push(heal + END / 2, Change::Say(operator, b"status\n".into()));
+        }
         for number in 0..120 {
             let choice = choice.at(number);
             let key = choice.on("key").below(24);
