@@ -81,6 +81,7 @@ mod state;
 mod timers;
 mod upgrade;
 mod value;
+mod watches;
 
 pub use change::MembershipRequest;
 pub use chat_room::ChatRoom;
@@ -581,6 +582,8 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         if self.pending_change.is_some() {
             self.advance_change(cx);
         }
+        self.update_watches(cx);
+        self.request_read_index(cx);
         self.begin_round(cx);
         // This may release commands that waited behind a query.
         self.answer_reads(cx);
@@ -605,6 +608,14 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         self.next_read_pass = self.reads.has_backlog.then_some(soonest);
     }
 
+    fn client_closed(&mut self, client: Conn) {
+        self.reads.note_closed(client);
+    }
+
+    fn client_finished(&mut self, client: Conn) -> bool {
+        self.reads.note_finished(client)
+    }
+
     fn is_full(&self) -> bool {
         self.requests.are_full() || self.reads.are_full()
     }
@@ -617,6 +628,7 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         let moments = [
             self.next_read_pass,
             self.ticks_at,
+            self.reads.watches.next_timeout(),
             self.snapshots.next_chunk(),
             self.announcements.due(),
         ];

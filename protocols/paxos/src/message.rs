@@ -8,6 +8,7 @@ use chatroom_consensus::{Ballot, Status};
 use chatroom_core::CloseReason;
 use chatroom_replica::escape::split_word;
 use chatroom_replica::numbers::whole_number;
+use chatroom_replica::read_index::ReadId;
 
 /// A message of the consensus module.
 pub(crate) type PaxosMessage = chatroom_consensus::Message<Value>;
@@ -50,17 +51,6 @@ pub(crate) enum Message<'a> {
     Compared(u64, bool),
     /// The state of the receiver differs from that of most servers at this slot.
     Diverged(u64),
-}
-
-/// Identifies a read index request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ReadId {
-    /// The requesting server.
-    pub(crate) server: u32,
-    /// The epoch of `server`, so that it ignores replies from before a restart.
-    pub(crate) epoch: u64,
-    /// The request's sequence number within the epoch.
-    pub(crate) number: u64,
 }
 
 /// The encoding of an absent optional field.

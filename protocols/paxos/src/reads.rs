@@ -1,26 +1,23 @@
-//! Queries that are answered from the state, without a log entry. Linearizable ones use the read
-//! index of Ongaro's thesis (2014, section 6.4), and rely on no clock.
-//!
-//! A server asks the leader how far it must apply the log before it answers. The leader notes its
-//! first undecided slot, and replies with it once a majority has confirmed that they promised no
-//! higher ballot. Requests that arrive during such a round share the next one.
+//! Queries that are answered from the state, without a log entry. Linearizable ones use the
+//! [read index](chatroom_replica::read_index).
 //!
 //! A query is *due* once the log is applied far enough. Due queries are answered round-robin
 //! between clients, in passes with a byte budget, so that large replies cannot starve other work.
 
 use crate::change::MembershipRequest;
-use crate::message::{Message, PaxosMessage, ReadId};
+use crate::message::{Message, PaxosMessage};
 use crate::requests::{OVERHEAD, RETRY};
 use crate::rules::Rules;
 use crate::{Command, Cx, ErrorCode, Paxos};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_consensus::{Attempt, Ballot, Members, Votes};
-use chatroom_machine::{Conn, Duration, Instant};
+use chatroom_consensus::Ballot;
+use chatroom_machine::{Conn, Instant};
+use chatroom_replica::read_index::{self, ReadId, Requests, Rounds};
 use chatroom_replica::state_machine::{Consistency, Request, StateMachine};
+use chatroom_replica::watches::{DEFAULT_WAIT, Watch, Watches};
 
 /// The limit for queries and the commands that wait behind them, in bytes. Beyond it, the
 /// server stops reading from its clients.
@@ -30,9 +27,6 @@ const MAX_HELD: usize = 4 << 20;
 const MAX_DUE: usize = 32 << 10;
 /// How many bytes of replies one pass writes before the server turns to other input.
 const PASS_BUDGET: usize = 128 << 10;
-/// How long a watch [waits for a change](StateMachine::has_no_news). The empty reply after this
-/// time tells the client that the server is alive and has a quorum.
-const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// The error for a query that has timed out.
 const NO_QUORUM: &str = "no quorum: try again later, or use another server";
 /// The error for a command that timed out before it was sent to the leader.
@@ -44,18 +38,23 @@ const NOT_SENT: &str = "no quorum: the command has no effect. Send it again late
 pub(crate) struct Reads {
     /// The queries that wait for a read index or for the log to be applied, in order of arrival.
     queue: VecDeque<Read>,
-    /// The sequence number of the last read index request, and when it was sent.
-    pub(crate) sent: (u64, Attempt),
-    /// The sequence number of the last read index request that the leader answered.
-    answered: u64,
+    pub(crate) requests: Requests,
+    /// The watches that wait for a change, at most one for each client.
+    pub(crate) watches: Watches<Conn, Read>,
+    /// The blocked clients that have closed their sending side since the last flush.
+    pub(crate) finished: Vec<Conn>,
+    /// The blocked clients that have disconnected since the last tick.
+    closed: Vec<Conn>,
+    /// The latest reply to a watch in this pass, which equal watches share.
+    shared_page: Option<Page>,
     /// The clients that wait for an answer.
     blocked: BTreeMap<Conn, Blocked>,
     /// The number of unanswered queries for which the log is applied far enough.
     due: usize,
     /// Whether the last pass used up its byte budget and left queries unanswered.
     pub(crate) has_backlog: bool,
-    /// The client served last; the next round-robin pass starts after it.
-    last: Option<Conn>,
+    /// The clients with due queries, in round-robin order.
+    turns: VecDeque<Conn>,
     /// The bytes of replies written in the current pass.
     written: usize,
     /// The size of the queued queries and the commands behind them, in bytes. Queries that are
@@ -69,6 +68,14 @@ pub(crate) struct Reads {
     pub(crate) rounds: Rounds,
 }
 
+/// The reply to a watch.
+#[derive(Clone, Debug, Hash)]
+struct Page {
+    query: String,
+    revision: u64,
+    frame: Vec<u8>,
+}
+
 /// A client that waits for an answer.
 #[derive(Clone, Debug, Default, Hash)]
 struct Blocked {
@@ -80,6 +87,8 @@ struct Blocked {
     /// Whether further queries may be pipelined behind the pending ones. They may not behind a
     /// membership change.
     is_open: bool,
+    /// Whether the client has closed its sending side, and so has probably exited.
+    is_finished: bool,
     /// The commands behind the queries, which take effect after them.
     held: VecDeque<Held>,
 }
@@ -89,9 +98,14 @@ struct Blocked {
 struct Held(Command<'static>, Instant);
 
 #[derive(Clone, Debug, Hash)]
-struct Read {
-    client: Conn,
-    query: Query,
+pub(crate) struct Read {
+    pub(crate) client: Conn,
+    pub(crate) query: Query,
+    /// The parsed query, if it is a watch that may enter the index of watches.
+    pub(crate) watch: Option<Watch>,
+    /// Until when the query may wait for a change in the index.
+    pub(crate) waits_until: Instant,
+    arrived: Instant,
     /// The sequence number of the client's last command before this query, which must complete
     /// first; 0 if none was pending.
     after: u64,
@@ -99,8 +113,9 @@ struct Read {
     number: u64,
     /// This server must have applied all slots below this one. `None` until the leader has
     /// answered.
-    slot: Option<u64>,
-    since: Instant,
+    pub(crate) slot: Option<u64>,
+    /// When the query began to wait for a quorum.
+    pub(crate) since: Instant,
 }
 
 /// The kinds of queries.
@@ -131,29 +146,53 @@ impl Query {
     }
 }
 
-/// The rounds in which a leader confirms that it still leads, one at a time.
-#[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Rounds {
-    /// The number of the last round.
-    number: u64,
-    /// The round in progress.
-    open: Option<Round>,
-    /// The requests for the next round, by server: the peer that sent or forwarded the request, the
-    /// epoch and the number.
-    waiting: BTreeMap<u32, (u32, u64, u64)>,
-}
-
-#[derive(Clone, Debug, Hash)]
-struct Round {
-    /// The read index: the leader's first undecided slot when the round began.
-    slot: u64,
-    /// The voters of `slot`. A newer leader cannot decide anything without a majority of them.
-    members: Arc<Members>,
-    confirmed: Votes,
-    requests: BTreeMap<u32, (u32, u64, u64)>,
-}
-
 impl Reads {
+    /// Queues a read, which gets a read index unless it has a slot.
+    pub(crate) fn enqueue(&mut self, mut read: Read) {
+        if read.slot.is_none() {
+            read.number = self.requests.enroll();
+        }
+        self.size += read.query.size();
+        self.queue.push_back(read);
+    }
+
+    pub(crate) fn push_due(&mut self, read: Read) {
+        if let Some(Blocked { due, .. }) = self.blocked.get_mut(&read.client) {
+            if due.is_empty() {
+                self.turns.push_back(read.client);
+            }
+            self.due += 1;
+            due.push_back(read);
+        }
+    }
+
+    /// Returns until when a watch may wait, or `None` if its client has other open requests.
+    pub(crate) fn deadline_if_alone(&self, read: &Read) -> Option<Instant> {
+        let blocked = self.blocked.get(&read.client)?;
+        let deadline = if blocked.is_finished {
+            read.short_deadline()
+        } else {
+            read.waits_until
+        };
+        (blocked.queries == 1 && blocked.held.is_empty()).then_some(deadline)
+    }
+
+    /// Shortens the watch of a client that sends no more. Returns whether it may have one.
+    pub(crate) fn note_finished(&mut self, client: Conn) -> bool {
+        let Some(blocked) = self.blocked.get_mut(&client) else {
+            return false;
+        };
+        blocked.is_finished = true;
+        self.finished.push(client);
+        true
+    }
+
+    pub(crate) fn note_closed(&mut self, client: Conn) {
+        if self.blocks(client) {
+            self.closed.push(client);
+        }
+    }
+
     pub(crate) const fn are_full(&self) -> bool {
         self.size >= MAX_HELD || self.has_backlog && self.due >= MAX_DUE
     }
@@ -165,13 +204,16 @@ impl Reads {
 }
 
 impl Read {
+    fn short_deadline(&self) -> Instant {
+        self.waits_until.min(self.arrived + DEFAULT_WAIT)
+    }
+
     /// Returns whether this query is a long poll that should keep waiting for a change. The state
     /// machine may rewrite the query, which changes its size.
     fn awaits_change(&mut self, now: Instant, machine: &impl StateMachine) -> bool {
+        let may_wait = now < self.short_deadline();
         match &mut self.query {
-            Query::Service(query) => {
-                machine.has_no_news(query) && now.since(self.since) < LONG_POLL_TIMEOUT
-            }
+            Query::Service(query) => may_wait && machine.has_no_news(query),
             Query::Alive | Query::Status | Query::Refused(_) | Query::Change(_) => false,
         }
     }
@@ -181,20 +223,6 @@ impl Blocked {
     /// Returns whether a command may join the queries in the queue.
     const fn admits(&self, command: &Command<'_>) -> bool {
         self.is_open && command.is_query()
-    }
-}
-
-impl Rounds {
-    pub(crate) fn waits(&self) -> bool {
-        self.open.is_none() && !self.waiting.is_empty()
-    }
-
-    /// Returns the `Confirm` message of the round in progress, for resending.
-    pub(crate) fn confirm_request(&self, ballot: Ballot) -> Option<Message<'static>> {
-        let number = self.number;
-        self.open
-            .is_some()
-            .then_some(Message::Confirm(ballot, number))
     }
 }
 
@@ -212,26 +240,39 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let after = self.requests.last_of(client);
         let settled =
             !self.reads.blocks(client) && (after.is_none() || consistency == Consistency::Local);
-        let (number, slot) = match consistency {
+        let slot = match consistency {
             Consistency::Local | Consistency::ReadYourWrites if settled => {
                 return self.answer_query(cx, client, &query);
             }
-            Consistency::Local | Consistency::ReadYourWrites => (0, Some(0)),
-            Consistency::Linearizable => (self.reads.sent.0 + 1, None),
+            Consistency::Local | Consistency::ReadYourWrites => Some(0),
+            Consistency::Linearizable => None,
         };
-        self.reads.size += query.size();
+        let (watch, wait) = if let Query::Service(text) = &query
+            && self.state.machine.change_log().is_some()
+        {
+            Watch::parse(text).unzip()
+        } else {
+            (None, None)
+        };
         let blocked = self.reads.blocked.entry(client).or_default();
         blocked.queries += 1;
         blocked.is_open = !matches!(query, Query::Change(_));
-        self.reads.queue.push_back(Read {
+        let mut read = Some(Read {
             client,
             query,
+            watch,
+            waits_until: since + wait.unwrap_or(DEFAULT_WAIT),
+            arrived: since,
             after: after.unwrap_or(0),
-            number,
+            number: 0,
             slot,
             since,
         });
-        if slot.is_none() {
+        if settled {
+            read = read.and_then(|read| self.park_watch(cx.now(), read));
+        }
+        if let Some(read) = read {
+            self.reads.enqueue(read);
             self.request_read_index(cx);
         }
     }
@@ -244,6 +285,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         client: Conn,
         command: Command<'a>,
     ) -> Option<Command<'a>> {
+        self.unpark_watch(cx.now(), client);
         let Some(blocked) = self.reads.blocked.get_mut(&client) else {
             return Some(command);
         };
@@ -257,16 +299,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Requests a read index for the queries that arrived since the last request. Only one request
     /// is in flight at a time.
-    fn request_read_index(&mut self, cx: &mut Cx<'_>) {
-        let (sent, answered) = (self.reads.sent.0, self.reads.answered);
-        let newest = self
-            .reads
-            .queue
-            .iter()
-            .rev()
-            .find(|read| read.slot.is_none());
-        if answered == sent && newest.is_some_and(|read| read.number > sent) {
-            self.reads.sent = (sent + 1, Attempt::first(cx.now()));
+    pub(crate) fn request_read_index(&mut self, cx: &mut Cx<'_>) {
+        if self.reads.requests.begin(cx.now()) {
             self.resend_read_request(cx);
         }
     }
@@ -276,13 +310,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         // Before the epoch is durable, another incarnation (one run of a server) could use the same
         // one.
         let waits = self.requests.storing.is_some();
-        if waits || self.reads.answered == self.reads.sent.0 {
+        let Some(number) = self.reads.requests.in_flight().filter(|_| !waits) else {
             return;
-        }
+        };
         let read_id = ReadId {
             server: self.id,
             epoch: self.requests.epoch,
-            number: self.reads.sent.0,
+            number,
         };
         if let Some((to, hops)) = self.route_to_leader() {
             self.send(cx, to, &Message::Read(hops, read_id));
@@ -291,16 +325,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
 
     /// Queues a server's [`Message::Read`] for the next round, or forwards it.
     pub(crate) fn handle_read(&mut self, cx: &mut Cx<'_>, peer: u32, hops: u8, read_id: ReadId) {
-        let ReadId {
-            server,
-            epoch,
-            number,
-        } = read_id;
         if self.consensus.leads().is_some() {
-            self.reads
-                .rounds
-                .waiting
-                .insert(server, (peer, epoch, number));
+            self.reads.rounds.push(peer, read_id);
             return self.begin_round(cx);
         }
         let leader = self.consensus.group().leader();
@@ -309,34 +335,11 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Starts a round of leadership confirmation if a read index request is waiting. A new leader
-    /// first completes the slots that it inherited; until then it may not know all earlier
-    /// decisions.
+    /// Starts a round of leadership confirmation if a read index request is waiting.
     pub(crate) fn begin_round(&mut self, cx: &mut Cx<'_>) {
-        let Some(ballot) = self.consensus.leads() else {
+        let Some((ballot, number)) = self.reads.rounds.begin(&self.consensus) else {
             return;
         };
-        let slot = self.consensus.frontier();
-        let members = self.consensus.group().memberships().at(slot);
-        let rounds = &mut self.reads.rounds;
-        let is_former = |round: &mut Round| !Arc::ptr_eq(&round.members, members);
-        if let Some(round) = rounds.open.take_if(is_former) {
-            // Former members may never answer, so the current ones are asked.
-            for (server, request) in round.requests {
-                rounds.waiting.entry(server).or_insert(request);
-            }
-        }
-        if !rounds.waits() || !self.consensus.has_settled() {
-            return;
-        }
-        rounds.number += 1;
-        rounds.open = Some(Round {
-            slot,
-            members: Arc::clone(members),
-            confirmed: Votes::new(),
-            requests: core::mem::take(&mut rounds.waiting),
-        });
-        let number = rounds.number;
         let message = Message::Confirm(ballot, number);
         self.broadcast(cx, &message);
         self.send(cx, self.id, &message);
@@ -345,9 +348,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Resends the current `Confirm` to a peer. An earlier confirmation may not have counted, if it
     /// arrived before the peer's disk id.
     pub(crate) fn confirm_again(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        let ballot = self.consensus.leads();
-        if let Some(message) = ballot.and_then(|ballot| self.reads.rounds.confirm_request(ballot)) {
-            self.send(cx, peer, &message);
+        if let Some((ballot, number)) = self.consensus.leads().zip(self.reads.rounds.in_progress())
+        {
+            self.send(cx, peer, &Message::Confirm(ballot, number));
         }
     }
 
@@ -358,8 +361,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         ballot: Ballot,
         number: u64,
     ) {
-        let promised = self.consensus.promised();
-        let answer = if promised > ballot {
+        let answer = if let Some(promised) = read_index::objection(&self.consensus, ballot) {
             Message::Paxos(PaxosMessage::Nack(promised))
         } else {
             Message::Confirmed(ballot, number)
@@ -374,29 +376,21 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         ballot: Ballot,
         number: u64,
     ) {
-        let (group, rounds) = (self.consensus.group(), &mut self.reads.rounds);
-        if (self.consensus.leads(), rounds.number) == (Some(ballot), number)
-            && let Some(round) = &mut rounds.open
+        if self
+            .reads
+            .rounds
+            .confirm(&self.consensus, peer, ballot, number)
         {
-            round.confirmed.insert(peer, group.disk_of(peer));
-            if group.is_quorum(&round.members, &round.confirmed) {
-                self.complete_round(cx);
-            }
+            self.complete_round(cx);
         }
     }
 
     pub(crate) fn complete_round(&mut self, cx: &mut Cx<'_>) {
-        let Some(round) = self.reads.rounds.open.take() else {
+        let Some(round) = self.reads.rounds.end() else {
             return;
         };
-        let slot = round.slot;
-        for (server, (peer, epoch, number)) in round.requests {
-            let read_id = ReadId {
-                server,
-                epoch,
-                number,
-            };
-            self.send(cx, peer, &Message::ReadIndex(read_id, slot));
+        for (peer, read_id) in round.requests() {
+            self.send(cx, peer, &Message::ReadIndex(read_id, round.slot));
         }
         self.begin_round(cx);
     }
@@ -411,10 +405,9 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         if server != self.id {
             return self.send(cx, server, &Message::ReadIndex(read_id, slot));
         }
-        if epoch != self.requests.epoch || number != self.reads.sent.0 {
+        if epoch != self.requests.epoch || !self.reads.requests.complete(number) {
             return;
         }
-        self.reads.answered = number;
         self.reads.progress = cx.now();
         let open = self
             .reads
@@ -439,56 +432,84 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             if !applied || !self.audit.is_trusted() || self.requests.waits_for(read.after) {
                 break;
             }
-            let Some(mut read) = self.reads.queue.pop_front() else {
+            let Some(read) = self.reads.queue.pop_front() else {
                 break;
             };
             self.reads.size -= read.query.size();
+            let Some(mut read) = self.park_watch(cx.now(), read) else {
+                continue;
+            };
             let waits = self.reads.written >= PASS_BUDGET
                 || read.awaits_change(cx.now(), &self.state.machine);
             let blocked = self.reads.blocked.get_mut(&read.client);
             if let Some(Blocked { due, .. }) = blocked
                 && (waits || !due.is_empty() || cx.is_backpressured(read.client))
             {
-                self.reads.due += 1;
-                due.push_back(read);
+                self.reads.push_due(read);
             } else {
                 self.complete_read(cx, &read, None);
             }
         }
         let is_due = self.reads.due > 0 && self.audit.is_trusted();
         self.reads.has_backlog = is_due && self.answer_round_robin(cx);
+        self.reads.shared_page = None;
     }
 
     /// Makes one round-robin pass over the clients with queries ready to answer. Returns `true` if
     /// the pass stopped because its byte budget ran out.
     fn answer_round_robin(&mut self, cx: &mut Cx<'_>) -> bool {
         self.reads.written = 0;
-        let waits = |(_, blocked): &(&Conn, &Blocked)| !blocked.due.is_empty();
-        let clients = self.reads.blocked.iter().filter(waits);
-        let mut clients: VecDeque<_> = clients.map(|(client, _)| *client).collect();
-        let last = self.reads.last;
-        clients.rotate_left(clients.partition_point(|client| Some(*client) <= last));
-        while let Some(client) = clients.pop_front() {
+        let mut skipped = Vec::new();
+        while self.reads.written < PASS_BUDGET
+            && let Some(client) = self.reads.turns.pop_front()
+        {
+            let Some(Blocked { due, .. }) = self.reads.blocked.get_mut(&client) else {
+                continue;
+            };
             if cx.is_backpressured(client) {
+                skipped.push(client);
                 continue;
             }
-            if self.reads.written >= PASS_BUDGET {
-                return true;
-            }
-            let blocked = self.reads.blocked.get_mut(&client);
-            if let Some(Blocked { due, .. }) = blocked
-                && !due
-                    .front_mut()
-                    .is_some_and(|read| read.awaits_change(cx.now(), &self.state.machine))
-                && let Some(read) = due.pop_front()
-            {
-                self.reads.due -= 1;
-                self.reads.last = Some(client);
+            let Some(read) = due.pop_front() else {
+                continue;
+            };
+            let has_more = !due.is_empty();
+            self.reads.due -= 1;
+            let Some(mut read) = self.park_watch(cx.now(), read) else {
+                continue;
+            };
+            if !read.awaits_change(cx.now(), &self.state.machine) {
+                self.reads.turns.extend(has_more.then_some(client));
                 self.complete_read(cx, &read, None);
-                clients.push_back(client);
+            } else if let Some(Blocked { due, .. }) = self.reads.blocked.get_mut(&client) {
+                due.push_front(read);
+                self.reads.due += 1;
+                skipped.push(client);
             }
         }
-        false
+        let has_backlog = !self.reads.turns.is_empty();
+        self.reads.turns.extend(skipped);
+        has_backlog
+    }
+
+    /// Answers a query of a client that sends frames.
+    fn answer_frame(&mut self, cx: &mut Cx<'_>, client: Conn, query: &str) {
+        let (machine, shared) = (&self.state.machine, &mut self.reads.shared_page);
+        let frame = match machine.change_log().filter(|_| query.starts_with("watch ")) {
+            Some(log) => {
+                let revision = log.revision();
+                shared.take_if(|page| page.revision != revision || page.query != query);
+                let build = || Page {
+                    query: query.into(),
+                    revision,
+                    frame: machine.read_frame(query),
+                };
+                &shared.get_or_insert_with(build).frame
+            }
+            None => &machine.read_frame(query),
+        };
+        self.reads.written += frame.len() + OVERHEAD;
+        self.framing.reply_frame::<S>(cx, client, frame);
     }
 
     pub(crate) fn answer_query(&mut self, cx: &mut Cx<'_>, client: Conn, query: &Query) {
@@ -506,9 +527,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
                     return cx.subscribe(client);
                 }
                 if cx.is_framed(client) {
-                    let frame = self.state.machine.read_frame(query);
-                    self.reads.written += frame.len() + OVERHEAD;
-                    return self.framing.reply_frame::<S>(cx, client, &frame);
+                    return self.answer_frame(cx, client, query);
                 }
                 let answer = self.state.machine.read(query);
                 self.reads.written += answer.head.len() + OVERHEAD;
@@ -610,24 +629,30 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let reads = &mut self.reads;
         reads.queue.retain(|read| {
             let open = cx.is_open(read.client);
-            reads.size -= if open { 0 } else { read.query.size() };
+            if !open {
+                reads.size -= read.query.size();
+                reads.closed.push(read.client);
+            }
             open
         });
-        reads.blocked.retain(|client, blocked| {
-            let open = cx.is_open(*client);
-            reads.due -= if open { 0 } else { blocked.due.len() };
-            let sizes = blocked.held.iter().map(|Held(command, _)| command.size());
-            reads.size -= if open { 0 } else { sizes.sum() };
-            open
-        });
+        for client in reads.closed.drain(..) {
+            let blocked = reads.blocked.remove(&client).unwrap_or_default();
+            reads.watches.remove(client);
+            reads.due -= blocked.due.len();
+            reads.size -= blocked
+                .held
+                .iter()
+                .map(|Held(command, _)| command.size())
+                .sum::<usize>();
+        }
     }
 
     /// Resends an overdue read index request, and fails the queries that have timed out.
     pub(crate) fn tick_reads(&mut self, cx: &mut Cx<'_>) {
         self.forget_closed(cx);
         let (now, retry) = (cx.now(), self.times.patience(RETRY));
-        if self.reads.sent.1.is_late(now, retry) && self.route_to_leader().is_some() {
-            self.reads.sent.1.repeat(now);
+        if self.reads.requests.attempt.is_late(now, retry) && self.route_to_leader().is_some() {
+            self.reads.requests.attempt.repeat(now);
             self.resend_read_request(cx);
         }
         // Commands that some queries waited for may just have timed out.
@@ -654,6 +679,6 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     pub(crate) fn has_reads(&self) -> bool {
-        !self.reads.queue.is_empty() || self.reads.due > 0
+        !self.reads.queue.is_empty() || self.reads.due > 0 || !self.reads.closed.is_empty()
     }
 }

@@ -8,12 +8,12 @@
 use crate::event::PaxosEvent;
 use crate::message::{Message, PaxosMessage};
 use crate::proposals::Proposals;
-use crate::reads::Rounds;
 use crate::record::Record;
 use crate::rules::Rules;
 use crate::value::Value;
 use crate::{Cx, Paxos, injected_bugs, upgrade};
 use chatroom_consensus::{ALPHA, Output};
+use chatroom_replica::read_index::Rounds;
 use chatroom_replica::state_machine::{Reply, StateMachine};
 
 /// The startup error for a data directory that lacks a decided slot.

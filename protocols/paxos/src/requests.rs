@@ -349,7 +349,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return;
         }
         (self.requests.last_resend, self.requests.last_sent) = (Attempt::first(cx.now()), 0);
-        self.reads.sent.1 = Attempt::first(cx.now());
+        self.reads.requests.attempt = Attempt::first(cx.now());
         self.resend_read_request(cx);
     }
 

@@ -18,11 +18,15 @@ pub mod framing;
 #[doc(hidden)]
 pub mod numbers;
 #[doc(hidden)]
+pub mod read_index;
+#[doc(hidden)]
 pub mod sessions;
 #[doc(hidden)]
 pub mod state_machine;
 #[doc(hidden)]
 pub mod usage;
+#[doc(hidden)]
+pub mod watches;
 
 #[doc(inline)]
 pub use sessions::Sessions;

@@ -9,6 +9,7 @@ use crate::escape::to_text;
 use crate::numbers::{number, push_number};
 use crate::state_machine::{Answer, Origin, Reply, Request, StateMachine, write_text};
 use crate::usage::Usage;
+use crate::watches::ChangeLog;
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
@@ -187,6 +188,10 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
 
     fn read(&self, query: &str) -> Answer {
         self.service.read(query)
+    }
+
+    fn change_log(&self) -> Option<&dyn ChangeLog> {
+        self.service.change_log()
     }
 
     fn has_no_news(&self, query: &mut String) -> bool {

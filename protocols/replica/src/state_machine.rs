@@ -2,6 +2,7 @@
 
 use crate::escape::to_text;
 use crate::usage::Usage;
+use crate::watches::ChangeLog;
 use alloc::borrow::{Cow, ToOwned};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -243,6 +244,13 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     fn has_no_news(&self, query: &mut String) -> bool {
         let _ = query;
         false
+    }
+
+    /// Returns the recent changes, if the service has the store's `watch`. The server then wakes a
+    /// watch by its prefix instead of polling it.
+    #[doc(hidden)]
+    fn change_log(&self) -> Option<&dyn ChangeLog> {
+        None
     }
 
     /// If `query` asks to replay history, returns the past lines that watchers were sent. The

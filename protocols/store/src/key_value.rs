@@ -4,6 +4,7 @@ mod apply;
 mod history;
 mod host;
 mod leases;
+mod merged_scan;
 mod query;
 mod restoration;
 mod rules;
@@ -20,16 +21,18 @@ use apply::{LONG_VALUE, NO_LEASE, NO_ROOM, RESTORING};
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
 use chatroom_replica::escape::{
-    HYPHEN, escape, last_word, next_word, push_word, split_word, to_text, unescape,
+    HYPHEN, last_word, next_word, push_word, split_word, to_text, unescape,
 };
 use chatroom_replica::state_machine::{
     Answer, Consistency, OLD_RULES, Origin, Reply, Request, StateMachine, write_text,
 };
 use chatroom_replica::usage::Usage;
+use chatroom_replica::watches::{ChangeLog, MAX_WAIT_MILLIS, Watch};
 use history::{History, NO_REVISION};
 pub use host::Host;
 use leases::{Leases, MAX_LEASES};
-use query::{Query, ReplyBuffer, parse_watch};
+pub use merged_scan::{Scan, ScanPage};
+use query::{Query, ReplyBuffer};
 use rules::Rules;
 use update::Update;
 
@@ -151,6 +154,12 @@ fn last_key(rest: &[u8]) -> Option<Cow<'_, [u8]>> {
 
 /// Returns the error for a line that is neither a command nor a query.
 fn unknown_command(line: &[u8]) -> String {
+    if line.starts_with(b"wait ") {
+        let start: String = to_text(line).chars().take(40).collect();
+        return format!(
+            "{start:?}: expected wait MS watch REVISION [PREFIX], with an MS of at most {MAX_WAIT_MILLIS}"
+        );
+    }
     let line = to_text(line);
     let echo: String = line.chars().take(40).collect();
     let hint = if line.contains('%') {
@@ -361,16 +370,19 @@ impl StateMachine for KeyValue {
     }
 
     fn has_no_news(&self, query: &mut String) -> bool {
-        let Some((after, prefix)) = parse_watch(query) else {
+        let Some((mut watch, _)) = Watch::parse(query) else {
             return false;
         };
-        let is_quiet = self.history.is_quiet(after, &prefix);
-        if is_quiet && after < self.history.revision {
-            let mut later = format!("watch {} ", self.history.revision);
-            escape(&prefix, false, &mut later);
-            *query = later;
+        let is_quiet = self.is_quiet(&watch);
+        if is_quiet && watch.after < self.history.revision {
+            watch.after = self.history.revision;
+            *query = watch.to_query();
         }
         is_quiet
+    }
+
+    fn change_log(&self) -> Option<&dyn ChangeLog> {
+        Some(self)
     }
 
     fn needs_upgrade(&self, command: &[u8]) -> bool {

@@ -10,6 +10,6 @@ extern crate std;
 mod key_value;
 mod pairs;
 
-#[doc(hidden)]
-pub use key_value::Host;
 pub use key_value::KeyValue;
+#[doc(hidden)]
+pub use key_value::{Host, Scan, ScanPage};

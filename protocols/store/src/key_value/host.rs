@@ -53,7 +53,7 @@ impl KeyValue {
     #[must_use]
     pub fn is_query(request: &[u8]) -> bool {
         let name = split_word(request).map_or(request, |(name, _)| name);
-        matches!(name, b"get" | b"stat" | b"scan" | b"watch")
+        matches!(name, b"get" | b"stat" | b"scan" | b"watch" | b"wait")
     }
 
     /// Returns the only key that a request reads or writes, or `None` if it may concern several.
@@ -64,7 +64,7 @@ impl KeyValue {
         match name {
             b"put" | b"cas" | b"cad" => Some(next_word(&mut rest).unwrap_or_default()),
             b"get" | b"stat" | b"delete" => Some(super::last_key(rest).unwrap_or_default()),
-            b"scan" | b"watch" => None,
+            b"scan" | b"watch" | b"wait" => None,
             _ => match Update::parse(&update::words_of(request).unwrap_or_default()) {
                 Ok(Update::Transaction(all)) => all.only_key().map(|key| key.to_vec().into()),
                 Ok(_) => None,

@@ -6,8 +6,9 @@ use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use chatroom_replica::escape::{escape, split_word, to_text, unescape};
-use chatroom_replica::numbers::{number, push_number, push_number_text};
+use chatroom_replica::escape::{escape, split_word, unescape};
+use chatroom_replica::numbers::{push_number, push_number_text};
+use chatroom_replica::watches::{ChangeLog, Watch};
 use core::ops::{ControlFlow, Range};
 
 /// The target size of one page of a `scan` or `watch` reply, in bytes.
@@ -86,20 +87,7 @@ pub(super) enum Query<'a> {
         prefix: Cow<'a, [u8]>,
         after: Cow<'a, [u8]>,
     },
-    Watch {
-        after: u64,
-        prefix: Cow<'a, [u8]>,
-    },
-}
-
-/// Parses `watch REVISION [PREFIX]`.
-pub(super) fn parse_watch(query: &str) -> Option<(u64, Cow<'_, [u8]>)> {
-    let mut rest = query.strip_prefix("watch ")?.as_bytes();
-    match number(&mut rest) {
-        Some(_) if rest.contains(&b' ') => None,
-        Some(after) => Some((after, unescape(rest)?)),
-        None => Some((to_text(rest).parse().ok()?, Cow::Borrowed(&[]))),
-    }
+    Watch(Watch),
 }
 
 impl<'a> Query<'a> {
@@ -123,9 +111,7 @@ impl<'a> Query<'a> {
                     after,
                 })
             }
-            (b"watch", _) => {
-                parse_watch(query).map(|(after, prefix)| Self::Watch { after, prefix })
-            }
+            (b"watch" | b"wait", _) => Watch::parse(query).map(|(watch, _)| Self::Watch(watch)),
             _ => Self::parse_lookup(line),
         }
     }
@@ -158,7 +144,17 @@ impl KeyValue {
                 reply
             }
             Query::Scan { prefix, after } => self.scan(prefix, after),
-            Query::Watch { after, prefix } => self.history.page(*after, prefix),
+            Query::Watch(watch) => self.history.page(self.start_of(watch), &watch.prefix),
+        }
+    }
+
+    /// Returns the revision after which a watch starts. 0 stands for the empty store's revision, as
+    /// long as all changes since then are retained.
+    fn start_of(&self, watch: &Watch) -> u64 {
+        if watch.after == 0 && self.history.has(self.first_id) {
+            self.first_id
+        } else {
+            watch.after
         }
     }
 
@@ -186,6 +182,23 @@ impl KeyValue {
     }
 }
 
+impl ChangeLog for KeyValue {
+    fn revision(&self) -> u64 {
+        self.history.revision
+    }
+
+    fn is_quiet(&self, watch: &Watch) -> bool {
+        self.history.is_quiet(self.start_of(watch), &watch.prefix)
+    }
+
+    fn visit_keys(&self, after: u64, visit: &mut dyn FnMut(&[u8])) -> bool {
+        if after < self.history.revision {
+            self.history.after(after).for_each(|(_, key, _)| visit(key));
+        }
+        self.history.has(after)
+    }
+}
+
 /// Access for hosts, which index watches and merge the scans of shards.
 #[doc(hidden)]
 impl KeyValue {
@@ -193,14 +206,6 @@ impl KeyValue {
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.history.revision
-    }
-
-    /// Returns the retained changes after a revision, each as its revision, key and new value.
-    pub fn changes_after(
-        &self,
-        revision: u64,
-    ) -> impl Iterator<Item = (u64, &[u8], Option<&[u8]>)> {
-        self.history.after(revision)
     }
 
     /// Calls `visit` with each key that is not less than `from` and its value, until it breaks.

@@ -1,0 +1,87 @@
+//! Moves clients' watches between the queue of reads and the index in which they wait.
+//!
+//! Only a watch that is its client's sole open request enters the index. One with requests behind
+//! it stays in line, where it is polled for a second at most.
+
+use crate::reads::{Query, Read};
+use crate::rules::Rules;
+use crate::{Cx, Paxos};
+use chatroom_machine::{Conn, Instant};
+use chatroom_replica::StateMachine;
+use chatroom_replica::watches::Watch;
+
+impl<S: StateMachine, R: Rules> Paxos<S, R> {
+    /// Returns whether this server can expect to learn of new changes.
+    fn follows_changes(&self) -> bool {
+        self.route_to_leader().is_some() && self.audit.is_trusted()
+    }
+
+    /// Puts a read into the index if it is a watch that should wait there. Otherwise returns it.
+    pub(crate) fn park_watch(&mut self, now: Instant, mut read: Read) -> Option<Read> {
+        if read.watch.is_none() || !self.follows_changes() {
+            return Some(read);
+        }
+        self.wake_watches();
+        if let Some(deadline) = self
+            .reads
+            .deadline_if_alone(&read)
+            .filter(|deadline| now < *deadline)
+            && let Some(log) = self.state.machine.change_log()
+            && let Some(watch) = read.watch.take_if(|watch| log.is_quiet(watch))
+        {
+            self.reads
+                .watches
+                .insert(log, read.client, watch, deadline, read);
+            return None;
+        }
+        Some(read)
+    }
+
+    fn wake_watches(&mut self) {
+        if let Some(log) = self.state.machine.change_log() {
+            for (watch, mut read) in self.reads.watches.wake(log) {
+                read.query = Query::Service(watch.to_query());
+                read.waits_until = Instant::ZERO;
+                self.reads.push_due(read);
+            }
+        }
+    }
+
+    /// Takes a client's watch out of the index, if it has one there.
+    pub(crate) fn unpark_watch(&mut self, now: Instant, client: Conn) {
+        if let Some((watch, read)) = self.reads.watches.remove(client) {
+            self.requeue_watch(now, watch, read);
+        }
+    }
+
+    /// Makes a watch get a read index. Like any read, it then fails if there is no quorum.
+    fn requeue_watch(&mut self, now: Instant, watch: Watch, mut read: Read) {
+        read.query = Query::Service(watch.to_query());
+        (read.watch, read.since, read.slot) = (Some(watch), now, None);
+        self.reads.enqueue(read);
+    }
+
+    /// Takes the watches out of the index that have news, have expired, or can't wait any longer.
+    pub(crate) fn update_watches(&mut self, cx: &Cx<'_>) {
+        let now = cx.now();
+        self.wake_watches();
+        while let Some(client) = self.reads.finished.pop() {
+            self.unpark_watch(now, client);
+        }
+        if self
+            .reads
+            .watches
+            .next_timeout()
+            .is_some_and(|at| at <= now)
+        {
+            while let Some((watch, read)) = self.reads.watches.pop_expired(now) {
+                self.requeue_watch(now, watch, read);
+            }
+        }
+        if !self.reads.watches.is_empty() && !self.follows_changes() {
+            while let Some((watch, read)) = self.reads.watches.pop() {
+                self.requeue_watch(now, watch, read);
+            }
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Watches that wait for a change, indexed by prefix and by deadline.
+//!
+//! A watch starts to wait and is woken without a read index: a replica applies only decided
+//! changes, in order, so one that lags delivers them late but leaves no gap. Only the reply that
+//! nothing has changed needs a read index, which the host gets when the watch expires.
+
+use crate::escape::{escape, unescape};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_machine::{Duration, Instant};
+use core::ops::Bound::{Included, Unbounded};
+
+/// How long a watch waits without `wait MS`, or while it holds up later requests of its client.
+pub const DEFAULT_WAIT: Duration = Duration::from_millis(1_000);
+/// The largest `MS` of `wait MS`.
+pub const MAX_WAIT_MILLIS: u64 = 600_000;
+/// Watches expire up to this much late, so that many share a timer and a read index.
+const EXPIRY_SLACK: Duration = Duration::from_millis(50);
+
+/// A request for the changes to the keys with a prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Watch {
+    /// The revision up to which the client knows the changes.
+    pub after: u64,
+    /// The prefix, unescaped.
+    pub prefix: Vec<u8>,
+}
+
+impl Watch {
+    /// Parses `[wait MS] watch REVISION [PREFIX]`. Also returns how long the watch may wait.
+    #[must_use]
+    pub fn parse(query: &str) -> Option<(Self, Duration)> {
+        let (wait, query) = match query.strip_prefix("wait ") {
+            Some(rest) => {
+                let (millis, query) = rest.split_once(' ')?;
+                let millis = millis
+                    .parse()
+                    .ok()
+                    .filter(|millis| *millis <= MAX_WAIT_MILLIS)?;
+                (Duration::from_millis(millis), query)
+            }
+            None => (DEFAULT_WAIT, query),
+        };
+        let rest = query.strip_prefix("watch ")?;
+        let (after, prefix) = rest.split_once(' ').unwrap_or((rest, ""));
+        let prefix = unescape(prefix.as_bytes()).filter(|_| !prefix.contains(' '))?;
+        Some((
+            Self {
+                after: after.parse().ok()?,
+                prefix: prefix.into(),
+            },
+            wait,
+        ))
+    }
+
+    /// Returns the query `watch REVISION PREFIX`.
+    #[must_use]
+    pub fn to_query(&self) -> String {
+        let mut query = format!("watch {} ", self.after);
+        escape(&self.prefix, false, &mut query);
+        query
+    }
+}
+
+/// The recent changes of a state that can be watched.
+pub trait ChangeLog {
+    /// Returns the revision of the latest change.
+    fn revision(&self) -> u64;
+
+    /// Returns whether the watch's revision is retained, and none of its keys has changed since.
+    fn is_quiet(&self, watch: &Watch) -> bool;
+
+    /// Visits the keys that changed after a revision. Returns `false` if that is not retained.
+    fn visit_keys(&self, after: u64, visit: &mut dyn FnMut(&[u8])) -> bool;
+}
+
+/// The waiting watches of one replica, each with the host's `Id` and data `T`. The host bounds their
+/// number. A watch leaves with its revision advanced past the changes to other keys, which may have
+/// been compacted away meanwhile.
+#[derive(Clone, Debug, Hash)]
+pub struct Watches<Id, T> {
+    /// No change up to this revision concerns a waiting watch.
+    checked: u64,
+    waiting: BTreeMap<Id, Waiting<T>>,
+    by_prefix: BTreeMap<Vec<u8>, BTreeSet<Id>>,
+    by_deadline: BTreeSet<(Instant, Id)>,
+}
+
+#[derive(Clone, Debug, Hash)]
+struct Waiting<T> {
+    watch: Watch,
+    deadline: Instant,
+    data: T,
+}
+
+impl<Id, T> Default for Watches<Id, T> {
+    fn default() -> Self {
+        Self {
+            checked: 0,
+            waiting: BTreeMap::new(),
+            by_prefix: BTreeMap::new(),
+            by_deadline: BTreeSet::new(),
+        }
+    }
+}
+
+impl<Id: Copy + Ord, T> Watches<Id, T> {
+    /// Returns whether no watch waits.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Adds a [quiet](ChangeLog::is_quiet) watch. If the log has changed, [`wake`](Self::wake) must
+    /// be called first.
+    pub fn insert(
+        &mut self,
+        log: &dyn ChangeLog,
+        id: Id,
+        watch: Watch,
+        deadline: Instant,
+        data: T,
+    ) {
+        self.remove(id);
+        debug_assert!(self.is_empty() || self.checked == log.revision());
+        self.checked = log.revision();
+        self.by_prefix
+            .entry(watch.prefix.clone())
+            .or_default()
+            .insert(id);
+        self.by_deadline.insert((deadline, id));
+        self.waiting.insert(
+            id,
+            Waiting {
+                watch,
+                deadline,
+                data,
+            },
+        );
+    }
+
+    /// Removes a watch.
+    pub fn remove(&mut self, id: Id) -> Option<(Watch, T)> {
+        let Waiting {
+            mut watch,
+            deadline,
+            data,
+        } = self.waiting.remove(&id)?;
+        self.by_deadline.remove(&(deadline, id));
+        if let Some(ids) = self.by_prefix.get_mut(&watch.prefix) {
+            ids.remove(&id);
+            if ids.is_empty() {
+                self.by_prefix.remove(&watch.prefix);
+            }
+        }
+        watch.after = self.checked;
+        Some((watch, data))
+    }
+
+    /// Removes any one watch.
+    pub fn pop(&mut self) -> Option<(Watch, T)> {
+        self.remove(*self.waiting.keys().next()?)
+    }
+
+    /// Removes a watch whose deadline has passed.
+    pub fn pop_expired(&mut self, now: Instant) -> Option<(Watch, T)> {
+        let (_, id) = self
+            .by_deadline
+            .first()
+            .filter(|(deadline, _)| *deadline <= now)?;
+        self.remove(*id)
+    }
+
+    /// Returns when to call [`pop_expired`](Self::pop_expired).
+    #[must_use]
+    pub fn next_timeout(&self) -> Option<Instant> {
+        self.by_deadline
+            .first()
+            .map(|(deadline, _)| *deadline + EXPIRY_SLACK)
+    }
+
+    /// Removes the watches whose keys have changed since the last call, or all if those changes are
+    /// not retained. Watches of one prefix are equal and adjacent, so that they can share a reply.
+    pub fn wake(&mut self, log: &dyn ChangeLog) -> Vec<(Watch, T)> {
+        if self.is_empty() {
+            return Vec::new();
+        }
+        let mut ids = Vec::new();
+        if !log.visit_keys(self.checked, &mut |key| {
+            self.take_prefixes_of(key, &mut ids)
+        }) {
+            ids.extend(core::mem::take(&mut self.by_prefix).into_values().flatten());
+        }
+        let woken = ids.into_iter().filter_map(|id| self.remove(id)).collect();
+        self.checked = log.revision();
+        woken
+    }
+
+    fn take_prefixes_of(&mut self, mut key: &[u8], ids: &mut Vec<Id>) {
+        // Every indexed prefix of a key is also a prefix of the key's predecessor in the index.
+        while let Some((before, _)) = self
+            .by_prefix
+            .range::<[u8], _>((Unbounded, Included(key)))
+            .next_back()
+        {
+            let common = before.iter().zip(key).take_while(|(a, b)| a == b).count();
+            key = &key[..common];
+            if common == before.len() {
+                ids.extend(self.by_prefix.remove(key).into_iter().flatten());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    /// The key that each revision changed.
+    impl ChangeLog for Vec<Vec<u8>> {
+        fn revision(&self) -> u64 {
+            self.len() as u64
+        }
+
+        fn is_quiet(&self, watch: &Watch) -> bool {
+            !self[watch.after as usize..]
+                .iter()
+                .any(|key| key.starts_with(&watch.prefix))
+        }
+
+        fn visit_keys(&self, after: u64, visit: &mut dyn FnMut(&[u8])) -> bool {
+            self[after as usize..].iter().for_each(|key| visit(key));
+            true
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_change_wakes_exactly_its_watchers(steps in vec((vec(0..3_u8, 0..5), vec(0..3_u8, 1..5)), 0..40)) {
+            let (mut watches, mut model, mut log) = (Watches::default(), Vec::new(), Vec::new());
+            for (id, (prefix, key)) in steps.into_iter().enumerate() {
+                let watch = Watch { after: log.revision(), prefix };
+                watches.insert(&log, id, watch.clone(), Instant::ZERO, id);
+                model.push((watch, id));
+                log.push(key);
+                let mut woken = watches.wake(&log);
+                woken.sort_by_key(|(_, id)| *id);
+                prop_assert_eq!(woken, Vec::from_iter(model.extract_if(.., |(watch, _)| !log.is_quiet(watch))));
+                model.iter_mut().for_each(|(watch, _)| watch.after += 1);
+                prop_assert_eq!(watches.by_deadline.len(), model.len());
+            }
+        }
+    }
+}
