@@ -312,9 +312,10 @@ impl Composition {
             let value = format!("{word:?}");
             check.name("without", value, word, "message for all keys", &unsharded);
         }
+        // The server answers a store's `scan` by asking all shards.
         let refused = unsharded
             .iter()
-            .filter(|word| !agent.without.contains(**word));
+            .filter(|word| !kind.is_store() && !agent.without.contains(**word));
         let refused: Vec<_> = refused.copied().collect();
         match agent.shards {
             Some(shards) if !refused.is_empty() => {
@@ -402,11 +403,6 @@ mod tests {
             (
                 |agent| drop(agent.routes.insert("stock".into(), ["b".into()].into())),
                 "agent.a: routes.stock = \"b\": there is no such route: the type declares none",
-            ),
-            (
-                |agent| agent.shards = Some(4),
-                "agent.a: shards = 4: no shard can answer \"scan\", which concerns all keys: write \
-                 without = [\"scan\"] to do without it, or remove shards",
             ),
             (
                 |agent| agent.without = ["scan".into()].into(),

@@ -6,13 +6,13 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use chatroom_consensus::{Ballot, Bytes, Change, Members, Message, Record, Status};
 
-fn write_ballot(out: &mut Vec<u8>, ballot: Ballot) {
+pub(crate) fn write_ballot(out: &mut Vec<u8>, ballot: Ballot) {
     out.number(ballot.round);
     out.number(ballot.server.into());
 }
 
 /// Reads a ballot, and fails unless its replica id is below `replicas`.
-fn ballot(from: &mut &[u8], replicas: u32) -> Option<Ballot> {
+pub(crate) fn ballot(from: &mut &[u8], replicas: u32) -> Option<Ballot> {
     let (round, server) = (from.number()?, from.small()?);
     (server < replicas).then_some(Ballot { round, server })
 }

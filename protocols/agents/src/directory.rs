@@ -168,8 +168,17 @@ impl Directory {
 
     /// Returns all groups of an agent while its buckets move, and otherwise none.
     pub(crate) fn resharding(&self, agent: u64) -> Range<usize> {
-        let moves = |index: &usize| !self.table.agents[*index].owners.is_empty();
-        self.agent(agent).filter(moves).map_or(0..0, |agent| {
+        let moves = |index: usize| !self.table.agents[index].owners.is_empty();
+        if self.agent(agent).is_some_and(moves) {
+            self.groups_of(agent)
+        } else {
+            0..0
+        }
+    }
+
+    /// Returns the groups of the agent with an id.
+    pub(crate) fn groups_of(&self, agent: u64) -> Range<usize> {
+        self.agent(agent).map_or(0..0, |agent| {
             let first = self.agents[agent].first;
             first..first + self.table.agents[agent].groups.len()
         })

@@ -4,6 +4,7 @@
 use crate::agent::BucketAddress;
 use crate::codec::{Read, Write};
 use crate::message::{Endpoint, OutboxEntry, Position};
+use crate::query::{Query, QueryId, Response};
 use alloc::vec::Vec;
 
 /// How many hops an envelope may make before it is dropped. Its sender then retransmits it.
@@ -34,12 +35,25 @@ pub(crate) enum Content {
     },
     /// The destination of a move has committed `arrived` bytes. `moved` is (bucket, move number).
     ChunkAck { moved: (u16, u64), arrived: u64 },
+    /// A read that bypasses the log.
+    Query { id: QueryId, query: Query },
+    /// The result of a query, for the server that sent it.
+    Response(Response),
 }
 
 impl Envelope {
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         self.to.write(out);
         match &self.content {
+            Content::Query { id, query } => {
+                out.push(8);
+                id.write(out);
+                query.write(out);
+            }
+            Content::Response(response) => {
+                out.push(9);
+                response.write(out);
+            }
             Content::Entry(entry) => {
                 out.push(0);
                 out.bytes(entry);
@@ -91,6 +105,11 @@ impl Envelope {
                 moved: (from.small()?, from.number()?),
                 arrived: from.number()?,
             },
+            8 => Content::Query {
+                id: QueryId::read(from)?,
+                query: Query::read(from)?,
+            },
+            9 => Content::Response(Response::read(from)?),
             _ => return None,
         };
         Some(Self { to, content })

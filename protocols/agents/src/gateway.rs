@@ -7,6 +7,7 @@
 
 mod barrier;
 mod pipeline;
+pub(crate) mod reads;
 mod relay;
 
 use crate::agent::{Address, BucketAddress, Origin};
@@ -28,6 +29,7 @@ use chatroom_machine::{Conn, Duration, Instant};
 use core::iter::from_fn;
 use core::ops::Range;
 use pipeline::Pipeline;
+use reads::{ReadKind, Readers, Reads};
 use relay::Relays;
 
 /// The bytes that a waiting request counts towards a backlog, in addition to its payload.
@@ -109,6 +111,7 @@ pub(crate) struct Gateway {
     /// timeouts are lenient for a while.
     pub(crate) last_hello_at: Instant,
     pub(crate) relays: Relays,
+    pub(crate) readers: Readers,
 }
 
 /// Whether an agent can commit requests, as far as this server knows. Ordered from best to worst.
@@ -121,6 +124,19 @@ pub(crate) enum Availability {
     NoQuorum,
 }
 
+impl Availability {
+    /// Returns the error text for a request that has timed out.
+    pub(crate) const fn timeout_reason(self) -> &'static str {
+        match self {
+            Self::Deciding => "the agent has not answered in time",
+            Self::NoLeader => {
+                "the agent has no leader: `chatroom status` shows what its replicas lack"
+            }
+            Self::NoQuorum => "too few replicas of the agent are up to decide anything",
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Client {
     /// The agent that the client selected with `agent NAME`.
@@ -131,6 +147,7 @@ pub(crate) struct Client {
     /// `u64::MAX` until the client sends `@grid lines`.
     counts_lines_after: u64,
     pub(crate) pipeline: Pipeline,
+    pub(crate) reads: Reads,
     barrier: Option<Barrier>,
 }
 
@@ -223,7 +240,11 @@ impl Gateway {
     /// Returns whether a client has open requests.
     pub(crate) fn owes(&self, conn: Conn) -> bool {
         let client = self.clients.get(&conn);
-        client.is_some_and(|client| !client.pipeline.is_empty() || client.barrier.is_some())
+        client.is_some_and(|client| {
+            !client.pipeline.is_empty()
+                || !client.reads.queue.is_empty()
+                || client.barrier.is_some()
+        })
     }
 
     /// Returns an error text if the agent's backlog is too large to accept another request.
@@ -269,6 +290,7 @@ impl Gateway {
         };
         self.clients.get(&conn).is_some_and(|client| {
             !client.pipeline.has_room()
+                || !self.has_room_for_reads(conn)
                 || self.waits_at(request).is_some_and(is_backlogged)
                 || client.barrier.is_some() && client.pipeline.has_in_flight()
         })
@@ -287,6 +309,8 @@ impl Gateway {
         };
         self.throttled.remove(&conn);
         self.blocked.remove(&conn);
+        self.readers.ready.remove(&conn);
+        self.readers.backpressured.remove(&conn);
         for request in client.pipeline.requests() {
             if self.requests.get(request).is_some() && self.waits_at(request).is_none() {
                 self.give_up(request);
@@ -319,6 +343,7 @@ impl Gateway {
             wants: String::new(),
             counts_lines_after: u64::MAX,
             pipeline: Pipeline::new(self.budget),
+            reads: Reads::default(),
             barrier: None,
         })
     }
@@ -373,6 +398,11 @@ impl Gateway {
     /// that are ready to send.
     pub(crate) fn reply(&mut self, conn: Conn, reply: Reply) -> Replies {
         self.set_style(conn, Style::default());
+        if self.first_read(conn).is_some() {
+            let size = reply.size();
+            self.push_read(conn, ReadKind::Reply(reply), size);
+            return Vec::new();
+        }
         let request = self.begin(Some(conn), None, 0);
         self.complete(request, reply)
     }
@@ -609,13 +639,19 @@ impl Gateway {
             return self.own.push((request, reply));
         };
         let Some(Client {
-            pipeline, barrier, ..
+            pipeline,
+            barrier,
+            reads,
+            ..
         }) = self.clients.get_mut(&conn)
         else {
             return;
         };
         if self.throttled.contains_key(&conn) {
             self.may_resume.insert(conn);
+        }
+        if !reads.queue.is_empty() {
+            self.readers.ready.insert(conn);
         }
         if matches!(reply, Reply::Text(None)) {
             pipeline.defer(request, self.ticks);
@@ -656,6 +692,7 @@ impl Gateway {
         let mut held_up = core::mem::take(&mut self.blocked);
         held_up.extend(self.throttled.keys());
         for conn in held_up {
+            self.readers.ready.insert(conn);
             let Some(Client { pipeline, .. }) = self.clients.get_mut(&conn) else {
                 continue;
             };
@@ -796,13 +833,7 @@ impl Gateway {
             stream.sent.repeat(now);
             self.send(address, usize::MAX, envelopes);
         }
-        let why = match availability {
-            Availability::Deciding => "the agent has not answered in time",
-            Availability::NoLeader => {
-                "the agent has no leader: `chatroom status` shows what its replicas lack"
-            }
-            Availability::NoQuorum => "too few replicas of the agent are up to decide anything",
-        };
+        let why = availability.timeout_reason();
         let error = Reply::Error(ErrorCode::Uncertain, why.into());
         let complete = |request| self.complete(request, error.clone());
         late.into_iter().flat_map(complete).collect()

@@ -61,6 +61,7 @@ mod keys;
 mod message;
 mod probe;
 mod proposals;
+mod query;
 mod reference;
 mod replica;
 mod reply;

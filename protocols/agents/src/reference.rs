@@ -672,9 +672,7 @@ impl Reference {
                 )
             },
         )?;
-        if spec.local_reads {
-            history.keep_state(observed.index);
-        }
+        history.keep_state(observed.index);
         if history.settings.1.kind != spec.settings.kind
             && let Some(upgraded) = spec.kind.upgrade(&*history.agent)
         {

@@ -5,7 +5,9 @@ mod apply;
 mod changes;
 mod comparison;
 mod message;
+mod queries;
 mod quorum;
+mod read_index;
 mod readiness;
 mod rehash;
 mod repair;
@@ -43,7 +45,9 @@ use chatroom_consensus::{
 };
 use chatroom_machine::{Duration, Instant};
 use core::ops::Range;
+use queries::Queries;
 use quorum::QuorumRule;
+use read_index::ReadIndex;
 use repair::{Repair, Stops};
 use send_window::SendWindow;
 use snapshots::Snapshots;
@@ -83,6 +87,8 @@ pub(crate) struct Replica {
     /// The first slot that was not applied.
     pub(crate) next: u64,
     proposals: Proposals,
+    pub(crate) queries: Queries,
+    read_index: ReadIndex,
     /// The leader's send window for each stream, by (sending bucket, receiver).
     sent: BTreeMap<(u16, Endpoint), SendWindow>,
     /// The streams that may have something new to send, as (sending bucket, receiver).
@@ -229,6 +235,8 @@ impl Replica {
             size: 0,
             next: 0,
             proposals: Proposals::default(),
+            queries: Queries::default(),
+            read_index: ReadIndex::new(env),
             sent: BTreeMap::new(),
             touched: BTreeSet::new(),
             is_stored,
@@ -393,6 +401,7 @@ impl Replica {
                 }
             }
             ToReplica::Repair { from_slot } => self.handle_repair(from, from_slot),
+            ToReplica::ReadIndex(message) => self.handle_index_message(env, from, message, outputs),
             ToReplica::Stopped => self.handle_stopped(env, from),
             ToReplica::Resumed => self.retry_repair(from),
             ToReplica::FetchSnapshot { slot, offset } => {
@@ -541,7 +550,10 @@ impl Replica {
 
     /// Returns whether [`tick`](Self::tick) is needed.
     pub(crate) fn needs_ticks(&self) -> bool {
-        if self.state.rehash.is_migrating() {
+        if self.state.rehash.is_migrating()
+            || self.queries.are_queued()
+            || self.read_index.rounds.in_progress().is_some()
+        {
             return true;
         }
         match &self.log {
@@ -561,14 +573,24 @@ impl Replica {
     }
 
     /// Returns when [`run`](Self::run) must next be called, even without input.
-    pub(crate) fn due(&self) -> Option<Instant> {
-        self.leads().then(|| self.proposals.due(&self.state))?
+    pub(crate) fn due(&self, now: Instant) -> Option<Instant> {
+        let proposal = self
+            .leads()
+            .then(|| self.proposals.due(&self.state))
+            .flatten();
+        // What is due and can't be proposed yet waits for an event, such as a decision.
+        proposal
+            .filter(|at| *at > now)
+            .into_iter()
+            .chain(self.queries.due())
+            .min()
     }
 
     /// Drives elections, retransmissions, repairs and voter changes. Called every 100 ms while
     /// [`needs_ticks`](Self::needs_ticks) is true.
     pub(crate) fn tick(&mut self, env: ReplicaEnv<'_>, disk: Disk, outputs: &mut Outputs) {
         self.send_probe(env, outputs);
+        self.request_confirmations(env, outputs);
         if let Log::Decided(consensus) = &mut self.log {
             if self.is_stored {
                 consensus.set_disk(disk);
@@ -666,7 +688,8 @@ impl Replica {
                     if consensus.has_settled() {
                         proposals.open(state);
                     }
-                    let waits = proposals.has_pending(now, state, scope);
+                    let waits =
+                        proposals.has_pending(now, state, scope) || self.read_index.rounds.waits();
                     consensus.propose(now, waits, || proposals.next(now, state, scope, epoch));
                     if !self.drain(env, outputs) {
                         break;
@@ -686,6 +709,7 @@ impl Replica {
             self.checkpoint(env, outputs);
         }
         self.send_outboxes(env, outputs);
+        self.serve_queries(env, outputs);
     }
 
     /// Updates the backpressure level. Pauses log time while the group has no quorum, is too full
@@ -751,6 +775,7 @@ impl Replica {
                 }
             }
             Output::Leading(_) => {
+                self.read_index.reset_rounds();
                 self.proposals.reset();
                 self.reconfiguration = Reconfiguration::default();
                 self.sent.clear();
@@ -760,7 +785,10 @@ impl Replica {
                     shard: env.scope.shard,
                 });
             }
-            Output::Deposed(_) => self.proposals.reset(),
+            Output::Deposed(_) => {
+                self.read_index.reset_rounds();
+                self.proposals.reset();
+            }
             Output::Disagreement(slot, _) => outputs.events.push(AgentsEvent::Disagreement {
                 agent: Arc::clone(&env.scope.agent.name),
                 slot,

@@ -13,6 +13,7 @@ mod losses;
 mod membership;
 mod operator;
 mod progress;
+mod queries;
 mod reads;
 mod rehash;
 mod replicas;
@@ -323,7 +324,17 @@ impl Protocol for Agents {
     }
 
     fn client_closed(&mut self, client: Conn) {
+        self.cancel_batch(client);
         self.gateway.close(client);
+    }
+
+    fn client_finished(&mut self, client: Conn) -> bool {
+        let Some(reads) = self.gateway.reads(client) else {
+            return false;
+        };
+        reads.is_finished = true;
+        self.gateway.readers.ready.insert(client);
+        true
     }
 
     fn needed_role(command: &Command<'_>) -> Role {
@@ -520,6 +531,7 @@ impl Protocol for Agents {
         if self.balancer.due.take_if(|at| *at <= now).is_some() {
             self.balance_leaders(cx);
         }
+        self.expire_batches(cx);
         if self.works_at.take_if(|at| *at <= now).is_some() {
             self.work(cx);
         }
@@ -540,6 +552,7 @@ impl Protocol for Agents {
             .chain(self.balancer.due)
             .chain(self.ticks_at)
             .chain(self.works_at)
+            .chain(self.gateway.readers.by_deadline.first().map(|(at, _)| *at))
             .min()
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Pipeline {
     ready: usize,
     /// A decaying maximum of the replies' sizes. Each request reserves that much, because a few
     /// bytes of requests can ask for gigabytes of replies.
-    expected_size: usize,
+    pub(super) expected_size: usize,
     /// The tick at which the oldest request last got its deferred answer. While that happens, the
     /// agent is working through a backlog.
     progressed_at: u64,
@@ -37,7 +37,7 @@ pub(crate) struct Pipeline {
     /// never read.
     evicted: u64,
     /// The style of the next request.
-    pub(super) style: Style,
+    pub(crate) style: Style,
 }
 
 #[derive(Debug)]

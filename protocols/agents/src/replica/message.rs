@@ -1,5 +1,6 @@
 //! Messages between the replicas of one group.
 
+use super::read_index::IndexMessage;
 use crate::codec::{Read, Write};
 use crate::consensus_codec::{read_message, write_message};
 use alloc::vec::Vec;
@@ -8,6 +9,7 @@ use chatroom_consensus::{Bytes, Message};
 /// A message to the other replicas of a group.
 pub(crate) enum ToReplica {
     Consensus(Message<Bytes>),
+    ReadIndex(IndexMessage),
     /// A chunk of the snapshot that covers all slots below `slot`. `length` is the whole snapshot's
     /// size in bytes.
     SnapshotChunk {
@@ -56,6 +58,10 @@ impl ToReplica {
                 out.push(16);
                 out.number(*from_slot);
             }
+            Self::ReadIndex(message) => {
+                out.push(32);
+                message.write(out);
+            }
             Self::Stopped => out.push(17),
             Self::Resumed => out.push(18),
             Self::FetchSnapshot { slot, offset } => {
@@ -84,6 +90,7 @@ impl ToReplica {
             },
             17 => Self::Stopped,
             18 => Self::Resumed,
+            32 => Self::ReadIndex(IndexMessage::read(from, replicas)?),
             _ => return None,
         })
     }

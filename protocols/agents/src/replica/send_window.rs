@@ -16,7 +16,7 @@ use chatroom_machine::Instant;
 const OVERHEAD: usize = 64;
 /// The size in bytes of the largest reply that fits into a frame. Several replies of one turn add
 /// up.
-const MAX_REPLY: usize = PEER_TEXT - (1 << 20);
+pub(super) const MAX_REPLY: usize = PEER_TEXT - (1 << 20);
 
 #[derive(Debug, Default)]
 pub(super) struct SendWindow {

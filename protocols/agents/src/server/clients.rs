@@ -24,6 +24,7 @@ impl Agents {
     pub(super) fn handle_command(&mut self, cx: &mut Cx<'_>, client: Conn, command: Command<'_>) {
         match command {
             Command::Message(COUNT_LINES) => {
+                self.flush_reads(cx, client);
                 self.gateway.count_lines(client);
                 let replies = self.gateway.reply(client, Reply::text("lines"));
                 self.reply(cx, replies);
@@ -99,6 +100,20 @@ impl Agents {
         request: &Request<'_>,
         address: BucketAddress,
     ) -> u64 {
+        if let Some(client) = client {
+            self.flush_reads(cx, client);
+        }
+        self.submit_next(cx, client, request, address)
+    }
+
+    /// Queues a request ahead of its client's open reads.
+    pub(super) fn submit_next(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Option<Conn>,
+        request: &Request<'_>,
+        address: BucketAddress,
+    ) -> u64 {
         self.ticks_at.get_or_insert(cx.now() + TICK);
         let agent = self.directory.agent(address.agent);
         let has_short_reply = agent.is_some_and(|agent| {
@@ -166,7 +181,11 @@ impl Agents {
                     self.reply(cx, replies);
                 }
             }
-            Content::Ack { .. } | Content::Entry(_) | Content::ChunkAck { .. } => {}
+            Content::Response(response) => self.handle_response(cx, response),
+            Content::Ack { .. }
+            | Content::Entry(_)
+            | Content::Query { .. }
+            | Content::ChunkAck { .. } => {}
         }
         self.envelopes
             .extend(envelopes.into_iter().map(|envelope| (0, envelope)));

@@ -90,6 +90,8 @@ impl Agents {
             (Endpoint::Agent(address), _) | (_, &Content::Answer { from: address, .. }) => {
                 address.agent
             }
+            (Endpoint::Group(group), Content::Query { .. }) => self.agent_of_group(group),
+            (_, Content::Response(response)) => self.agent_of_group(response.group),
             // Moving key buckets have a lane of their own, so that the agent's clients are served
             // meanwhile.
             (Endpoint::Group(id), _) => !self.agent_of_group(id),

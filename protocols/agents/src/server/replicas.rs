@@ -101,6 +101,7 @@ impl Agents {
         };
         let replica = Replica::new(env, false, self.times.patience(PAUSE));
         let before = self.replicas[group].replace(replica);
+        self.gateway.readers.version = None;
         for peer in directory.group(group).hosts() {
             self.pair(group, peer);
         }
@@ -132,12 +133,10 @@ impl Agents {
         } else {
             self.ticking.remove(&group);
         }
-        // What is due and can't be proposed yet waits for an event, such as a decision.
-        let (size, due, elects) = (replica.size, replica.due(), replica.elects());
+        let (size, due, elects) = (replica.size, replica.due(env.now), replica.elects());
         self.announce_election(cx, group, elects);
         self.announce_stranded(cx, group);
         self.note_work(cx, group);
-        let due = due.filter(|at| *at > env.now);
         let before = match due {
             Some(at) => self.alarm_of.insert(group, at),
             None => self.alarm_of.remove(&group),

@@ -133,6 +133,9 @@ impl Agents {
         request: Request<'_>,
     ) -> Result<(), Refusal> {
         self.check_format(request.header)?;
+        if self.queue_scan(cx, client, agent, &request.message) {
+            return Ok(());
+        }
         let address = self.admit(agent, request.has_message().then_some(&request.message))?;
         let Some(address) = self.address_in_current_format(cx, client, (agent, address), &request)
         else {
@@ -141,6 +144,9 @@ impl Agents {
         if let Some(loss) = self.loss_at(address) {
             return Err((ErrorCode::Unavailable, loss));
         }
+        if self.queue_watch(cx, client, agent, address, &request.message) {
+            return Ok(());
+        }
         if request.header == Header::None
             && self.directory.agents[agent].local_reads
             && !self.gateway.owes(client)
@@ -148,6 +154,11 @@ impl Agents {
             && self
                 .read_locally(cx, client, (agent, address), &request.message)
                 .is_some()
+        {
+            return Ok(());
+        }
+        if request.header == Header::None
+            && self.queue_read(cx, client, agent, address, &request.message)
         {
             return Ok(());
         }

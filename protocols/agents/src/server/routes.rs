@@ -105,7 +105,10 @@ impl Agents {
             (Content::ChunkAck { moved, arrived }, _) => {
                 replica.handle_chunk_ack(cx.now(), moved, arrived)
             }
-            (Content::Ack { .. } | Content::Answer { .. }, _) => {}
+            (Content::Query { id, query }, _) => {
+                replica.handle_query(env, id, query, &mut self.outputs)
+            }
+            (Content::Ack { .. } | Content::Answer { .. } | Content::Response(_), _) => {}
         }
         self.dirty.insert(group);
     }

@@ -34,6 +34,7 @@ impl Agents {
                 self.answer_postponed(cx);
                 self.maintain_table(cx);
                 self.send_again_to_reachable(cx.now());
+                self.start_reads(cx);
                 self.dispatch(cx);
                 self.unthrottle(cx);
                 self.request_checkpoints(cx.now());
@@ -60,6 +61,7 @@ impl Agents {
         !(self.envelopes.is_empty()
             && self.dirty.is_empty()
             && self.reachable.is_empty()
+            && self.gateway.readers.ready.is_empty()
             && self.gateway.unsent.is_empty())
     }
 

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
 /// The timeout of a client's request while its agent has neither a leader nor an election.
-const TIMEOUT: Duration = Duration::from_millis(2_000);
+pub(super) const TIMEOUT: Duration = Duration::from_millis(2_000);
 /// How long a request that its agent has handled but not yet answered may hold back later replies.
 /// It is long enough for the agents that work on it to fail over.
 const DEFERRED_TIMEOUT: Duration = Duration::from_millis(6_000);
@@ -65,7 +65,7 @@ impl Agents {
         }
     }
 
-    fn availability(&self, group: usize) -> Availability {
+    pub(super) fn availability(&self, group: usize) -> Availability {
         if self.may_decide(group) {
             return Availability::Deciding;
         }

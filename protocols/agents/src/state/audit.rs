@@ -322,7 +322,7 @@ impl State {
     }
 }
 
-struct Checksum(u64);
+pub(super) struct Checksum(pub(super) u64);
 
 impl Hasher for Checksum {
     fn finish(&self) -> u64 {

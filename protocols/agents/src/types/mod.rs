@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use chatroom_paxos::OrderedChat;
 pub use locks::Locks;
 pub(crate) use spelling::Respelled;
-pub(crate) use store::FRAMED;
+pub(crate) use store::{FRAMED, unframe};
 pub use store::{Machine, Store};
 
 /// Returns the built-in agent types: `kv`, a [`Store`]; [`locks`](Locks); and `chat`, an

@@ -124,7 +124,7 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
 }
 
 /// The key-value store, with the commands of [`KeyValue`]. It can be sharded by its keys, without
-/// the commands that may concern several: `scan`, `watch`, those of leases, and transactions of
+/// the commands that may concern several: `watch`, those of leases, and transactions of
 /// several keys. The attribute `quota` limits the size of each shard, to 2 GiB by default.
 ///
 /// All spellings of a key reach one shard. That holds for this type only: [`key`](Agent::key)
@@ -134,7 +134,7 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
 pub struct Store(Machine<KeyValue>);
 
 /// Removes [`FRAMED`] from a request, and returns whether it was there.
-const fn unframe(message: &[u8]) -> (&[u8], bool) {
+pub(crate) const fn unframe(message: &[u8]) -> (&[u8], bool) {
     match message {
         [FRAMED, request @ ..] => (request, true),
         request => (request, false),
@@ -173,7 +173,6 @@ impl Store {
 
     /// Handles a command or a timer.
     fn update(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
-        self.0.set_first_id(turn);
         let host = Host {
             index: turn.index(),
             now: Some(turn.now()),
@@ -277,8 +276,10 @@ impl Agent for Store {
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
         if turn.format < Format::V2 {
-            self.0.handle(turn, message);
-        } else if let Some(reply) = self.query(message) {
+            return self.0.handle(turn, message);
+        }
+        self.0.set_first_id(turn);
+        if let Some(reply) = self.query(message) {
             // The reply with the largest value is longer than `Turn::reply` allows.
             turn.outputs
                 .push(Output::Answer(turn.sender.clone(), reply));

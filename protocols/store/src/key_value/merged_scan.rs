@@ -53,6 +53,12 @@ impl ScanPage {
         &self.pairs
     }
 
+    /// Returns the size of the page in bytes.
+    #[must_use]
+    pub const fn size(&self) -> usize {
+        self.size
+    }
+
     /// Adds a pair. Returns `false` if it belongs to a later page.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) -> bool {
         if self.size >= PAGE

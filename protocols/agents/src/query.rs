@@ -1,0 +1,248 @@
+//! Queries: reads that a client's server sends to a replica instead of the log, and their results.
+
+use crate::codec::{Read, Write};
+use crate::keys::GroupId;
+use alloc::vec::Vec;
+use chatroom_machine::Duration;
+use chatroom_replica::watches::Watch;
+use chatroom_store::{Scan, ScanPage};
+
+/// The bytes that a query counts towards a replica's queue, in addition to its payload.
+const OVERHEAD: usize = 128;
+
+/// Identifies the queries that a server sends for one batch of a client's reads, one to each group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct QueryId {
+    pub(crate) server: u32,
+    pub(crate) incarnation: u64,
+    pub(crate) batch: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Query {
+    /// Read-only messages for the agent's handler, each with its bucket.
+    Messages(Vec<(u16, Vec<u8>)>),
+    /// A watch of an unsharded store.
+    Watch {
+        watch: Watch,
+        wait: Duration,
+        is_framed: bool,
+    },
+    /// A scan of some buckets of a sharded store.
+    Scan { scan: Scan, buckets: Vec<u16> },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Response {
+    pub(crate) id: QueryId,
+    pub(crate) group: GroupId,
+    pub(crate) result: QueryResult,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum QueryResult {
+    /// The replica can't answer now, or the first message needs the log.
+    Declined,
+    /// The replies to the first messages. The server must ask again for the others.
+    Replies(Vec<ReadReply>),
+    /// The reply to a watch: changes, or an error.
+    Changes(Vec<u8>),
+    /// No watched key has changed up to `revision`. If a read index has confirmed that, the
+    /// revision is current; otherwise the replica has lost touch with its group.
+    Quiet { revision: u64, is_confirmed: bool },
+    /// The page of those buckets that the group holds.
+    Pairs { page: ScanPage, buckets: Vec<u16> },
+}
+
+/// A handler's reply, and the state that it read. The fields are those of
+/// [`Observed`](crate::Observed).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReadReply {
+    pub(crate) text: Vec<u8>,
+    pub(crate) epoch: u64,
+    pub(crate) version: u64,
+    pub(crate) index: u64,
+    pub(crate) now: Duration,
+}
+
+impl QueryId {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
+        for number in [self.server.into(), self.incarnation, self.batch] {
+            out.number(number);
+        }
+    }
+
+    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
+        Some(Self {
+            server: from.small()?,
+            incarnation: from.number()?,
+            batch: from.number()?,
+        })
+    }
+}
+
+impl Query {
+    pub(crate) fn size(&self) -> usize {
+        OVERHEAD
+            + match self {
+                Self::Messages(messages) => messages
+                    .iter()
+                    .map(|entry| size_of_val(entry) + entry.1.len())
+                    .sum(),
+                Self::Watch { watch, .. } => watch.prefix.len(),
+                Self::Scan { scan, buckets } => {
+                    scan.prefix.len() + scan.after.len() + size_of_val(&**buckets)
+                }
+            }
+    }
+
+    /// Returns the result with which a replica gives up on this query.
+    pub(crate) const fn declined(&self) -> QueryResult {
+        match self {
+            Self::Watch { watch, .. } => QueryResult::Quiet {
+                revision: watch.after,
+                is_confirmed: false,
+            },
+            Self::Messages(_) | Self::Scan { .. } => QueryResult::Declined,
+        }
+    }
+
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Messages(messages) => {
+                out.push(0);
+                out.list(messages, |out, (bucket, message)| {
+                    out.number((*bucket).into());
+                    out.bytes(message);
+                });
+            }
+            Self::Watch {
+                watch,
+                wait,
+                is_framed,
+            } => {
+                out.push(1);
+                out.number(watch.after);
+                out.bytes(&watch.prefix);
+                out.number(wait.as_micros());
+                out.push((*is_framed).into());
+            }
+            Self::Scan { scan, buckets } => {
+                out.push(2);
+                out.bytes(&scan.prefix);
+                out.bytes(&scan.after);
+                out.numbers(buckets);
+            }
+        }
+    }
+
+    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
+        Some(match from.byte()? {
+            0 => Self::Messages(from.list(|from| Some((from.small()?, from.bytes()?.into())))?),
+            1 => Self::Watch {
+                watch: Watch {
+                    after: from.number()?,
+                    prefix: from.bytes()?.into(),
+                },
+                wait: Duration::from_micros(from.small::<u32>()?.into()),
+                is_framed: from.flag()?,
+            },
+            2 => Self::Scan {
+                scan: Scan {
+                    prefix: from.bytes()?.into(),
+                    after: from.bytes()?.into(),
+                },
+                buckets: from.numbers()?,
+            },
+            _ => return None,
+        })
+    }
+}
+
+impl QueryResult {
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Declined | Self::Quiet { .. } => 0,
+            Self::Replies(replies) => replies.iter().map(|reply| reply.text.len()).sum(),
+            Self::Changes(page) => page.len(),
+            Self::Pairs { page, buckets } => page.size() + buckets.len() * OVERHEAD,
+        }
+    }
+}
+
+impl Response {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        self.id.write(out);
+        out.number(self.group);
+        match &self.result {
+            QueryResult::Declined => out.push(0),
+            QueryResult::Replies(replies) => {
+                out.push(1);
+                out.list(replies, |out, reply| {
+                    out.bytes(&reply.text);
+                    for number in [
+                        reply.epoch,
+                        reply.version,
+                        reply.index,
+                        reply.now.as_micros(),
+                    ] {
+                        out.number(number);
+                    }
+                });
+            }
+            QueryResult::Changes(page) => {
+                out.push(2);
+                out.bytes(page);
+            }
+            QueryResult::Quiet {
+                revision,
+                is_confirmed,
+            } => {
+                out.push(3);
+                out.number(*revision);
+                out.push((*is_confirmed).into());
+            }
+            QueryResult::Pairs { page, buckets } => {
+                out.push(4);
+                out.number(page.total);
+                out.list(page.pairs(), |out, (key, value)| {
+                    out.bytes(key);
+                    out.bytes(value);
+                });
+                out.numbers(buckets);
+            }
+        }
+    }
+
+    pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
+        let (id, group) = (QueryId::read(from)?, from.number()?);
+        let result = match from.byte()? {
+            0 => QueryResult::Declined,
+            1 => QueryResult::Replies(from.list(|from| {
+                Some(ReadReply {
+                    text: from.bytes()?.into(),
+                    epoch: from.number()?,
+                    version: from.number()?,
+                    index: from.number()?,
+                    now: Duration::from_micros(from.number()?),
+                })
+            })?),
+            2 => QueryResult::Changes(from.bytes()?.into()),
+            3 => QueryResult::Quiet {
+                revision: from.number()?,
+                is_confirmed: from.flag()?,
+            },
+            4 => {
+                let mut page = ScanPage::default();
+                page.total = from.number()?;
+                from.list(|from| Some(page.insert(from.bytes()?, from.bytes()?)))?;
+                QueryResult::Pairs {
+                    page,
+                    buckets: from.numbers()?,
+                }
+            }
+            _ => return None,
+        };
+        Some(Self { id, group, result })
+    }
+}

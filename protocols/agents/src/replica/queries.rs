@@ -1,0 +1,328 @@
+//! Answers queries from a replica's state, once the log is applied up to their read index.
+
+use super::send_window::MAX_REPLY;
+use super::{Outputs, Replica, ReplicaEnv};
+use crate::envelope::{Content, Envelope};
+use crate::message::Endpoint;
+use crate::query::{Query, QueryId, QueryResult, Response};
+use crate::state::Trials;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use chatroom_machine::{Duration, Instant};
+use chatroom_replica::watches::{ChangeLog, Watch, Watches};
+use chatroom_store::KeyValue;
+
+/// The size in bytes of queued queries and held results above which further queries are declined.
+const MAX_QUEUED: usize = 16 << 20;
+/// How long a query may be queued before it is declined.
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(30_000);
+/// The size in bytes at which a result takes no more replies.
+const RESULT_BUDGET: usize = 256 << 10;
+/// How many bytes of results one pass produces before the server turns to other input.
+const PASS_BUDGET: usize = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct Queries {
+    /// The queries in order of arrival, except that woken watches go first.
+    queue: VecDeque<Queued>,
+    watches: Watches<QueryId, Watcher>,
+    /// Results from a user's agent, each with the last slot that it shows. Like replies from the
+    /// log, they wait until the leader's checksum has confirmed that slot.
+    held: VecDeque<(u64, QueryId, QueryResult)>,
+    /// The bytes in `queue` and `held`.
+    size: usize,
+    /// The leader's log time at the latest read index.
+    leader_time: u64,
+    /// When to go on, if the last pass used up its budget.
+    resumes_at: Option<Instant>,
+    trials: Trials,
+}
+
+#[derive(Debug)]
+struct Queued {
+    id: QueryId,
+    query: Query,
+    since: Instant,
+    awaits: Awaits,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Awaits {
+    /// The answer to the read index request with this number.
+    Index(u64),
+    /// The application of all slots below this one.
+    Slot(u64),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Watcher {
+    id: QueryId,
+    is_framed: bool,
+}
+
+impl Watcher {
+    const fn query(self, watch: Watch) -> Query {
+        Query::Watch {
+            watch,
+            wait: Duration::ZERO,
+            is_framed: self.is_framed,
+        }
+    }
+}
+
+impl Queries {
+    pub(super) fn are_queued(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    pub(super) fn await_index(&self) -> bool {
+        self.queue
+            .back()
+            .is_some_and(|last| matches!(last.awaits, Awaits::Index(_)))
+    }
+
+    /// Gives a read index to the queries that the request `number` covers.
+    pub(crate) fn set_index(&mut self, number: u64, slot: u64, leader_time: u64) {
+        self.leader_time = leader_time;
+        for queued in self.queue.iter_mut().rev() {
+            match queued.awaits {
+                Awaits::Index(awaited) if awaited > number => {}
+                Awaits::Index(_) => queued.awaits = Awaits::Slot(slot),
+                Awaits::Slot(_) => break,
+            }
+        }
+    }
+
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.resumes_at.or_else(|| self.watches.next_timeout())
+    }
+
+    /// Removes a waiting watch, and returns the revision up to which its keys have not changed.
+    pub(crate) fn cancel_watch(&mut self, id: QueryId) -> Option<u64> {
+        self.watches.remove(id).map(|(watch, _)| watch.after)
+    }
+
+    fn pop_if(&mut self, test: impl FnOnce(&Queued) -> bool) -> Option<Queued> {
+        self.size -= self.queue.front().filter(|first| test(first))?.query.size();
+        self.queue.pop_front()
+    }
+}
+
+fn respond(env: ReplicaEnv<'_>, id: QueryId, result: QueryResult, outputs: &mut Outputs) {
+    let content = Content::Response(Response {
+        id,
+        group: env.scope.group.id,
+        result,
+    });
+    outputs.envelopes.push(Envelope {
+        to: Endpoint::Server(id.server),
+        content,
+    });
+}
+
+impl Replica {
+    /// Returns whether this replica applies the log, and leads or is connected to a leader.
+    pub(crate) fn follows_log(&self) -> bool {
+        self.repair.is_none() && (self.leads() || self.leader().is_some())
+    }
+
+    /// Accepts a query. A later [`run`](Self::run) responds to it.
+    pub(crate) fn handle_query(
+        &mut self,
+        env: ReplicaEnv<'_>,
+        id: QueryId,
+        query: Query,
+        outputs: &mut Outputs,
+    ) {
+        if self.queries.size > MAX_QUEUED || !self.follows_log() {
+            return respond(env, id, query.declined(), outputs);
+        }
+        let Query::Watch {
+            watch,
+            wait,
+            is_framed,
+        } = query
+        else {
+            return self.enqueue(env.now, id, query);
+        };
+        self.wake_watches(env.now);
+        let watcher = Watcher { id, is_framed };
+        match self.state.watched_store() {
+            Some(store) if wait > Duration::ZERO && store.is_quiet(&watch) => {
+                self.queries
+                    .watches
+                    .insert(store, id, watch, env.now + wait, watcher);
+            }
+            Some(_) | None => self.enqueue(env.now, id, watcher.query(watch)),
+        }
+    }
+
+    fn enqueue(&mut self, since: Instant, id: QueryId, query: Query) {
+        let awaits = Awaits::Index(self.read_index.requests.enroll());
+        self.queries.size += query.size();
+        self.queries.queue.push_back(Queued {
+            id,
+            query,
+            since,
+            awaits,
+        });
+    }
+
+    fn wake_watches(&mut self, since: Instant) {
+        if !self.queries.watches.is_empty()
+            && let Some(store) = self.state.watched_store()
+        {
+            for (watch, watcher) in self.queries.watches.wake(store) {
+                let query = watcher.query(watch);
+                self.queries.size += query.size();
+                self.queries.queue.push_front(Queued {
+                    id: watcher.id,
+                    query,
+                    since,
+                    awaits: Awaits::Slot(0),
+                });
+            }
+        }
+    }
+
+    /// Wakes watches, drives the read index, and responds to the queries that are ready.
+    pub(super) fn serve_queries(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        let now = env.now;
+        self.queries.resumes_at.take_if(|at| *at <= now);
+        if !self.follows_log() {
+            return self.decline_queries(env, outputs);
+        }
+        self.wake_watches(now);
+        if self
+            .queries
+            .watches
+            .next_timeout()
+            .is_some_and(|at| at <= now)
+        {
+            while let Some((watch, watcher)) = self.queries.watches.pop_expired(now) {
+                self.enqueue(now, watcher.id, watcher.query(watch));
+            }
+        }
+        self.request_index(env, outputs);
+        self.begin_round(env, outputs);
+        self.release_results(env, outputs);
+        self.answer_queries(env, outputs);
+        while let Some(late) = self
+            .queries
+            .pop_if(|first| now.since(first.since) > QUEUE_TIMEOUT)
+        {
+            respond(env, late.id, late.query.declined(), outputs);
+        }
+    }
+
+    fn decline_queries(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        let queries = &mut self.queries;
+        while let Some((watch, watcher)) = queries.watches.pop() {
+            respond(env, watcher.id, watcher.query(watch).declined(), outputs);
+        }
+        for Queued { id, query, .. } in queries.queue.drain(..) {
+            respond(env, id, query.declined(), outputs);
+        }
+        for (_, id, _) in queries.held.drain(..) {
+            respond(env, id, QueryResult::Declined, outputs);
+        }
+        queries.size = 0;
+    }
+
+    fn release_results(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        let unconfirmed = self
+            .state
+            .audit
+            .unconfirmed
+            .front()
+            .map_or(u64::MAX, |batch| batch.expected.slot);
+        let count = self
+            .queries
+            .held
+            .partition_point(|(slot, ..)| *slot < unconfirmed);
+        for (_, id, result) in self.queries.held.drain(..count) {
+            self.queries.size -= result.size();
+            respond(env, id, result, outputs);
+        }
+    }
+
+    fn answer_queries(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        let (next, mut written) = (self.next, 0);
+        let is_ready = |first: &Queued| matches!(first.awaits, Awaits::Slot(slot) if slot <= next);
+        // Equal watches are adjacent, and share one page.
+        let mut shared: Option<(Query, QueryResult)> = None;
+        while self.queries.resumes_at.is_none()
+            && (self.queries.held.is_empty() || self.queries.size <= MAX_QUEUED)
+            && let Some(Queued { id, query, .. }) = self.queries.pop_if(is_ready)
+        {
+            let result = if let Query::Watch { .. } = query {
+                shared.take_if(|(last, _)| *last != query);
+                shared
+                    .get_or_insert_with(|| (query.clone(), self.evaluate(env, query)))
+                    .1
+                    .clone()
+            } else {
+                self.evaluate(env, query)
+            };
+            written += result.size();
+            self.queries.resumes_at =
+                (written >= PASS_BUDGET).then(|| env.now + Duration::from_micros(1));
+            if id.server != env.server && result.size() > MAX_REPLY {
+                respond(env, id, QueryResult::Declined, outputs);
+            } else if let Some(batch) = self.state.audit.unconfirmed.back() {
+                self.queries.size += result.size();
+                self.queries
+                    .held
+                    .push_back((batch.expected.slot, id, result));
+            } else {
+                respond(env, id, result, outputs);
+            }
+        }
+    }
+
+    fn evaluate(&mut self, env: ReplicaEnv<'_>, query: Query) -> QueryResult {
+        match query {
+            _ if !self.state.takes_queries() => query.declined(),
+            Query::Messages(messages) => {
+                let Queries {
+                    leader_time,
+                    trials,
+                    ..
+                } = &mut self.queries;
+                let mut size = 0;
+                let replies = Vec::from_iter(messages.iter().map_while(|(bucket, message)| {
+                    if size > RESULT_BUDGET.min(env.window) {
+                        return None;
+                    }
+                    let reply =
+                        self.state
+                            .query(env.scope, *bucket, message, *leader_time, trials)?;
+                    size += reply.text.len();
+                    Some(reply)
+                }));
+                if replies.is_empty() {
+                    QueryResult::Declined
+                } else {
+                    QueryResult::Replies(replies)
+                }
+            }
+            Query::Watch {
+                watch, is_framed, ..
+            } => {
+                let store = match self.state.watched_store() {
+                    Some(store) => store,
+                    None => &KeyValue::default(),
+                };
+                if store.is_quiet(&watch) {
+                    QueryResult::Quiet {
+                        revision: store.revision(),
+                        is_confirmed: true,
+                    }
+                } else {
+                    QueryResult::Changes(store.query(watch.to_query().as_bytes(), is_framed))
+                }
+            }
+            Query::Scan { scan, buckets } => self.state.scan(env.scope, &scan, buckets),
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Runs the [read index protocol](chatroom_replica::read_index) between the replicas of a group.
+
+use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, send};
+use crate::codec::{Read, Write};
+use crate::consensus_codec::{ballot, write_ballot};
+use crate::message::RESEND_TIMEOUT;
+use alloc::vec::Vec;
+use chatroom_consensus::{Attempt, Ballot, Message};
+use chatroom_replica::read_index::{ReadId, Requests, Rounds, objection};
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum IndexMessage {
+    Request {
+        epoch: u64,
+        number: u64,
+    },
+    /// The requester may read once it has applied all slots below `slot`. `time` is the leader's
+    /// log time.
+    Index {
+        epoch: u64,
+        number: u64,
+        slot: u64,
+        time: u64,
+    },
+    Confirm {
+        ballot: Ballot,
+        round: u64,
+    },
+    Confirmed {
+        ballot: Ballot,
+        round: u64,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct ReadIndex {
+    /// Tells this replica's requests from those of earlier replicas on the same server.
+    epoch: u64,
+    pub(super) requests: Requests,
+    /// The leader that was sent the request in flight.
+    asked: Option<u32>,
+    pub(super) rounds: Rounds,
+}
+
+impl ReadIndex {
+    pub(super) fn new(env: ReplicaEnv<'_>) -> Self {
+        Self {
+            epoch: env.incarnation.rotate_left(32) ^ env.now.as_micros(),
+            requests: Requests::default(),
+            asked: None,
+            rounds: Rounds::default(),
+        }
+    }
+
+    /// Forgets the rounds of an earlier ballot, which may include this replica's own request.
+    pub(super) fn reset_rounds(&mut self) {
+        (self.rounds, self.asked) = Default::default();
+    }
+}
+
+impl Replica {
+    /// Sends a request if reads wait for one, and repeats it if it is overdue or the leader is new.
+    pub(super) fn request_index(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        if !self.queries.await_index() {
+            return;
+        }
+        let leader = self.leads().then(|| env.own_id()).or_else(|| self.leader());
+        let ReadIndex {
+            epoch,
+            requests,
+            asked,
+            ..
+        } = &mut self.read_index;
+        if requests.begin(env.now) || *asked != leader {
+            (requests.attempt, *asked) = (Attempt::first(env.now), leader);
+        } else if requests.attempt.is_late(env.now, RESEND_TIMEOUT) {
+            requests.attempt.repeat(env.now);
+        } else {
+            return;
+        }
+        if let Some((leader, number)) = leader.zip(requests.in_flight()) {
+            let request = IndexMessage::Request {
+                epoch: *epoch,
+                number,
+            };
+            self.send_index_message(env, leader, request, outputs);
+        }
+    }
+
+    /// As leader, begins to confirm the leadership if requests wait for that.
+    pub(super) fn begin_round(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        if let Log::Decided(consensus) = &self.log
+            && self.read_index.rounds.begin(consensus).is_some()
+        {
+            self.request_confirmations(env, outputs);
+        }
+    }
+
+    /// Asks all replicas to confirm the round in progress. Each tick repeats this, since a
+    /// confirmation is lost with its session, and does not count before its sender's disk is known.
+    pub(super) fn request_confirmations(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        if let Some(round) = self.read_index.rounds.in_progress()
+            && let Some(ballot) = self.consensus().and_then(|consensus| consensus.leads())
+        {
+            for to in 0..env.scope.group.replicas.len() as u32 {
+                self.send_index_message(env, to, IndexMessage::Confirm { ballot, round }, outputs);
+            }
+        }
+    }
+
+    fn send_index_message(
+        &mut self,
+        env: ReplicaEnv<'_>,
+        to: u32,
+        message: IndexMessage,
+        outputs: &mut Outputs,
+    ) {
+        if to == env.own_id() {
+            self.handle_index_message(env, to, message, outputs);
+        } else {
+            send(env, to, &ToReplica::ReadIndex(message), outputs);
+        }
+    }
+
+    pub(super) fn handle_index_message(
+        &mut self,
+        env: ReplicaEnv<'_>,
+        from: u32,
+        message: IndexMessage,
+        outputs: &mut Outputs,
+    ) {
+        let (index, time) = (&mut self.read_index, self.proposals.clock.time(env.now));
+        match (message, &self.log) {
+            (IndexMessage::Request { epoch, number }, Log::Direct) => {
+                self.send_index_message(
+                    env,
+                    from,
+                    IndexMessage::Index {
+                        epoch,
+                        number,
+                        slot: 0,
+                        time,
+                    },
+                    outputs,
+                );
+            }
+            (IndexMessage::Request { epoch, number }, Log::Decided(consensus)) => {
+                if consensus.leads().is_some() {
+                    index.rounds.push(
+                        from,
+                        ReadId {
+                            server: from,
+                            epoch,
+                            number,
+                        },
+                    );
+                }
+            }
+            (
+                IndexMessage::Index {
+                    epoch,
+                    number,
+                    slot,
+                    time,
+                },
+                _,
+            ) => {
+                if epoch == index.epoch && index.requests.complete(number) {
+                    self.queries.set_index(number, slot, time);
+                }
+            }
+            (IndexMessage::Confirm { ballot, round }, Log::Decided(consensus)) => {
+                match objection(consensus, ballot) {
+                    Some(promised) => send(
+                        env,
+                        from,
+                        &ToReplica::Consensus(Message::Nack(promised)),
+                        outputs,
+                    ),
+                    None => self.send_index_message(
+                        env,
+                        from,
+                        IndexMessage::Confirmed { ballot, round },
+                        outputs,
+                    ),
+                }
+            }
+            (IndexMessage::Confirmed { ballot, round }, Log::Decided(consensus)) => {
+                if index.rounds.confirm(consensus, from, ballot, round)
+                    && let Some(round) = index.rounds.end()
+                {
+                    for (to, ReadId { epoch, number, .. }) in round.requests() {
+                        self.send_index_message(
+                            env,
+                            to,
+                            IndexMessage::Index {
+                                epoch,
+                                number,
+                                slot: round.slot,
+                                time,
+                            },
+                            outputs,
+                        );
+                    }
+                }
+            }
+            (IndexMessage::Confirm { .. } | IndexMessage::Confirmed { .. }, Log::Direct) => {}
+        }
+    }
+}
+
+impl IndexMessage {
+    pub(super) fn write(self, out: &mut Vec<u8>) {
+        let (tag, ballot, numbers): (_, _, &[u64]) = match self {
+            Self::Request { epoch, number } => (0, None, &[epoch, number]),
+            Self::Index {
+                epoch,
+                number,
+                slot,
+                time,
+            } => (1, None, &[epoch, number, slot, time]),
+            Self::Confirm { ballot, round } => (2, Some(ballot), &[round]),
+            Self::Confirmed { ballot, round } => (3, Some(ballot), &[round]),
+        };
+        out.push(tag);
+        if let Some(ballot) = ballot {
+            write_ballot(out, ballot);
+        }
+        for number in numbers {
+            out.number(*number);
+        }
+    }
+
+    pub(super) fn read(from: &mut &[u8], replicas: u32) -> Option<Self> {
+        Some(match from.byte()? {
+            0 => Self::Request {
+                epoch: from.number()?,
+                number: from.number()?,
+            },
+            1 => Self::Index {
+                epoch: from.number()?,
+                number: from.number()?,
+                slot: from.number()?,
+                time: from.number()?,
+            },
+            2 => Self::Confirm {
+                ballot: ballot(from, replicas)?,
+                round: from.number()?,
+            },
+            3 => Self::Confirmed {
+                ballot: ballot(from, replicas)?,
+                round: from.number()?,
+            },
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! Scans a sharded store: asks each group for a page of its buckets, and merges the pages.
+//!
+//! Every bucket is read exactly once, after a read index of the group that holds it. A bucket that
+//! is moving is asked for again. So each key is read linearizably, but not all at the same moment.
+
+use crate::agent::BucketAddress;
+use crate::format::Format;
+use crate::gateway::reads::{ReadKind, ShardedScan};
+use crate::keys::{BUCKETS, GroupId};
+use crate::message::Endpoint;
+use crate::query::{Query, QueryResult};
+use crate::reply::Reply;
+use crate::server::{Agents, Cx};
+use crate::types::unframe;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use chatroom_machine::Conn;
+use chatroom_store::{Scan, ScanPage};
+
+impl Agents {
+    /// Queues a request if it is a scan of a sharded store, and returns whether it is.
+    pub(in crate::server) fn queue_scan(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        agent: usize,
+        message: &[u8],
+    ) -> bool {
+        let entry = &self.directory.table.agents[agent];
+        if self.format >= Format::V2
+            && self.directory.agents[agent].is_sharded_store()
+            && let Some(scan) = Scan::parse(unframe(message).0)
+            && !entry.spec.without.contains("scan")
+        {
+            let scan = ShardedScan {
+                agent: entry.id,
+                scan,
+                page: ScanPage::default(),
+                missing: (0..BUCKETS).collect(),
+            };
+            self.gateway
+                .push_read(client, ReadKind::Scan(scan.into()), message.len());
+            self.throttle(cx);
+            return true;
+        }
+        false
+    }
+
+    pub(super) fn start_scan(&mut self, cx: &mut Cx<'_>, client: Conn) {
+        let reads = &self.gateway.clients[&client].reads;
+        let ReadKind::Scan(state) = &reads.queue[0].kind else {
+            return;
+        };
+        let mut by_group = BTreeMap::<_, Vec<_>>::new();
+        for &bucket in &state.missing {
+            let group = self.group_of(Endpoint::Agent(BucketAddress {
+                agent: state.agent,
+                bucket,
+            }));
+            if let Some(group) = group.filter(|group| self.routes[*group].is_some()) {
+                by_group.entry(group).or_default().push(bucket);
+            }
+        }
+        if by_group.is_empty() {
+            return self.retry_read(cx, client);
+        }
+        let awaited = by_group
+            .keys()
+            .map(|group| self.directory.group(*group).id)
+            .collect();
+        let (scan, deadline) = (
+            state.scan.clone(),
+            self.batch_deadline(cx.now(), reads.failing_since),
+        );
+        let batch = self.gateway.begin_batch(client, awaited, deadline);
+        for (group, buckets) in by_group {
+            self.send_query(
+                cx,
+                group,
+                batch,
+                Query::Scan {
+                    scan: scan.clone(),
+                    buckets,
+                },
+            );
+        }
+    }
+
+    pub(super) fn handle_scan_result(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        group: GroupId,
+        result: QueryResult,
+    ) {
+        let Some(reads) = self.gateway.reads(client) else {
+            return;
+        };
+        let (ReadKind::Scan(state), Some(batch)) = (&mut reads.queue[0].kind, &mut reads.batch)
+        else {
+            return;
+        };
+        batch.awaited.retain(|awaited| *awaited != group);
+        if let QueryResult::Pairs { page, buckets } = result
+            && !buckets.is_empty()
+        {
+            state.page.merge(&page);
+            for bucket in buckets {
+                state.missing.remove(&bucket);
+            }
+            reads.failing_since = None;
+        }
+        if state.missing.is_empty() {
+            let reply = Reply::text(state.page.to_reply(cx.is_framed(client)));
+            self.finish_read(cx, client, reply);
+        } else if batch.awaited.is_empty() {
+            self.retry_read(cx, client);
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Keeps a client's watch of a store waiting at a replica, through changes of leader and placement.
+
+use crate::agent::BucketAddress;
+use crate::format::Format;
+use crate::gateway::reads::ReadKind;
+use crate::message::Endpoint;
+use crate::query::{Query, QueryResult};
+use crate::reply::Reply;
+use crate::server::{Agents, Cx};
+use crate::types::unframe;
+use alloc::format;
+use alloc::vec::Vec;
+use chatroom_machine::{Conn, Duration};
+use chatroom_replica::escape::to_text;
+use chatroom_replica::watches::{DEFAULT_WAIT, Watch};
+
+/// How long a watch waits at another server before it is sent again. Envelopes may be dropped, so
+/// this bounds both the delay after a loss and the life of a watch whose client has left.
+const REMOTE_WAIT: Duration = Duration::from_millis(1_000);
+
+impl Agents {
+    /// Queues a request if it is a watch of a store, and returns whether it is.
+    pub(in crate::server) fn queue_watch(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        agent: usize,
+        address: BucketAddress,
+        message: &[u8],
+    ) -> bool {
+        let (request, _) = unframe(message);
+        if (request.starts_with(b"watch ") || request.starts_with(b"wait "))
+            && self.format >= Format::V2
+            && self.directory.agents[agent].kind.is_store()
+            && let Some((watch, wait)) = Watch::parse(&to_text(request))
+        {
+            let read = ReadKind::Watch {
+                address,
+                watch,
+                arrived: cx.now(),
+                deadline: cx.now() + wait,
+            };
+            self.gateway.push_read(client, read, message.len());
+            self.throttle(cx);
+            return true;
+        }
+        false
+    }
+
+    pub(super) fn start_watch(&mut self, cx: &mut Cx<'_>, client: Conn) {
+        let (now, reads) = (cx.now(), &self.gateway.clients[&client].reads);
+        let ReadKind::Watch {
+            address,
+            watch,
+            deadline,
+            ..
+        } = &reads.queue[0].kind
+        else {
+            return;
+        };
+        let group = self.group_of(Endpoint::Agent(*address));
+        let Some(group) = group.filter(|group| self.routes[*group].is_some()) else {
+            return self.retry_read(cx, client);
+        };
+        let wait = if reads.failing_since.is_some() {
+            // A read index must first show that the group works again.
+            Duration::ZERO
+        } else if self.queries_locally(group) {
+            deadline.since(now)
+        } else {
+            deadline.since(now).min(REMOTE_WAIT)
+        };
+        let query = Query::Watch {
+            watch: watch.clone(),
+            wait,
+            is_framed: cx.is_framed(client),
+        };
+        let deadline = self.batch_deadline(now, reads.failing_since) + wait;
+        let batch =
+            self.gateway
+                .begin_batch(client, [self.directory.group(group).id].into(), deadline);
+        self.send_query(cx, group, batch, query);
+    }
+
+    pub(super) fn handle_watch_result(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        result: QueryResult,
+    ) {
+        let Some(reads) = self.gateway.reads(client) else {
+            return;
+        };
+        match (result, &mut reads.queue[0].kind) {
+            (QueryResult::Changes(page), _) => self.finish_read(cx, client, Reply::text(page)),
+            (
+                QueryResult::Quiet {
+                    revision,
+                    is_confirmed,
+                },
+                ReadKind::Watch {
+                    watch, deadline, ..
+                },
+            ) => {
+                watch.after = revision;
+                if !is_confirmed {
+                    self.retry_read(cx, client);
+                } else if *deadline <= cx.now() {
+                    self.finish_read(cx, client, Reply::text(format!("changes {revision} 0")));
+                } else {
+                    reads.failing_since = None;
+                    self.gateway.end_batch(client);
+                }
+            }
+            _ => self.retry_read(cx, client),
+        }
+    }
+
+    /// Ends a client's batch, and withdraws its watch from the local replica. Returns whether
+    /// results were outstanding.
+    pub(in crate::server) fn cancel_batch(&mut self, client: Conn) -> bool {
+        let Some(batch) = self.gateway.end_batch(client) else {
+            return false;
+        };
+        let id = self.query_id(batch.number);
+        if let Some(ReadKind::Watch { watch, address, .. }) = self.gateway.first_read(client)
+            && let Some(group) = self.directory.home_of(*address)
+            && let Some(replica) = &mut self.replicas[group]
+            && let Some(revision) = replica.queries.cancel_watch(id)
+        {
+            watch.after = revision;
+        }
+        !batch.awaited.is_empty()
+    }
+
+    /// Ends a long wait that holds up later requests, or whose client has probably exited.
+    pub(super) fn shorten_watch(&mut self, client: Conn) {
+        if let Some(reads) = self.gateway.reads(client)
+            && (reads.is_finished || reads.queue.len() > 1)
+            && let Some(ReadKind::Watch {
+                arrived, deadline, ..
+            }) = self.gateway.first_read(client)
+            && *deadline > *arrived + DEFAULT_WAIT
+        {
+            *deadline = *arrived + DEFAULT_WAIT;
+            self.cancel_batch(client);
+        }
+    }
+
+    /// Sends all watches again, since the replicas at which they wait may be gone.
+    pub(super) fn restart_watches(&mut self) {
+        for client in Vec::from_iter(self.gateway.readers.by_batch.values().copied()) {
+            if let Some(ReadKind::Watch { .. }) = self.gateway.first_read(client) {
+                self.cancel_batch(client);
+            }
+        }
+    }
+}
