@@ -5,12 +5,13 @@ use crate::format::Format;
 use crate::keys::{GroupId, bucket_of};
 use crate::settings::{Settings, Target};
 use crate::table::{Group, Register, TABLE, Table, TableEntry};
-use crate::types::{Respelled, Store};
+use crate::types::{Respelled, Store, unframe};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use chatroom_store::Scan;
 use core::ops::Range;
 
 /// An agent of the table, with its type and routes resolved.
@@ -174,6 +175,14 @@ impl Directory {
         } else {
             0..0
         }
+    }
+
+    /// Parses a message if it is a scan that all shards of a store answer together.
+    pub(crate) fn sharded_scan(&self, agent: usize, message: &[u8]) -> Option<Scan> {
+        let scan = self.agents[agent]
+            .is_sharded_store()
+            .then(|| Scan::parse(unframe(message).0))?;
+        scan.filter(|_| !self.table.agents[agent].spec.without.contains("scan"))
     }
 
     /// Returns the groups of the agent with an id.

@@ -198,6 +198,11 @@ impl<Id: Copy + Ord, T> Watches<Id, T> {
         woken
     }
 
+    /// Injected bug: no change wakes the watches that wait now.
+    pub fn inject_lost_wakeups(&mut self) {
+        self.by_prefix.clear();
+    }
+
     fn take_prefixes_of(&mut self, mut key: &[u8], ids: &mut Vec<Id>) {
         // Every indexed prefix of a key is also a prefix of the key's predecessor in the index.
         while let Some((before, _)) = self

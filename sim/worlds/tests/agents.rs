@@ -102,6 +102,8 @@ const FLAWS: [(Flaw, &str); 41] = [
 ];
 
 const DEFECTS: &[(Defect, &str)] = &[
+    (Defect::StaleRead, "linearizable"),
+    (Defect::WatchNeverWoken, PROGRESS),
     (Defect::AbsentAwaited, PROGRESS),
     (Defect::MovedWithoutSessions, "exactly-once"),
     (Defect::AbsentMisnamed, PROGRESS),

@@ -110,6 +110,14 @@ impl Reference {
     #[must_use]
     pub fn dependencies(&self, server: u32, agent: &str, message: &[u8]) -> Vec<Dependency> {
         let (known, directory) = (self.directory_of(server), &self.directory);
+        if let Some(agent) = known.find(agent)
+            && known.sharded_scan(agent, message).is_some()
+        {
+            return self.describe(
+                directory.groups_of(known.agents[agent].id).collect(),
+                Some(server),
+            );
+        }
         let address = known
             .find(agent)
             .and_then(|agent| known.address(agent, message));

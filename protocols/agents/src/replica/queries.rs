@@ -102,6 +102,10 @@ impl Queries {
         self.watches.remove(id).map(|(watch, _)| watch.after)
     }
 
+    pub(crate) fn inject_lost_wakeups(&mut self) {
+        self.watches.inject_lost_wakeups();
+    }
+
     fn pop_if(&mut self, test: impl FnOnce(&Queued) -> bool) -> Option<Queued> {
         self.size -= self.queue.front().filter(|first| test(first))?.query.size();
         self.queue.pop_front()

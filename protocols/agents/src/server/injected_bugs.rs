@@ -2,6 +2,7 @@
 //! production server, and corrupts its input or state to break one rule.
 
 mod changes;
+mod reads;
 
 use super::{Agents, Command, Cx};
 use crate::agent::{Address, BucketAddress, Origin};
@@ -144,6 +145,10 @@ injected_bugs! {
     #[non_exhaustive]
     enum Defect;
 
+    /// A replica answers a read without a read index.
+    StaleRead: "stale-read",
+    /// A change does not wake its watchers.
+    WatchNeverWoken: "watch-never-woken",
     /// A change waits for a minority that is down.
     AbsentAwaited: "absent-awaited",
     /// A bucket moves to another shard without the sessions that have used it.
@@ -305,7 +310,11 @@ impl Flawed {
                     *text = None;
                 }
             }
-            Content::Ack { .. } | Content::Answer { .. } | Content::ChunkAck { .. } => {}
+            Content::Ack { .. }
+            | Content::Answer { .. }
+            | Content::ChunkAck { .. }
+            | Content::Query { .. }
+            | Content::Response(_) => {}
         }
         Some(envelope)
     }
@@ -468,6 +477,10 @@ impl Protocol for Flawed {
         self.agents.framed_command(cx, client, command, frame);
     }
 
+    fn client_finished(&mut self, client: Conn) -> bool {
+        self.agents.client_finished(client)
+    }
+
     fn client_closed(&mut self, client: Conn) {
         self.agents.client_closed(client);
     }
@@ -550,6 +563,7 @@ impl Protocol for Flawed {
 
     fn flush(&mut self, cx: &mut Cx<'_>) {
         self.inject_membership_bug(cx);
+        self.inject_read_bug(cx);
         match self.bug {
             Some(Flaw::LocalClock) => {
                 let now = cx.now().since(Instant::ZERO).as_micros();

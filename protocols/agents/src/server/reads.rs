@@ -166,11 +166,54 @@ mod tests {
         assert_eq!(answered, ("one\ntwo\n".repeat(2), 1));
     }
 
+    /// Calls all its messages reads, though only `get` is one.
+    #[derive(Clone, Debug, Default, Hash)]
+    struct Impure(u8);
+
+    impl Agent for Impure {
+        const MESSAGES: &'static [&'static str] = &["get"];
+
+        fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
+            match message {
+                b"add" => self.0 += 1,
+                b"wake" => turn.wake(chatroom_machine::Duration::from_millis(1_000), "add"),
+                b"index" => return turn.reply([b'0' + turn.index() as u8]),
+                _ => {}
+            }
+            turn.reply([b'0' + self.0]);
+        }
+
+        fn snapshot(&self, out: &mut Vec<u8>) {
+            out.push(self.0);
+        }
+
+        fn restore(snapshot: &[u8]) -> Option<Self> {
+            snapshot.first().copied().map(Self)
+        }
+
+        fn changes(_: &[u8]) -> bool {
+            false
+        }
+    }
+
     #[test]
-    fn local_reads_do_without_the_log() {
+    fn a_read_with_effects_goes_through_the_log() {
+        let lines = ["add\n", "add\n", "get\n", "wake\n", "index\n"];
+        let answered = ask_of([AgentType::of::<Impure>("kv")].into(), false, &lines);
+        assert_eq!(answered, ("1\n2\n2\n2\n3\n".into(), 4));
+    }
+
+    #[test]
+    fn pipelined_reads_keep_their_order_among_writes() {
+        let (answers, logged) = ask(false, &["put a 1\nget a\nput a 2\nget a\nget b\n"]);
+        assert_eq!((&*answers, logged), ("ok\nvalue 1\nok\nvalue 2\nnone\n", 3));
+    }
+
+    #[test]
+    fn reads_do_without_the_log() {
         let lines = ["put a 1\n", "get a\n", "get b\n", "delete a\n", "get a\n"];
         let answers = "ok\nvalue 1\nnone\nok\nnone\n".to_owned();
-        assert_eq!(ask(false, &lines), (answers.clone(), 5));
+        assert_eq!(ask(false, &lines), (answers.clone(), 2));
         assert_eq!(ask(true, &lines), (answers, 2));
     }
 }

@@ -5,6 +5,7 @@ use super::availability::{Availability, NOT_ANSWERED, TRUE_ERRORS};
 use super::clients::{Exchange, ONE_REPLY, Pipeline, Request};
 use super::history::History;
 use super::locks::Locks;
+use super::reads::Reads;
 use super::retries::Retries;
 use super::scenario::{Scenario, is_deployed};
 use super::servers::Servers;
@@ -34,6 +35,8 @@ pub struct Judge {
     availability: Availability,
     locks: Locks,
     retries: Retries,
+    /// Only in the scenario whose keys never change.
+    reads: Option<Reads>,
     writes: Writes,
     history: History,
     /// Only in the scenario in which servers join and leave.
@@ -151,6 +154,7 @@ impl Judge {
             availability: Availability::new(plan),
             locks: Locks::default(),
             retries: Retries::default(),
+            reads: matches!(Scenario::of(plan), Ok(Some(Scenario::Reads))).then(Reads::default),
             writes: Writes::default(),
             history: History::default(),
             servers: matches!(Scenario::of(plan), Ok(Some(Scenario::Servers)))
@@ -193,6 +197,9 @@ impl Judge {
             }
         }
         for mut request in unanswered {
+            if let Some(reads) = &self.reads {
+                reads.allow_wait(&mut request);
+            }
             request.refresh(&self.reference);
             let checked = self
                 .availability
@@ -236,6 +243,9 @@ impl Judge {
         let (availability, counts) = (&self.availability, &mut self.sometimes);
         self.locks.check(exchange, availability, counts)?;
         self.retries.check(exchange, counts)?;
+        if let Some(reads) = &mut self.reads {
+            reads.check(exchange, counts)?;
+        }
         self.writes.check(exchange, counts)?;
         self.history.check(exchange)?;
         if self.has_two_handlers && exchange.reply.starts_with("payments") {
@@ -388,6 +398,9 @@ impl<M: Machine<Event = NodeEvent<AgentsEvent>>> LineObserver<M> for Judge {
             return Ok(());
         };
         request.refresh(&self.reference);
+        if let Some(reads) = &self.reads {
+            reads.allow_wait(&mut request);
+        }
         let exchange = Exchange {
             request,
             reply,

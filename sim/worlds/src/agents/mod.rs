@@ -13,6 +13,7 @@ mod faults;
 mod generate;
 mod history;
 mod locks;
+mod reads;
 mod retries;
 mod scenario;
 mod servers;

@@ -11,11 +11,10 @@ use crate::message::Endpoint;
 use crate::query::{Query, QueryResult};
 use crate::reply::Reply;
 use crate::server::{Agents, Cx};
-use crate::types::unframe;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
-use chatroom_store::{Scan, ScanPage};
+use chatroom_store::ScanPage;
 
 impl Agents {
     /// Queues a request if it is a scan of a sharded store, and returns whether it is.
@@ -28,9 +27,7 @@ impl Agents {
     ) -> bool {
         let entry = &self.directory.table.agents[agent];
         if self.format >= Format::V2
-            && self.directory.agents[agent].is_sharded_store()
-            && let Some(scan) = Scan::parse(unframe(message).0)
-            && !entry.spec.without.contains("scan")
+            && let Some(scan) = self.directory.sharded_scan(agent, message)
         {
             let scan = ShardedScan {
                 agent: entry.id,

@@ -1,6 +1,7 @@
 //! Generates the plans of scenarios. Most have a few faults that are seconds apart: between the
 //! dense faults of other plans no lock runs out undisturbed, and little has to be available.
 
+mod reads;
 mod retries;
 mod servers;
 
@@ -63,6 +64,7 @@ impl Scenario {
             script.spread_faults(families, choice.on("faults"));
         }
         match self {
+            Self::Reads => script.add_reads(choice),
             Self::Locks => script.add_locks(choice),
             Self::Retries => script.add_retries(choice),
             Self::Keys => script.add_keys(families, choice),

@@ -34,6 +34,8 @@ pub(super) enum Scenario {
     Locks,
     /// Clients repeat requests in sessions at any server, while shards split and merge.
     Retries,
+    /// Clients get, scan and watch keys as others create them, while a store is split.
+    Reads,
     /// Clients create and read keys in several spellings, and a disk is lost.
     Keys,
     /// An operator adds a server, changes agents while one is down, and removes one.
@@ -49,6 +51,7 @@ impl Scenario {
         match self {
             Self::Locks => "locks",
             Self::Retries => "retries",
+            Self::Reads => "reads",
             Self::Keys => "keys",
             Self::Servers => "servers",
             Self::Flood => "flood",
@@ -62,6 +65,7 @@ impl Scenario {
         match Choice::seed(seed).on(SCENARIO).below(16) {
             _ if profile == Profile::Bytes => None,
             0..=2 => Some(Self::Locks),
+            12 => Some(Self::Reads),
             3 => Some(Self::Keys),
             4 => Some(Self::Flood),
             5 => Some(Self::Deploy),
@@ -78,6 +82,7 @@ impl Scenario {
         let all = [
             Self::Locks,
             Self::Retries,
+            Self::Reads,
             Self::Keys,
             Self::Servers,
             Self::Flood,
@@ -87,7 +92,7 @@ impl Scenario {
             None => fault(
                 0,
                 format!(
-                    "note {SCENARIO} {name:?}: expected locks, retries, keys, servers, flood or deploy"
+                    "note {SCENARIO} {name:?}: expected locks, reads, retries, keys, servers, flood or deploy"
                 ),
             ),
             found => Ok(found),
@@ -148,6 +153,14 @@ impl Scenario {
                 };
                 vec![tally, sharded(2)]
             }
+            Self::Reads => vec![
+                AgentSpec {
+                    shards: Some(2),
+                    by_chain: false,
+                    ..replicated("store", "kv")
+                },
+                replicated("watched", "kv"),
+            ],
             Self::Keys => vec![sharded(2), single],
             Self::Servers => {
                 let anywhere = |spec, voters| AgentSpec {

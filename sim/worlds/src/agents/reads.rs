@@ -1,0 +1,140 @@
+//! Checks gets, scans and watches against what other clients were told. Each key is created once and
+//! never changed, so its reads are linearizable if none misses it after any reply has shown it.
+
+use super::clients::{Exchange, Request};
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::observer::Violation;
+use chatroom_sim::sometimes::Sometimes;
+use std::collections::BTreeMap;
+
+/// Property: a read shows each key that a client knew of when the read was sent.
+const LINEARIZABLE: &str = "linearizable";
+/// Property: a watch reports every change to its keys, up to the revision that it names.
+const NO_GAP: &str = "no-gap";
+
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    /// The step and time at which a reply first showed each key, by agent and key.
+    known: BTreeMap<(String, String), (u64, Instant)>,
+    /// The revision that created each watched key, and the step of that reply.
+    revisions: BTreeMap<String, (u64, u64)>,
+    pages: Vec<Page>,
+}
+
+/// The reply to a watch from revision 0.
+#[derive(Debug)]
+struct Page {
+    prefix: String,
+    through: u64,
+    reply: String,
+    step: u64,
+}
+
+impl Reads {
+    /// Starts a watch's deadline at the end of its wait, or when a client learned of a change.
+    pub(super) fn allow_wait(&self, request: &mut Request) {
+        if let ["wait", millis, "watch", _, prefix] = *request.words()
+            && let Ok(millis) = millis.parse()
+        {
+            let changes = self
+                .known
+                .iter()
+                .filter(|((agent, key), _)| *agent == request.agent && key.starts_with(prefix));
+            let end = request.first_in_line + Duration::from_millis(millis);
+            request.first_in_line = changes
+                .map(|(_, (_, at))| *at)
+                .fold(end, Instant::min)
+                .max(request.first_in_line);
+        }
+    }
+
+    pub(super) fn check(
+        &mut self,
+        exchange: &Exchange<'_>,
+        counts: &mut Sometimes,
+    ) -> Result<(), Violation> {
+        let (request, step) = (&exchange.request, exchange.step);
+        let shown = match (
+            &*request.words(),
+            &*Vec::from_iter(exchange.reply.split(' ')),
+        ) {
+            (["cas", key, "-", _], ["ok"]) | (["get", key], ["value", ..]) => vec![*key],
+            (["get", key], ["none"]) => return self.check_missed(exchange, |known| known == *key),
+            (["scan"], ["pairs", count, "of", total, pairs @ ..]) => {
+                counts.hit("shards were scanned");
+                let keys = Vec::from_iter(pairs.iter().copied().step_by(2));
+                Violation::unless(count == total, LINEARIZABLE, exchange.steps(), || {
+                    format!("{exchange}, which counts a key twice")
+                })?;
+                self.check_missed(exchange, |known| !keys.contains(&known))?;
+                keys
+            }
+            (["commit", "put", key, _], ["revision", revision]) => {
+                self.revisions
+                    .insert((*key).into(), (revision.parse().unwrap_or_default(), step));
+                vec![*key]
+            }
+            (["wait", _, "watch", "0", prefix], ["changes", through, count, ..]) => {
+                counts.hit(if *count == "0" {
+                    "a watch expired"
+                } else {
+                    "a watch reported changes"
+                });
+                self.check_missed(exchange, |known| *count == "0" && known.starts_with(prefix))?;
+                self.pages.push(Page {
+                    prefix: (*prefix).into(),
+                    through: through.parse().unwrap_or(u64::MAX),
+                    reply: exchange.reply.into(),
+                    step,
+                });
+                Vec::new()
+            }
+            _ => return Ok(()),
+        };
+        for key in shown {
+            self.known
+                .entry((request.agent.clone(), key.into()))
+                .or_insert((step, exchange.received));
+        }
+        self.check_pages()
+    }
+
+    fn check_missed(
+        &self,
+        exchange: &Exchange<'_>,
+        is_missed: impl Fn(&str) -> bool,
+    ) -> Result<(), Violation> {
+        self.known
+            .iter()
+            .try_for_each(|((agent, key), &(since, _))| {
+                let is_stale = *agent == exchange.request.agent
+                    && since < exchange.request.step
+                    && is_missed(key);
+                Violation::unless(!is_stale, LINEARIZABLE, [since, exchange.step], || {
+                    format!("{exchange}, though a client already knew of the key {key}")
+                })
+            })
+    }
+
+    /// Compares all pages with all writes, since a watcher may hear of a write before its author.
+    fn check_pages(&self) -> Result<(), Violation> {
+        for Page {
+            prefix,
+            through,
+            reply,
+            step,
+        } in &self.pages
+        {
+            for (key, (revision, written)) in &self.revisions {
+                let belongs = key.starts_with(prefix) && revision <= through;
+                let is_listed = reply.contains(&format!(" {revision} put {key} "));
+                Violation::unless(belongs == is_listed, NO_GAP, [*written, *step], || {
+                    format!(
+                        "a watch of {prefix} got {reply:?}, though revision {revision} wrote {key}"
+                    )
+                })?;
+            }
+        }
+        Ok(())
+    }
+}

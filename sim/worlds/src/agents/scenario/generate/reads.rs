@@ -1,0 +1,79 @@
+//! Generates plans in which clients get, scan and watch keys just as others create them.
+
+use super::Script;
+use crate::agents::scenario::Scenario;
+use chatroom_sim::generate::{MS, WARM_UP};
+use chatroom_sim::names::Client;
+use chatroom_sim::plan::Change;
+use chatroom_sim::random::Choice;
+
+/// The operator's client number. Each watcher has one of the numbers after it.
+const OPERATOR: u8 = 2;
+const WATCHERS: u8 = 5;
+
+impl Script {
+    pub(super) fn add_reads(&mut self, choice: Choice) {
+        // Over tiny buffers, deadlines are lenient.
+        (self.plan.net.read, self.plan.net.buffer) = (16 << 10, 64 << 10);
+        let split_at = choice
+            .on("split")
+            .between(WARM_UP, self.plan.phases.heal.as_micros());
+        let mut goal = Scenario::Reads.composition(&self.plan);
+        goal.agents[0].shards = Some(3);
+        self.say_as(
+            OPERATOR,
+            split_at,
+            choice,
+            goal.to_orders() + "@grid apply\n",
+        );
+        for key in 0..30 {
+            let choice = choice.at(key);
+            let at = if key < 10 {
+                split_at + choice.on("moving").below(500 * MS)
+            } else {
+                self.moment(choice)
+            };
+            self.say(
+                at,
+                choice,
+                "store",
+                &format!("get {key}\ncas {key} - {key}\nget {key}"),
+            );
+            for line in [format!("get {key}"), "scan".into()] {
+                let choice = choice.on(&line);
+                self.say(
+                    at + choice.on("after").below(200 * MS),
+                    choice,
+                    "store",
+                    &line,
+                );
+            }
+        }
+        for watcher in 1..=WATCHERS {
+            let choice = choice.on("watcher").at(watcher.into());
+            let (at, wait) = (self.moment(choice), choice.on("wait").below(20_000));
+            let lines = format!("agent watched\nrevision\nwait {wait} watch 0 {watcher}/\n");
+            self.say_as(OPERATOR + watcher, at, choice, lines);
+            for key in 0..choice.on("count").below(4) {
+                let choice = choice.at(key);
+                let soon = at + choice.on("after").below(500 * MS);
+                let at = if choice.on("soon").chance(700) {
+                    soon
+                } else {
+                    self.moment(choice)
+                };
+                self.say(
+                    at,
+                    choice,
+                    "watched",
+                    &format!("revision\ncommit put {watcher}/{key} x"),
+                );
+            }
+        }
+    }
+
+    fn say_as(&mut self, number: u8, at: u64, choice: Choice, lines: String) {
+        let host = self.host(choice);
+        self.push(at, Change::Say(Client { host, number }, lines.into()));
+    }
+}
