@@ -91,7 +91,10 @@ fn store_takes_any_bytes_and_splits_scans() -> Result<(), Error> {
     assert_eq!(store.command(&[b"put", b"a b", b""])?, b"ok");
     assert_eq!(store.query(&[b"get", b"a b"])?, b"value 0-");
     assert_eq!(code(store.put("", "x")), ErrorCode::Invalid);
-    assert_eq!(code(store.put("x", [b'x'; 70_000])), ErrorCode::TooLong);
+    assert_eq!(
+        code(store.put("x", vec![b'x'; 3 << 20])),
+        ErrorCode::TooLong
+    );
     assert!(store.delete("a b")?);
     Ok(())
 }

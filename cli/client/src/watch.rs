@@ -10,6 +10,8 @@ const LONG_POLL: Duration = Duration::from_secs(1);
 /// The longest that a server is asked to wait, or three timeouts if that is less. A longer wait makes
 /// an idle watch cheaper, but a server that hangs is noticed only after the wait.
 const MAX_WAIT: Duration = Duration::from_secs(30);
+/// The pause between requests to an agent that can't wait, because its grid is not fully upgraded.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A key that was written or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,8 +134,14 @@ impl Watch {
         }
         // A short wait finds a server that works within the timeout. Agents answer a plain `watch`
         // at once, and earlier releases of `--protocol kv` know no other.
-        let is_agent = self.link.service.agent().is_some();
-        let request = self.request(if is_agent { "wait 1000 watch" } else { "watch" });
+        if self.link.service.agent().is_some() {
+            let request = self.request("wait 1000 watch");
+            match self.link.ask(call, &request, Retry::Freely) {
+                Err(error) if error.may_be_unsupported() => std::thread::sleep(POLL_INTERVAL),
+                reply => return reply.map(Some),
+            }
+        }
+        let request = self.request("watch");
         self.link.ask(call, &request, Retry::Freely).map(Some)
     }
 

@@ -9,13 +9,15 @@ from ._channel import check_deadline
 from ._connection import Connection
 from ._errors import UNSUPPORTED, Error, ExpiredError
 from ._link import Call, Link, Repeat
-from ._steps import Steps
+from ._steps import Steps, sleep
 from ._stream import StreamCore
 from ._words import Data, Words, command, counted
 
 # The longest that a server is asked to wait, in seconds, or three time limits if that is less. A
 # longer wait makes an idle watch cheaper, but a server that hangs is noticed only after the wait.
 _MAX_WAIT = 30.0
+# The pause between requests to an agent that can't wait, because its grid is not fully upgraded.
+_POLL_INTERVAL = 0.1
 
 
 class Change(NamedTuple):
@@ -77,8 +79,13 @@ class WatchCore(StreamCore[Change]):
                 return
         # A short wait finds a server that works within the time limit. Agents answer a plain
         # `watch` at once, and earlier releases of `--protocol kv` know no other.
-        head = b"watch" if self.link.service.agent is None else b"wait 1000 watch"
-        self._handle((yield from self.link.ask(self._request(head), Repeat.FREELY)))
+        if self.link.service.agent is not None:
+            try:
+                self._handle((yield from self.link.ask(self._request(b"wait 1000 watch"), Repeat.FREELY)))
+                return
+            except UNSUPPORTED:
+                yield from sleep(_POLL_INTERVAL)
+        self._handle((yield from self.link.ask(self._request(b"watch"), Repeat.FREELY)))
 
     def _listen(self, connection: Connection, ends: float, *, may_wait_longer: bool) -> Steps[None]:
         """Waits for the reply to a long watch, which stays outstanding if the call `ends` first."""

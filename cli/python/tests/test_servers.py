@@ -33,7 +33,7 @@ class Services:
         self.assertEqual(list(store.scan()), pairs)
         self.assertEqual(store.command("put", "é b", ""), b"ok")
         self.assertRaises(chatroom.InvalidError, store.put, "", "x")
-        self.assertRaises(chatroom.TooLongError, store.put, "x", "x" * 70_000)
+        self.assertRaises(chatroom.TooLongError, store.put, "x", "x" * (3 << 20))
         self.assertRaisesRegex(TypeError, "5: expected bytes or str", store.put, "x", 5)
         self.assertTrue(store.delete("é b".encode()))
 
