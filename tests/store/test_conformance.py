@@ -5,7 +5,6 @@
 """
 
 import faulthandler
-import functools
 import itertools
 import random
 import types
@@ -20,12 +19,13 @@ from support import KV, Service
 AGENTS = '[agent.whole]\ntype = "kv"\nvoters = 3\n[agent.sharded]\ntype = "kv"\nvoters = 3\nshards = 3\n'
 HOUR, MIB = 3_600_000, 1 << 20
 CASES = itertools.count()
+SERVERS = {}
 
 
-@functools.cache
-def servers(has_agents):
+def setUpModule():
     owner = types.SimpleNamespace(addCleanup=unittest.addModuleCleanup)
-    return (Service(owner, tail=AGENTS) if has_agents else Service(owner, KV)).addresses
+    SERVERS[None] = Service(owner, KV).addresses
+    SERVERS["whole"] = SERVERS["sharded"] = Service(owner, tail=AGENTS).addresses
 
 
 class Base:
@@ -34,7 +34,7 @@ class Base:
         faulthandler.dump_traceback_later(4 * TIMEOUT, exit=True)
         self.addCleanup(faulthandler.cancel_dump_traceback_later)
         # Each case has its own keys, and begins at the next server.
-        number, addresses = next(CASES), servers(self.agent is not None)
+        number, addresses = next(CASES), SERVERS[self.agent]
         self.servers = addresses[number % 3 :] + addresses[: number % 3]
         self.prefix = b"%d/" % number
         self.key, self.second = self.prefix + b"a", self.prefix + b"b"
