@@ -1,9 +1,15 @@
 //! Client connections and their reply queues. This module does not interpret commands, which is the
 //! protocol's job, and knows nothing about peers.
 
+mod budget;
 mod connection_slots;
+mod feed;
+mod wait_list;
 
-use crate::config::Limits;
+pub(crate) use connection_slots::SlotRequest;
+pub(crate) use wait_list::Wait;
+
+use crate::config::{CLIENT_MEMORY, Limits};
 use crate::error_code::ErrorCode;
 use crate::event::{CloseReason, NodeEvent};
 use crate::frame::Framer;
@@ -12,23 +18,33 @@ use crate::slots::Owner;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
+use budget::Budget;
 use chatroom_machine::Instant;
 use chatroom_machine::{Action, ApiMisuse, Conn, Incoming, Rights};
+use connection_slots::{ConnectionSlots, Slot};
+use feed::{Feed, Span};
 use memchr::memchr_iter;
+use wait_list::WaitList;
 
 /// Size in bytes at which a queued reply buffer stops growing and a new one is started. A buffer's
 /// memory is freed only after all of it has been sent.
 const CHUNK_SIZE: usize = 64 << 10;
 /// Estimated memory overhead of a queued item in bytes: its queue entry and its allocation.
 const OVERHEAD: usize = 64;
-/// How many bytes of errors may be queued for a connection that has sent no valid command, before
-/// it is no longer read from.
-const UNIDENTIFIED_REPLY_LIMIT: usize = 4 << 10;
+/// How many bytes of input or output a client may buffer without being paused, even if it has sent
+/// no valid command or memory is short.
+pub(crate) const SMALL_BUFFER: usize = 4 << 10;
+/// Up to this many clients, visiting or copying for each costs less than avoiding it.
+pub(crate) const FEW_CLIENTS: usize = 32;
+/// How many items an empty reply queue keeps room for.
+const IDLE_CAPACITY: usize = 8;
 
 /// Output that is queued for a client.
 #[derive(Clone, Debug, Hash)]
 enum Item {
     Owned(Vec<u8>),
+    /// Lines that many subscribers share.
+    Published(Span),
     /// A byte range that the protocol owns, such as a part of its log. It is sent without copying.
     Shared {
         from: u64,
@@ -40,8 +56,26 @@ impl Item {
     fn len(&self) -> u64 {
         match self {
             Self::Owned(text) => text.len() as u64,
+            Self::Published(span) => (span.to - span.from) as u64,
             Self::Shared { from, to } => to - from,
         }
+    }
+
+    /// Returns the bytes of memory that only this item uses.
+    const fn memory(&self) -> usize {
+        match self {
+            Self::Owned(text) => OVERHEAD + text.len(),
+            Self::Published(_) | Self::Shared { .. } => OVERHEAD,
+        }
+    }
+
+    /// Drops the item, and returns how many bytes of memory that frees.
+    fn release(self, feed: &mut Feed) -> usize {
+        let before = feed.size();
+        if let Self::Published(span) = self {
+            feed.release(span);
+        }
+        self.memory() + before - feed.size()
     }
 }
 
@@ -58,18 +92,27 @@ pub(crate) struct Client {
     wants_error_codes: bool,
     /// Whether the rest of a line that was too long is being skipped.
     pub(crate) skipping: bool,
-    /// Whether the client holds a connection slot, which it requests with its first valid command.
-    has_connection_slot: bool,
+    /// The client's connection slot, which it requests with its first valid command.
+    slot: Option<Slot>,
+    /// Whether the command with which the client waits for a slot may use a reserved one.
+    pub(crate) is_operator: bool,
+    /// The client's ticket and queue in the wait list.
+    waits: Option<(u64, Wait)>,
+    /// How many bytes of the client's input the budget counts.
+    counted_input: usize,
+    /// Whether output was queued while memory was short, and the queue has not been empty since.
+    is_rationed: bool,
     /// If the client is waiting for a connection slot, the time at which it is rejected.
     slot_deadline: Option<Instant>,
-    /// Why the client is closed once its queued output is sent, and the deadline for that.
-    dismissed: Option<(CloseReason, Instant)>,
+    /// Why the client is closed once its queued output is sent.
+    dismissed: Option<CloseReason>,
     /// When the client last sent or read bytes, or when its reply queue last became non-empty.
     last_active: Instant,
     pub(crate) watching: bool,
     queued: VecDeque<Item>,
     /// How many bytes of the first item were sent.
     sent: u64,
+    /// Unsent bytes that the node stores, as opposed to those that the protocol shares with it.
     queued_owned: usize,
     queued_shared: u64,
     /// Whether the driver was told to stop reading.
@@ -103,6 +146,15 @@ impl Client {
         self.queued_owned as u64 + self.queued_shared
     }
 
+    /// Returns how many bytes of memory the client's output keeps in use, alone or with others.
+    fn retained_output(&self) -> usize {
+        let sent = match self.queued.front() {
+            Some(Item::Owned(_) | Item::Published(_)) => self.sent as usize,
+            Some(Item::Shared { .. }) | None => 0,
+        };
+        sent + self.queued_owned + self.queued.len() * OVERHEAD
+    }
+
     pub(crate) const fn waits_for_slot(&self) -> bool {
         self.slot_deadline.is_some()
     }
@@ -117,7 +169,12 @@ impl Client {
         self.dismissed.is_some()
     }
 
-    fn pending<'a>(&'a self, skip: usize, shared: impl FnOnce(u64, u64) -> &'a [u8]) -> &'a [u8] {
+    fn pending<'a>(
+        &'a self,
+        feed: &'a Feed,
+        skip: usize,
+        shared: impl FnOnce(u64, u64) -> &'a [u8],
+    ) -> &'a [u8] {
         let mut skip = self.sent + skip as u64;
         let mut next = 0;
         // The offset usually lies in the first item, which indexing reaches faster than an
@@ -128,6 +185,7 @@ impl Client {
             if skip < length {
                 return match item {
                     Item::Owned(text) => &text[skip as usize..],
+                    Item::Published(span) => &feed.bytes(*span)[skip as usize..],
                     Item::Shared { from, to } => shared(from + skip, *to),
                 };
             }
@@ -136,25 +194,9 @@ impl Client {
         &[]
     }
 
-    fn mark_sent(&mut self, count: usize) {
-        // Fast path for a long shared range, of which the socket accepted only a part.
-        if let Some(Item::Shared { from, to }) = self.queued.front()
-            && self.sent + (count as u64) < to - from
-        {
-            self.sent += count as u64;
-            self.queued_shared -= count as u64;
-        } else {
-            self.mark_items_sent(count as u64);
-        }
-    }
-
-    fn mark_items_sent(&mut self, mut left: u64) {
-        // Fast path: the socket accepted everything.
-        if left == self.queued_bytes() {
-            self.queued.clear();
-            (self.sent, self.queued_owned, self.queued_shared) = (0, 0, 0);
-            return;
-        }
+    /// Removes sent bytes from the queue, and returns how many bytes of memory that frees.
+    fn mark_sent(&mut self, feed: &mut Feed, mut left: u64) -> usize {
+        let mut freed = 0;
         while left > 0
             && let Some(item) = self.queued.front()
         {
@@ -162,14 +204,15 @@ impl Client {
             left -= now;
             self.sent += now;
             match item {
-                Item::Owned(_) => self.queued_owned -= now as usize,
+                Item::Owned(_) | Item::Published(_) => self.queued_owned -= now as usize,
                 Item::Shared { .. } => self.queued_shared -= now,
             }
             if self.sent == item.len() {
-                self.queued.pop_front();
+                freed += self.queued.pop_front().map_or(0, |item| item.release(feed));
                 self.sent = 0;
             }
         }
+        freed
     }
 }
 
@@ -178,6 +221,8 @@ pub(crate) struct Clients {
     limits: Limits,
     /// The maximum length of a line in bytes.
     longest: usize,
+    /// The maximum length of a line or frame in bytes.
+    longest_request: usize,
     /// Whether every reply is a frame: see
     /// [`Protocol::frames_replies`](crate::Protocol::frames_replies).
     pub(crate) frames_replies: bool,
@@ -187,34 +232,51 @@ pub(crate) struct Clients {
     /// client.
     clients: Vec<Option<Client>>,
     count: usize,
-    /// The number of connection slots in use, at most `limits.masters`.
-    slots_in_use: usize,
+    slots: ConnectionSlots,
+    pub(crate) budget: Budget,
+    /// The number of unsent bytes for all clients.
+    queued_bytes: u64,
     /// The subscribed clients, sorted by handle, so that publishing does not scan all clients.
     watchers: Vec<Conn>,
-    /// Clients that are paused or wait for a connection slot. May contain stale entries until
-    /// [`Self::remove_resumed`] runs.
-    pub(crate) waiting: Vec<Conn>,
-    /// Whether the protocol has unthrottled a client since `waiting` was last processed.
-    pub(crate) has_unthrottled: bool,
+    feed: Feed,
+    waiting: WaitList,
+    /// Whether a client may have become able to continue since the node began its last pass over
+    /// the wait list.
+    pub(crate) needs_another_pass: bool,
+    /// Whether to treat clients as the releases without a memory budget did, to replay their
+    /// recordings.
+    pub(crate) is_legacy: bool,
     /// The clients that the current call has closed, of which the protocol has yet to be told.
     pub(crate) closed: Vec<Conn>,
 }
 
 impl Clients {
-    pub(crate) fn new(limits: &Limits, longest: usize, frames_replies: bool) -> Self {
-        Self {
+    pub(crate) fn new(
+        limits: &Limits,
+        longest: usize,
+        longest_frame: usize,
+        frames_replies: bool,
+    ) -> Self {
+        let mut clients = Self {
             limits: limits.clone(),
             longest,
+            longest_request: longest.max(longest_frame),
             frames_replies,
             error_code: ErrorCode::Rejected,
             clients: Vec::new(),
             count: 0,
-            slots_in_use: 0,
+            slots: ConnectionSlots::default(),
+            budget: Budget::default(),
+            queued_bytes: 0,
             watchers: Vec::new(),
-            waiting: Vec::new(),
-            has_unthrottled: false,
+            feed: Feed::default(),
+            waiting: WaitList::default(),
+            needs_another_pass: false,
+            is_legacy: false,
             closed: Vec::new(),
-        }
+        };
+        clients.set_budget(CLIENT_MEMORY.max(clients.budget_for_one()));
+        clients
     }
 
     pub(crate) const fn count(&self) -> usize {
@@ -233,6 +295,10 @@ impl Clients {
         self.clients.get(slot)?.as_ref()
     }
 
+    pub(crate) fn get(&self, conn: Conn) -> Option<&Client> {
+        self.at(conn.slot()).filter(|client| client.conn == conn)
+    }
+
     /// Returns the client of a connection; `None` if it is gone, even if another has its index.
     #[inline]
     pub(crate) fn get_mut(&mut self, conn: Conn) -> Option<&mut Client> {
@@ -241,12 +307,8 @@ impl Clients {
     }
 
     /// Returns the number of bytes queued for all clients.
-    pub(crate) fn queued_bytes(&self) -> u64 {
-        self.clients
-            .iter()
-            .flatten()
-            .map(Client::queued_bytes)
-            .sum()
+    pub(crate) const fn queued_bytes(&self) -> u64 {
+        self.queued_bytes
     }
 
     /// Adds a newly accepted client, which holds no connection slot yet.
@@ -265,7 +327,11 @@ impl Clients {
             rights: None,
             wants_error_codes: false,
             skipping: false,
-            has_connection_slot: false,
+            slot: None,
+            is_operator: false,
+            waits: None,
+            counted_input: 0,
+            is_rationed: false,
             slot_deadline: None,
             dismissed: None,
             last_active: out.now,
@@ -284,18 +350,26 @@ impl Clients {
             sending: false,
         });
         self.count += 1;
+        self.lend_free_slots(out);
         conn
     }
 
     pub(crate) fn end(&mut self, out: &mut Outputs, conn: Conn, reason: CloseReason, gone: bool) {
+        self.wake(conn);
+        self.end_turn(conn);
+        self.release_slot(out, conn);
         let Some(client) = self.clients[conn.slot()].take() else {
             return;
         };
         self.count -= 1;
         self.closed.push(conn);
-        self.slots_in_use -= usize::from(client.has_connection_slot);
-        if client.watching {
-            self.watchers.retain(|other| *other != client.conn);
+        if let Ok(at) = self.watchers.binary_search(&conn) {
+            self.watchers.remove(at);
+        }
+        self.queued_bytes -= client.queued_bytes();
+        self.budget.input -= client.counted_input;
+        for item in client.queued {
+            self.budget.output -= item.release(&mut self.feed);
         }
         out.end(conn, reason, gone || client.gone);
         out.emit(NodeEvent::Closed {
@@ -324,10 +398,7 @@ impl Clients {
             && !client.gone
         {
             client.paused = true;
-            // A client that waits for a connection slot is in the list already.
-            if !client.waits_for_slot() {
-                self.waiting.push(conn);
-            }
+            self.wait_for(conn, Wait::Check);
             out.push(Action::Pause(conn));
         }
     }
@@ -345,7 +416,10 @@ impl Clients {
     pub(crate) fn throttle(&mut self, conn: Conn, is_throttled: bool) {
         if let Some(client) = self.get_mut(conn) {
             let was_throttled = core::mem::replace(&mut client.throttled, is_throttled);
-            self.has_unthrottled |= was_throttled && !is_throttled;
+            if was_throttled && !is_throttled {
+                self.needs_another_pass = true;
+                self.wake(conn);
+            }
         }
     }
 
@@ -353,34 +427,25 @@ impl Clients {
         self.at(conn.slot()).is_some_and(|client| client.throttled)
     }
 
-    /// Removes clients from the waiting list that were resumed or closed.
-    pub(crate) fn remove_resumed(&mut self) {
-        let clients = &self.clients;
-        self.waiting.retain(|conn| {
-            let client = clients.get(conn.slot()).and_then(Option::as_ref);
-            client.is_some_and(|client| client.conn == *conn && client.is_held())
-        });
-    }
-
     /// Records that a client has sent something, even if only part of a line.
     pub(crate) fn record_activity(&mut self, out: &mut Outputs, conn: Conn) {
         let now = out.now;
         if let Some(client) = self.get_mut(conn) {
             client.last_active = now;
-            if !client.has_connection_slot {
+            if client.slot.is_none() {
                 out.gate(Owner::Clients).record_activity(now, conn);
             }
         }
     }
 
     /// Returns how many bytes may be queued for a client before it is no longer read from. The
-    /// limit is lower for clients without a connection slot: there may be far more of them, and
-    /// they are sent only errors.
+    /// limit is lower for clients without a connection slot, which are sent only errors, and while
+    /// memory is short.
     fn reply_limit(&self, client: &Client) -> u64 {
-        let limit = if client.has_connection_slot {
+        let limit = if client.slot.is_some() && !client.is_rationed {
             self.limits.replies
         } else {
-            self.limits.replies.min(UNIDENTIFIED_REPLY_LIMIT)
+            self.limits.replies.min(SMALL_BUFFER)
         };
         limit as u64
     }
@@ -407,9 +472,8 @@ impl Clients {
             && !client.watching
         {
             client.watching = true;
-            let watchers = &mut self.watchers;
-            let at = watchers.partition_point(|other| other.slot() < conn.slot());
-            watchers.insert(at, conn);
+            let at = self.watchers.partition_point(|other| *other < conn);
+            self.watchers.insert(at, conn);
         }
     }
 
@@ -417,15 +481,18 @@ impl Clients {
         if let Some(client) = self.get_mut(conn)
             && !text.is_empty()
         {
+            let mut memory = text.len();
             if let Some(Item::Owned(last)) = client.queued.back_mut()
                 && last.len() < CHUNK_SIZE
             {
                 last.extend_from_slice(text);
             } else {
                 client.queued.push_back(Item::Owned(text.to_vec()));
+                memory += OVERHEAD;
             }
             client.queued_owned += text.len();
             Self::send(out, client);
+            self.count_output(out, conn, text.len() as u64, memory);
         }
     }
 
@@ -436,6 +503,37 @@ impl Clients {
             client.queued.push_back(Item::Shared { from, to });
             client.queued_shared += to - from;
             Self::send(out, client);
+            self.count_output(out, conn, to - from, OVERHEAD);
+        }
+    }
+
+    fn queue_published(&mut self, out: &mut Outputs, conn: Conn, span: Span) {
+        let length = span.to - span.from;
+        let Some(client) = self.get_mut(conn).filter(|_| length > 0) else {
+            return;
+        };
+        client.queued_owned += length;
+        Self::send(out, client);
+        let mut memory = 0;
+        if let Some(Item::Published(last)) = client.queued.back_mut()
+            && (last.chunk, last.to) == (span.chunk, span.from)
+        {
+            last.to = span.to;
+        } else {
+            client.queued.push_back(Item::Published(span));
+            self.feed.retain(span);
+            memory = OVERHEAD;
+        }
+        self.count_output(out, conn, length as u64, memory);
+    }
+
+    /// Records that `bytes` were queued for a client, which take `memory` bytes of the budget.
+    fn count_output(&mut self, out: &mut Outputs, conn: Conn, bytes: u64, memory: usize) {
+        self.queued_bytes += bytes;
+        self.budget.output += memory;
+        // The error for a client that was dismissed to free memory must not close further clients.
+        if self.budget.is_short() && !self.get(conn).is_some_and(Client::is_dismissed) {
+            self.ration_output(out, conn);
         }
     }
 
@@ -508,12 +606,10 @@ impl Clients {
 
     /// Sends a line to every client that is not about to be closed.
     pub(crate) fn announce(&mut self, out: &mut Outputs, bytes: &[u8]) {
-        for slot in 0..self.clients.len() {
-            if let Some(client) = self.at(slot).filter(|client| !client.is_dismissed()) {
-                let conn = client.conn;
-                self.push_line(out, conn, &[bytes]);
-            }
-        }
+        let clients = self.clients.iter().flatten();
+        let open = clients.filter(|client| !client.is_dismissed());
+        let receivers: Vec<_> = open.map(|client| client.conn).collect();
+        self.push_to_all(out, &receivers, &[bytes]);
     }
 
     /// Closes the clients with a queued range of shared bytes that begins before `first`.
@@ -544,37 +640,64 @@ impl Clients {
             self.frames_replies || ended && ends.count() == 1,
             "a published line that is not one line"
         );
-        let mut next = 0;
-        while let Some(&conn) = self.watchers.get(next) {
-            self.push_line(out, conn, line);
-            // A client that was closed is no longer in the list.
-            next += usize::from(self.watchers.get(next) == Some(&conn));
+        let (mut watchers, closed) = (core::mem::take(&mut self.watchers), self.closed.len());
+        self.push_to_all(out, &watchers, line);
+        if self.closed.len() > closed {
+            watchers.retain(|conn| self.is_open(*conn));
         }
+        self.watchers = watchers;
     }
 
-    /// Pushes an unsolicited line, given in chunks, to a client. Closes the client instead if its
+    /// Pushes an unsolicited line, given in chunks, to clients. Closes a client instead if its
     /// queue would exceed `Limits::watch`.
-    fn push_line(&mut self, out: &mut Outputs, conn: Conn, line: &[&[u8]]) {
-        let queued = self.at(conn.slot()).map_or(0, |client| client.queued_owned);
+    fn push_to_all(&mut self, out: &mut Outputs, receivers: &[Conn], line: &[&[u8]]) {
         let length: usize = line.iter().map(|chunk| chunk.len()).sum();
         // Allow one line that alone exceeds the limit, so that it cannot close a client that keeps
         // up.
-        let limit = self.limits.watch;
-        if queued + length
-            > if length > limit {
-                limit + length
+        let max_queued = self
+            .limits
+            .watch
+            .checked_sub(length)
+            .unwrap_or(self.limits.watch);
+        let shares = receivers.len() > FEW_CLIENTS && !self.is_legacy;
+        // The line in the feed, plain and as a frame.
+        let mut spans = [None; 2];
+        for &conn in receivers {
+            let Some(client) = self.get(conn) else {
+                continue;
+            };
+            let is_framed = client.framed == Some(true);
+            if client.queued_owned > max_queued {
+                self.end(out, conn, CloseReason::FellBehind, false);
+            } else if shares {
+                let span = &mut spans[usize::from(is_framed)];
+                let span = *span.get_or_insert_with(|| self.append_to_feed(line, is_framed));
+                self.queue_published(out, conn, span);
+            } else if is_framed {
+                self.queue_frame(out, conn, &line.concat());
             } else {
-                limit
-            }
-        {
-            self.end(out, conn, CloseReason::FellBehind, false);
-        } else if self.is_framed(conn) {
-            self.queue_frame(out, conn, &line.concat());
-        } else {
-            for chunk in line {
-                self.queue(out, conn, chunk);
+                for chunk in line {
+                    self.queue(out, conn, chunk);
+                }
             }
         }
+        for span in spans.into_iter().flatten() {
+            self.budget.output -= Item::Published(span).release(&mut self.feed);
+        }
+    }
+
+    /// Stores a line in the feed. The budget counts the span as an item until it is released.
+    fn append_to_feed(&mut self, line: &[&[u8]], as_frame: bool) -> Span {
+        let span = if as_frame {
+            let line = line.concat();
+            let text = line.strip_suffix(b"\n").unwrap_or(&line);
+            self.feed
+                .append(&[format!("{}-", text.len()).as_bytes(), text], true)
+        } else {
+            self.feed.append(line, false)
+        };
+        self.budget.output += OVERHEAD + span.to - span.from;
+        span
     }
 
     pub(crate) fn pending<'a>(
@@ -584,7 +707,7 @@ impl Clients {
         shared: impl FnOnce(u64, u64) -> &'a [u8],
     ) -> &'a [u8] {
         self.at(conn.slot())
-            .map_or(&[], |client| client.pending(skip, shared))
+            .map_or(&[], |client| client.pending(&self.feed, skip, shared))
     }
 
     pub(crate) fn handle_sent(
@@ -593,23 +716,29 @@ impl Clients {
         conn: Conn,
         count: usize,
     ) -> Result<(), ApiMisuse> {
-        let client = self.get_mut(conn).ok_or(ApiMisuse::Stale)?;
+        let client = self.clients.get_mut(conn.slot()).and_then(Option::as_mut);
+        let client = client
+            .filter(|client| client.conn == conn)
+            .ok_or(ApiMisuse::Stale)?;
         if count as u64 > client.queued_bytes() {
             return Err(ApiMisuse::TooMuch);
         }
         if count == 0 {
             return Ok(());
         }
-        client.mark_sent(count);
+        self.budget.output -= client.mark_sent(&mut self.feed, count as u64);
+        self.queued_bytes -= count as u64;
         client.last_active = out.now;
         if client.queued.is_empty() {
-            client.sending = false;
-            if let Some((reason, _)) = client.dismissed {
+            (client.sending, client.is_rationed) = (false, false);
+            client.queued.shrink_to(IDLE_CAPACITY);
+            if let Some(reason) = client.dismissed {
                 self.end(out, conn, reason, false);
             } else if client.finished && !client.awaits_reply && client.unprocessed.is_empty() {
                 self.end(out, conn, CloseReason::Finished, false);
             }
         }
+        self.wake(conn);
         Ok(())
     }
 }
@@ -622,7 +751,7 @@ mod tests {
     fn new() -> (Clients, Outputs) {
         let config = Config::<()>::new(0, 1);
         (
-            Clients::new(&config.limits, 100, false),
+            Clients::new(&config.limits, 100, 0, false),
             Outputs::new(&config),
         )
     }
@@ -674,7 +803,7 @@ mod tests {
         let client = clients.at(conn.slot()).expect("it is there");
         let capacity = |item: &Item| match item {
             Item::Owned(text) => text.capacity(),
-            Item::Shared { .. } => 0,
+            Item::Published(_) | Item::Shared { .. } => 0,
         };
         let allocated: usize = client.queued.iter().map(capacity).sum();
         assert!(

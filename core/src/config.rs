@@ -110,6 +110,13 @@ pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// Failures to accept a connection that are less than this far apart are reported only once.
 pub const EPISODE: Duration = Duration::from_millis(10_000);
 
+/// The default memory budget for all clients in bytes: see
+/// [`Node::with_client_memory`](crate::Node::with_client_memory).
+pub(crate) const CLIENT_MEMORY: usize = 256 << 20;
+/// The number of connection slots beyond [`Limits::masters`] that serve only `status` and the
+/// [commands of operators](crate::Protocol::is_for_operators).
+pub const RESERVED_SLOTS: usize = 64;
+
 /// The maximum number of servers in a grid.
 pub const MAX_SERVERS: u32 = 1024;
 
@@ -268,7 +275,8 @@ pub struct Limits {
     ///
     /// At the limit, accepting pauses until one of them identifies itself, closes, or is evicted
     /// after [`GRACE`] of silence. A higher limit absorbs larger bursts of connections, but lets a
-    /// flood hold more descriptors and memory.
+    /// flood hold more descriptors and memory. Unless the limit is below its default, the listener
+    /// for clients admits one more such connection for each free connection slot.
     pub unidentified: usize,
     /// The maximum number of clients served at once, that is, the number of connection slots. (The
     /// labs call a client a *master*.) Defaults to 16,384, and can be up to 65,536.
@@ -276,8 +284,8 @@ pub struct Limits {
     /// A client takes a slot with its first valid command. If none is free, a client that has been
     /// idle for [`IDLE`] is evicted (a subscriber only if it leaves its output unread). Failing
     /// that, the new client waits for up to [`PLACE_TIMEOUT`] and is then rejected with an `error`
-    /// line. Each client costs a descriptor, and the buffers that `text`, `replies` and `watch`
-    /// bound.
+    /// line. Each client costs a descriptor, and its buffers count towards one
+    /// [memory budget](crate::Node::with_client_memory).
     pub masters: usize,
     /// The maximum number of connections that each listener accepts per second, not counting those
     /// that identify themselves or that the other side closes. Defaults to 50,000, and can be up to

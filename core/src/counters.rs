@@ -30,6 +30,8 @@ pub struct Counters {
     pub refused: u64,
     /// Accepts that failed for lack of a resource.
     pub accept_failed: u64,
+    /// Clients that were closed to keep within the memory budget.
+    pub shed: u64,
     /// Dials started.
     pub dials: u64,
     /// How often a peer came up.
@@ -91,6 +93,20 @@ pub struct NamedGauge {
     pub label: &'static str,
     /// The samples as `(label value, gauge value)`.
     pub values: Vec<(String, u64)>,
+}
+
+/// How much of its capacity for clients a server uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientUsage {
+    /// Connection slots in use, without those reserved for operators.
+    pub slots: usize,
+    /// The limit for `slots`.
+    pub max_slots: usize,
+    /// Bytes of buffered requests and unsent replies.
+    pub memory: usize,
+    /// The limit for `memory`.
+    pub max_memory: usize,
 }
 
 /// The current state of a server in numbers.

@@ -76,6 +76,18 @@ impl Framer {
         self.rest.is_empty()
     }
 
+    /// Returns how many bytes of an unfinished line or frame are buffered.
+    pub(crate) const fn len(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// Frees the buffer if no line is unfinished.
+    pub(crate) fn free_if_empty(&mut self) {
+        if self.rest.is_empty() {
+            self.rest = Vec::new();
+        }
+    }
+
     /// Takes the next line from `input`. If it is incomplete, buffers all of `input` and returns
     /// `None`.
     ///

@@ -7,7 +7,7 @@
 //! the most of them are closed first, beginning with the oldest.
 
 use crate::config::{ACCEPT_RETRY, EPISODE, GRACE, Limits, Times};
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use chatroom_machine::{Action, Conn, ListenerId};
 use chatroom_machine::{Duration, Instant};
@@ -17,7 +17,8 @@ const SECOND: Duration = Duration::from_millis(1000);
 /// A connection that has not identified itself.
 #[derive(Clone, Debug, Hash)]
 struct Unidentified {
-    conn: Conn,
+    /// Orders the connections by their arrival.
+    number: u64,
     source: u128,
     since: Instant,
     heard: Instant,
@@ -48,8 +49,15 @@ pub(crate) struct Gate {
     max_unidentified: usize,
     max_accepts: u32,
     greeting: Duration,
-    /// Oldest first; at most `max_unidentified`.
-    unidentified: VecDeque<Unidentified>,
+    /// How many connections are admitted beyond `max_unidentified`.
+    pub(crate) extra_room: usize,
+    unidentified: BTreeMap<Conn, Unidentified>,
+    /// The connections that may be closed to make room, by the time from which they may.
+    evictable: BTreeSet<(Instant, Conn)>,
+    /// The number of unidentified connections of each source address.
+    sources: BTreeMap<u128, usize>,
+    /// The number of connections admitted since the table was last empty.
+    admitted: u64,
     /// The start of the current one-second rate window. `accepts` counts the connections in it.
     window: Instant,
     accepts: u32,
@@ -69,7 +77,11 @@ impl Gate {
             max_unidentified: limits.unidentified,
             max_accepts: limits.accepts,
             greeting: times.greeting,
-            unidentified: VecDeque::new(),
+            extra_room: 0,
+            unidentified: BTreeMap::new(),
+            evictable: BTreeSet::new(),
+            sources: BTreeMap::new(),
+            admitted: 0,
             window: Instant::ZERO,
             accepts: 0,
             accept_failed_at: None,
@@ -96,51 +108,71 @@ impl Gate {
             self.accepts = 0;
         }
         self.accepts += 1;
-        self.unidentified.push_back(Unidentified {
+        self.admitted += 1;
+        *self.sources.entry(source).or_default() += 1;
+        self.insert(
             conn,
-            source,
-            since: now,
-            heard: now,
-            waits_for_slot: false,
-            closing: false,
-        });
+            Unidentified {
+                number: self.admitted,
+                source,
+                since: now,
+                heard: now,
+                waits_for_slot: false,
+                closing: false,
+            },
+        );
     }
 
-    fn position(&self, conn: Conn) -> Option<usize> {
-        self.unidentified
-            .iter()
-            .rposition(|connection| connection.conn == conn)
+    fn insert(&mut self, conn: Conn, connection: Unidentified) {
+        if let Some(at) = connection.evictable_at(self.greeting) {
+            self.evictable.insert((at, conn));
+        }
+        self.unidentified.insert(conn, connection);
+    }
+
+    fn take(&mut self, conn: Conn) -> Option<Unidentified> {
+        let connection = self.unidentified.remove(&conn)?;
+        if let Some(at) = connection.evictable_at(self.greeting) {
+            self.evictable.remove(&(at, conn));
+        }
+        Some(connection)
+    }
+
+    fn update(&mut self, conn: Conn, change: impl FnOnce(&mut Unidentified)) {
+        if let Some(mut connection) = self.take(conn) {
+            change(&mut connection);
+            self.insert(conn, connection);
+        }
     }
 
     pub(crate) fn record_activity(&mut self, now: Instant, conn: Conn) {
-        if let Some(at) = self.position(conn) {
-            self.unidentified[at].heard = now;
-        }
+        self.update(conn, |connection| connection.heard = now);
     }
 
     pub(crate) fn mark_waiting(&mut self, conn: Conn) {
-        if let Some(at) = self.position(conn) {
-            self.unidentified[at].waits_for_slot = true;
-        }
+        self.update(conn, |connection| connection.waits_for_slot = true);
     }
 
     /// Marks a connection that is about to be closed, and no longer waits for a connection slot.
     pub(crate) fn mark_closing(&mut self, now: Instant, conn: Conn) {
-        if let Some(at) = self.position(conn) {
-            let connection = &mut self.unidentified[at];
-            (
-                connection.heard,
-                connection.waits_for_slot,
-                connection.closing,
-            ) = (now, false, true);
-        }
+        self.update(conn, |connection| {
+            connection.heard = now;
+            connection.waits_for_slot = false;
+            connection.closing = true;
+        });
     }
 
     /// Removes a connection and returns its source address, if it was in the table. Unless `counts`
     /// is set, the connection is refunded to the rate limit, which is meant only for connections
     /// that stay open without identifying themselves.
     pub(crate) fn remove(&mut self, conn: Conn, counts: bool) -> Option<u128> {
-        let connection = self.unidentified.remove(self.position(conn)?)?;
+        let connection = self.take(conn)?;
+        if let Some(count @ 2..) = self.sources.remove(&connection.source) {
+            self.sources.insert(connection.source, count - 1);
+        }
+        if self.unidentified.is_empty() {
+            self.admitted = 0;
+        }
         if !counts && connection.since >= self.window {
             self.accepts = self.accepts.saturating_sub(1);
         }
@@ -169,7 +201,7 @@ impl Gate {
     }
 
     fn is_full(&self) -> bool {
-        self.unidentified.len() >= self.max_unidentified
+        self.unidentified.len() >= self.max_unidentified + self.extra_room
     }
 
     /// Returns when accepting may resume, if the rate or the lack of a resource paused it.
@@ -182,8 +214,18 @@ impl Gate {
         if self.closed || !self.is_full() {
             return None;
         }
-        let evictable = |connection: &Unidentified| connection.evictable_at(self.greeting);
-        self.unidentified.iter().filter_map(evictable).min()
+        self.evictable.first().map(|&(at, _)| at)
+    }
+
+    /// Returns the connections among which the next eviction chooses, each with the time from which
+    /// it may be closed. There are none unless the table is full.
+    pub(crate) fn next_evicted(&self) -> impl Iterator<Item = (Instant, Conn)> {
+        let count = if self.is_full() {
+            self.max_unidentified
+        } else {
+            0
+        };
+        self.evictable.iter().copied().take(count)
     }
 
     /// Returns the action for the driver, if accepting has to pause or resume.
@@ -207,34 +249,18 @@ impl Gate {
         if !self.is_full() {
             return Vec::new();
         }
-        let mut sources: Vec<u128> = self
-            .unidentified
-            .iter()
-            .map(|connection| connection.source)
-            .collect();
-        sources.sort_unstable();
-        let count_of = |source| {
-            sources.partition_point(|&other| other <= source)
-                - sources.partition_point(|&other| other < source)
-        };
-        let mut evictable: Vec<_> = (self.unidentified.iter())
-            .filter(|connection| {
-                connection
-                    .evictable_at(self.greeting)
-                    .is_some_and(|at| at <= now)
-            })
-            .map(|connection| {
-                (
-                    core::cmp::Reverse(count_of(connection.source)),
-                    connection.conn,
-                )
-            })
-            .collect();
-        // The sort is stable, so that the oldest of a source come first.
-        evictable.sort_by_key(|&(count, _)| count);
-        let excess = self.unidentified.len() - self.max_unidentified / 2;
-        evictable.truncate(excess.max(1));
-        evictable.into_iter().map(|(_, conn)| conn).collect()
+        let due = self.next_evicted().take_while(|&(at, _)| at <= now);
+        let mut evicted: Vec<Conn> = due.map(|(_, conn)| conn).collect();
+        evicted.sort_by_cached_key(|conn| {
+            let connection = &self.unidentified[conn];
+            (
+                core::cmp::Reverse(self.sources[&connection.source]),
+                connection.number,
+            )
+        });
+        let excess = self.unidentified.len() - self.extra_room - self.max_unidentified / 2;
+        evicted.truncate(excess.max(1));
+        evicted
     }
 }
 

@@ -148,7 +148,7 @@ mod warning;
 mod wire;
 
 pub use config::*;
-pub use counters::{Counters, Gauges, NamedGauge, ProtocolGauge, Session};
+pub use counters::{ClientUsage, Counters, Gauges, NamedGauge, ProtocolGauge, Session};
 pub use error_code::ErrorCode;
 pub use event::{CloseReason, NoEvent, NodeEvent};
 pub use node::{LINKS, MASTERS, Node};

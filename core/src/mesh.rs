@@ -163,6 +163,9 @@ pub(crate) struct Mesh {
     pub(crate) max_client_message: usize,
     /// Indexed by `Conn::slot`; `None` where there is no link.
     links: Vec<Option<Link>>,
+    /// The occupied indices of `links`, ascending. Links share their indices with clients, so
+    /// `links` may have thousands of gaps.
+    link_slots: Vec<usize>,
     /// The number of links made so far.
     links_created: u64,
     /// Indexed by id; this server's own entry is unused.
@@ -228,6 +231,7 @@ impl Mesh {
             limits: config.limits.clone(),
             max_client_message: config.limits.text,
             links: Vec::new(),
+            link_slots: Vec::new(),
             links_created: 0,
             peers: (0..config.servers)
                 .map(|_| Peer::new(&config.times))
@@ -292,6 +296,15 @@ impl Mesh {
             self.links.resize_with(slot + 1, || None);
         }
         self.links[slot] = Some(link);
+        if let Err(at) = self.link_slots.binary_search(&slot) {
+            self.link_slots.insert(at, slot);
+        }
+    }
+
+    pub(crate) fn links(&self) -> impl Iterator<Item = &Link> {
+        self.link_slots
+            .iter()
+            .filter_map(|&slot| self.links[slot].as_ref())
     }
 
     /// Adds a link that was accepted. If the dialler has already closed it, its session begins only
@@ -441,6 +454,7 @@ impl Mesh {
         let Some(link) = self.links[conn.slot()].take() else {
             return;
         };
+        self.link_slots.retain(|&slot| slot != conn.slot());
         out.end(conn, reason, gone);
         let has_queued = link.unicast_left() > 0 || link.offset < self.log.end();
         self.unicast -= link.unicast_left();
@@ -523,7 +537,7 @@ impl Mesh {
         out: &mut Outputs,
         which: impl Fn(&Self, &Link) -> Option<CloseReason>,
     ) {
-        for slot in 0..self.links.len() {
+        for slot in self.link_slots.clone() {
             if let Some(link) = &self.links[slot]
                 && let Some(reason) = which(self, link)
             {
@@ -549,7 +563,7 @@ impl Mesh {
                 let late = waits(link) && link.greeting_deadline(greeting) <= now;
                 late.then_some(CloseReason::NoGreeting)
             });
-            let next = self.links.iter().flatten().filter(|link| waits(link));
+            let next = self.links().filter(|link| waits(link));
             let next = next.map(|link| link.greeting_deadline(greeting)).min();
             out.timers.set(Timer::Greeting, next);
         }
@@ -566,7 +580,7 @@ impl Mesh {
                 let late = dials(link) && link.since + dial <= now;
                 late.then_some(CloseReason::DialTimeout)
             });
-            let next = self.links.iter().flatten().filter(|link| dials(link));
+            let next = self.links().filter(|link| dials(link));
             let next = next.map(|link| link.since + dial).min();
             out.timers.set(Timer::Dial, next);
         }
@@ -581,7 +595,7 @@ impl Mesh {
         }
         if out.timers.fired(Timer::Heartbeat, now) {
             self.log.free_spares();
-            for slot in 0..self.links.len() {
+            for slot in self.link_slots.clone() {
                 let Some(link) = self.links[slot]
                     .as_mut()
                     .filter(|link| link.peer().is_some())
@@ -605,11 +619,7 @@ impl Mesh {
 
     /// Sets the timer to the earliest moment at which a peer may be suspected.
     fn set_silence_timer(&self, out: &mut Outputs) {
-        let sessions = self
-            .links
-            .iter()
-            .flatten()
-            .filter(|link| link.peer().is_some());
+        let sessions = self.links().filter(|link| link.peer().is_some());
         let next = sessions
             .map(|link| link.suspected_at(self.times.suspicion))
             .min();
@@ -662,7 +672,7 @@ impl Mesh {
     /// Returns whether bytes are queued for a peer, including broadcasts that wait for its `hello`.
     pub(crate) fn has_queued(&self) -> bool {
         let end = self.log.end();
-        let mut links = self.links.iter().flatten();
+        let mut links = self.links();
         links.any(|link| link.sending || link.peer().is_some() && link.offset < end)
     }
 }

@@ -11,7 +11,7 @@ pub(crate) use hosted::Hosted;
 
 use crate::clients::Clients;
 use crate::config::{Config, ConfigError, Limits};
-use crate::counters::{Counters, Gauges, Session};
+use crate::counters::{ClientUsage, Counters, Gauges, Session};
 use crate::event::NodeEvent;
 use crate::mesh::{Mesh, WireOptions};
 use crate::outputs::Outputs;
@@ -123,6 +123,7 @@ impl<P: Protocol> Node<P> {
             clients: Clients::new(
                 &config.limits,
                 P::longest_command(&config.limits),
+                P::longest_frame(&config.limits),
                 P::frames_replies(&config.protocol),
             ),
             volumes: Volumes::new(
@@ -162,6 +163,40 @@ impl<P: Protocol> Node<P> {
     #[must_use]
     pub fn with_memory(mut self, memory: Memory) -> Self {
         self.inner.protocol.state.use_memory(memory);
+        self
+    }
+
+    /// Sets the memory budget for the buffered requests and unsent replies of all clients, in
+    /// bytes. Must be called before the node starts. The default is 256 MiB, or four times the
+    /// largest buffer that [`Limits`] allow one client, if that is more.
+    ///
+    /// Above a quarter of the budget, clients with large requests or unread replies are paused.
+    /// Those that hold the most are closed if the budget is exceeded, or if unsent replies take
+    /// half of it for a second.
+    ///
+    /// # Errors
+    /// [`ConfigError::Limit`] if the budget has no room for four requests of the maximum size.
+    pub fn with_client_memory(mut self, bytes: usize) -> Result<Self, ConfigError> {
+        Self::check_client_memory(&self.inner.limits, bytes)?;
+        self.inner.clients.set_budget(bytes);
+        Ok(self)
+    }
+
+    /// Checks a budget for [`with_client_memory`](Self::with_client_memory).
+    #[doc(hidden)]
+    pub fn check_client_memory(limits: &Limits, bytes: usize) -> Result<(), ConfigError> {
+        let longest = P::longest_command(limits).max(P::longest_frame(limits));
+        let least = (longest as u64).saturating_mul(4);
+        ConfigError::limit("client-memory", bytes as u64, least, 1 << 42)
+    }
+
+    /// Treats clients as the releases without a memory budget and reserved slots did, so that their
+    /// recordings can be replayed. Must be called before the node starts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_client_budget(mut self) -> Self {
+        self.inner.clients.set_budget(usize::MAX);
+        self.inner.clients.is_legacy = true;
         self
     }
 
@@ -245,6 +280,18 @@ impl<P: Protocol> Node<P> {
         }
     }
 
+    /// Returns how many connection slots and how much memory clients use, with the limits.
+    #[must_use]
+    pub const fn client_usage(&self) -> ClientUsage {
+        let clients = &self.inner.clients;
+        ClientUsage {
+            slots: clients.slots_in_use(),
+            max_slots: self.inner.limits.masters,
+            memory: clients.budget.used(),
+            max_memory: clients.budget.limit,
+        }
+    }
+
     /// Returns this server's id and those of the peers that are up, in ascending order.
     #[must_use]
     pub fn alive(&self) -> Vec<u32> {
@@ -290,7 +337,7 @@ impl<P: Protocol> Node<P> {
 impl<P: Protocol> Machine for Node<P> {
     type Event = NodeEvent<P::Event>;
 
-    forward!(self, self.erased() => refusal, pending, unsaved, poll_timeout);
+    forward!(self, self.erased() => refusal, pending, unsaved, poll_timeout, suspects);
     forward!(self, self.erased_mut() => handle_recovered, handle_recovery_done, handle_start,
         handle_accepted, handle_accept_failed, handle_dialled, handle_rights, handle_bytes,
         handle_sent, handle_disconnected, handle_stored, handle_remotes, handle_timeout,

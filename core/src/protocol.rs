@@ -700,9 +700,12 @@ impl<E> Context<'_, E> {
     /// long answers holds them back meanwhile, because all input from one read is handled at once.
     /// [`Protocol::flush`] is called when the queue has drained to half the limit, if `FLUSHES` is
     /// set.
+    ///
+    /// Also returns true for every client, for at most a second, once unsent replies take half of
+    /// the [memory budget](crate::Node::with_client_memory). A flush follows that too.
     #[must_use]
     pub fn is_backpressured(&self, client: Conn) -> bool {
-        self.clients.backpressured(client)
+        self.clients.backpressured(client) || self.clients.budget.holds_replies()
     }
 
     /// Returns whether every reply is a frame: see [`Protocol::frames_replies`].

@@ -19,6 +19,11 @@ pub(crate) struct Slots {
 }
 
 impl Slots {
+    /// Returns the largest number of connections that were open at once.
+    pub(crate) const fn len(&self) -> usize {
+        self.table.len()
+    }
+
     pub(crate) fn take(&mut self, owner: Owner) -> Conn {
         let slot = match self.free.pop() {
             Some(slot) => slot,

@@ -35,6 +35,8 @@ pub(crate) enum Timer {
     ResumeAccept,
     /// A shutdown, or the hand-over before it, has taken too long.
     Shutdown,
+    /// A slow client has delayed others for too long while memory is short.
+    ClientMemory,
     /// The protocol has something to do.
     Protocol,
 }
@@ -44,7 +46,7 @@ pub(crate) enum Timer {
 const FIRST_ROUTINE: Timer = Timer::Heartbeat;
 
 impl Timer {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Silence,
         Self::Greeting,
         Self::Stall,
@@ -58,6 +60,7 @@ impl Timer {
         Self::Redial,
         Self::ResumeAccept,
         Self::Shutdown,
+        Self::ClientMemory,
         Self::Protocol,
     ];
 
@@ -76,6 +79,7 @@ impl Timer {
             Self::DuplicateLink => "contest",
             Self::ConnectionSlot => "place",
             Self::Hello => "hello",
+            Self::ClientMemory => "memory",
             Self::Protocol => "protocol",
         }
     }

@@ -2,6 +2,7 @@
 
 mod bytes;
 mod crash;
+mod crowd;
 mod hand_over;
 mod services;
 mod shutdown;

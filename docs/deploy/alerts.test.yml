@@ -19,6 +19,24 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, peer: "1"}
             exp_annotations: {summary: a has not been connected to server 1 for a minute}
+  - name: Clients fill a server
+    interval: 10s
+    input_series:
+      - {series: 'chatroom_client_slots{instance="a"}', values: "90x6 91x20"}
+      - {series: 'chatroom_client_slots_limit{instance="a"}', values: "100x26"}
+      - {series: 'chatroom_clients_shed_total{instance="a"}', values: "0x6 3x20"}
+    alert_rule_test:
+      - {eval_time: 60s, alertname: ChatroomClientsNearLimit, exp_alerts: []}
+      - eval_time: 3m
+        alertname: ChatroomClientsNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: a has few connection slots left for clients}
+      - eval_time: 3m
+        alertname: ChatroomClientsShed
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: a has disconnected clients to free memory}
   - name: Two of three servers lost their files, so the links are up but nothing can be decided
     interval: 10s
     input_series:

@@ -67,6 +67,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no descriptors or threads left for new connections"
+      - alert: ChatroomClientsNearLimit
+        expr: chatroom_client_slots > 0.9 * chatroom_client_slots_limit
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has few connection slots left for clients"
+      - alert: ChatroomClientsShed
+        expr: increase(chatroom_clients_shed_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has disconnected clients to free memory"
       - alert: ChatroomCertificateEnds
         expr: chatroom_certificate_not_after_seconds - time() < 7 * 86400
         labels: {severity: warning}

@@ -1,5 +1,6 @@
 //! The driver, which connects a state machine to its sockets, clock and files.
 
+mod batches;
 mod catch_up;
 mod connections;
 mod listeners;
@@ -11,6 +12,7 @@ use crate::observer::Observer;
 use crate::remote::Remotes;
 use crate::storage::Files;
 use crate::{Addresses, Clock, Error, Os, System, predecessor};
+use batches::Batch;
 use chatroom_machine::{Conn, Dialled, ListenerId, Machine};
 use chatroom_machine::{Duration, Instant};
 use chatroom_storage::{Batcher, check_volumes};
@@ -59,6 +61,10 @@ pub struct Driver<M, O, S: System = Os> {
     recent: VecDeque<Conn>,
     /// Connections that the machine has just resumed, to be read immediately.
     resumed: VecDeque<Conn>,
+    /// The batch of ready sockets that is being served, if any.
+    batch: Option<Batch>,
+    /// Numbers the rounds of actions. A round ends when the machine has no more actions.
+    round: u64,
     lingering: LingeringClose<S::Stream>,
     changes: Vec<Change>,
     buffer: Box<[u8]>,
@@ -204,6 +210,8 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             connections: Vec::new(),
             recent: VecDeque::new(),
             resumed: VecDeque::new(),
+            batch: None,
+            round: 1,
             lingering: LingeringClose::new(),
             changes: Vec::new(),
             buffer: vec![0; READ_BUFFER_SIZE].into_boxed_slice(),
@@ -389,6 +397,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     /// Otherwise the machine could consider a peer silent whose bytes wait in a socket, or stalled
     /// when it has just made room.
     pub fn expire(&mut self) {
+        self.end_batch();
         self.read_clock();
         self.lingering
             .sweep(&mut self.system, self.now, &mut self.buffer);

@@ -292,6 +292,16 @@ pub trait Machine {
     /// timeout is pending, as after [`Action::Halt`]. A driver then waits for its sockets alone.
     #[must_use]
     fn poll_timeout(&self) -> Option<Timeout>;
+
+    /// Reports, once each, the connections that a timeout may now close for being silent or
+    /// stalled, and returns true. A driver then has to serve only these before
+    /// [`Timeout::suspects_at`], and not thousands of idle clients. By default it reports nothing
+    /// and returns false, which means that any connection may be closed.
+    #[must_use]
+    fn suspects(&self, report: &mut dyn FnMut(Conn)) -> bool {
+        let _ = report;
+        false
+    }
 }
 
 /// Iterates over the first `most` bytes pending on `conn`, in contiguous chunks. No chunk is empty.
@@ -546,6 +556,7 @@ pub struct Timeout {
     /// When [`Machine::handle_timeout`] may next close connections for being silent. Before a call
     /// at or after this moment, a driver delivers what has arrived on all connections that are
     /// being read, so that a peer is not suspected while its bytes wait in a socket.
+    /// [`Machine::suspects`] may narrow these connections down.
     pub suspects_at: Option<Instant>,
 }
 

@@ -144,6 +144,7 @@ impl<'a> Reactor<'a> {
             .map_err(Error::system("poll the sockets"))?;
         let mut load = Load::Idle;
         for event in events.iter() {
+            driver.continue_batch(events.len());
             let progress = match Token::of(event.key) {
                 Token::Timer => {
                     self.armed = None;

@@ -11,6 +11,9 @@
 //! without one, and the listeners pause for a moment the first time that each busy connection is
 //! denied a thread.
 //!
+//! There are at most 16 readers. While more connections than that are busy at once, the polling
+//! thread reads all of them, with one wait for many requests.
+//!
 //! While write batches are small, a reader thread also syncs the records that its input produced,
 //! which saves a thread switch. If that takes more than 50 ms, the polling thread takes over the
 //! connection, so that a hung disk does not block its input.
@@ -49,8 +52,8 @@ use runtime::Runtime;
 
 /// Runs `machine` until it halts, by itself or because of `stop`.
 ///
-/// Besides the caller's thread, uses one thread for each connection that is or was busy, and one
-/// for storage if the machine has volumes.
+/// Besides the caller's thread, uses up to 16 threads for connections that are or were busy, and
+/// one for storage if the machine has volumes.
 ///
 /// # Errors
 /// [`Error::Bind`] if a listener's address is in use, [`Error::System`] if the system denies a

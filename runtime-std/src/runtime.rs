@@ -23,6 +23,11 @@ const STACK: usize = 256 * 1024;
 /// records that this thread could commit.
 const BUSY_EVENTS: u32 = 10;
 const BUSY_GAP: Duration = Duration::from_millis(1);
+/// The maximum number of reader threads.
+const MAX_READERS: usize = 16;
+/// How long the polling thread reads all connections itself after one wait has found more than
+/// [`MAX_READERS`] ready. It then rarely sleeps, so readers would only compete for the lock.
+const CROWDED: Duration = Duration::from_millis(1000);
 /// The time between two attempts to start a reader for a connection.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a reader thread may block in a disk commit before the polling thread takes over its
@@ -42,6 +47,10 @@ struct State<M, O> {
     driver: Driver<M, O>,
     /// The state of each connection, indexed by its handle's slot.
     watched: Vec<Option<Watched>>,
+    /// The number of reader threads.
+    readers: usize,
+    /// Until when connections get no reader threads, because too many are busy.
+    crowded_until: Option<Instant>,
     /// The time that the timer is set to.
     armed: Instant,
     /// An error that ends the run.
@@ -101,18 +110,19 @@ impl Polled {
     }
 }
 
-impl<M, O> State<M, O> {
+impl<M: Machine, O: Observer<M>> State<M, O> {
+    fn is_crowded(&self) -> bool {
+        self.crowded_until
+            .is_some_and(|until| self.driver.clock().now() < until)
+    }
+
     fn watched(&mut self, conn: Conn) -> Option<&mut Watched> {
         let watched = self.watched.get_mut(conn.slot())?.as_mut()?;
         (watched.conn == conn).then_some(watched)
     }
 
     /// Returns `None` if the connection is already closed.
-    fn watched_or_new(&mut self, conn: Conn) -> Option<&mut Watched>
-    where
-        M: Machine,
-        O: Observer<M>,
-    {
+    fn watched_or_new(&mut self, conn: Conn) -> Option<&mut Watched> {
         let (slot, socket) = (conn.slot(), self.driver.socket(conn)?);
         if self.watched.len() <= slot {
             self.watched.resize_with(slot + 1, || None);
@@ -140,6 +150,8 @@ where
         let state = Mutex::new(State {
             driver,
             watched: Vec::new(),
+            readers: 0,
+            crowded_until: None,
             armed: NEVER,
             failure: None,
             files: None,
@@ -182,7 +194,11 @@ where
             if let Err(failure) = waited {
                 break Err(failure);
             }
+            if events.len() > MAX_READERS {
+                state.crowded_until = Some(state.driver.clock().now() + CROWDED);
+            }
             for event in events.iter() {
+                state.driver.continue_batch(events.len());
                 match Token::of(event.key) {
                     Token::Timer => state.armed = NEVER,
                     Token::Stop => state.driver.stop(),
@@ -261,9 +277,13 @@ where
     /// long. The disk may be hung, and the connection must still be served.
     fn take_over_from_reader(&self, state: &mut State<M, O>) {
         let clock = state.driver.clock();
-        if let Some((conn, _)) = state.committing.take_if(|(_, until)| *until <= clock.now())
-            && let Some(watched) = state.watched(conn)
-        {
+        if let Some((conn, _)) = state.committing.take_if(|(_, until)| *until <= clock.now()) {
+            self.return_to_polling_thread(state, conn);
+        }
+    }
+
+    fn return_to_polling_thread(&self, state: &mut State<M, O>, conn: Conn) {
+        if let Some(watched) = state.watched(conn) {
             watched.reader = Reader::PollingThread(Polled::default());
             self.watch(state, conn);
         }
@@ -320,6 +340,11 @@ where
             let mut state = self.state.lock();
             if !is_intact {
                 state.driver.abandon(conn);
+                self.settle(&mut state);
+                return;
+            }
+            if state.is_crowded() {
+                self.return_to_polling_thread(&mut state, conn);
                 self.settle(&mut state);
                 return;
             }
@@ -462,6 +487,9 @@ where
         conn: Conn,
         now: Instant,
     ) {
+        if state.readers >= MAX_READERS || state.is_crowded() {
+            return;
+        }
         let Some(socket) = state.driver.socket(conn).map(Arc::clone) else {
             return;
         };
@@ -476,11 +504,16 @@ where
         }
         let resumed = Arc::new(Condvar::new());
         let reader_resumed = Arc::clone(&resumed);
-        let started = std::thread::Builder::new()
-            .stack_size(STACK)
-            .spawn_scoped(scope, move || self.read(conn, &socket, &reader_resumed));
+        let started =
+            std::thread::Builder::new()
+                .stack_size(STACK)
+                .spawn_scoped(scope, move || {
+                    self.read(conn, &socket, &reader_resumed);
+                    self.state.lock().readers -= 1;
+                });
         if started.is_ok() {
             watched.reader = Reader::OwnThread(resumed);
+            state.readers += 1;
             return;
         }
         watched.reader = Reader::PollingThread(Polled {

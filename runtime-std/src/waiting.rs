@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of events per wait.
-pub(crate) const BATCH: usize = 64;
+pub(crate) const BATCH: usize = 256;
 
 /// The poller of the polling thread. Any thread may add sources to it.
 #[derive(Debug)]

@@ -26,6 +26,9 @@ impl Serve {
         config.ephemeral = self.options.durability == Durability::Memory;
         self.options.settings.apply(&mut config);
         Node::<P>::check(&config).map_err(config_failure)?;
+        if let Some(bytes) = self.options.settings.client_memory {
+            Node::<P>::check_client_memory(&config.limits, bytes).map_err(config_failure)?;
+        }
         self.options.settings.check()?;
         let last = site.servers() - 1;
         if let Some(id) = self.options.members.iter().find(|id| **id > last) {
@@ -52,6 +55,9 @@ pub(crate) fn config_failure(error: ConfigError) -> Failure {
         } => Failure::usage(
             format!("{} {value}: expected {min} to {max}", limit_option(name)),
             match name {
+                "client-memory" => {
+                    "the budget must have room for four requests of the maximum size"
+                }
                 "lag" => "--max-lag must be at least --max-high-water",
                 _ => hint,
             },

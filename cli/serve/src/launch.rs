@@ -77,6 +77,7 @@ impl Serve {
         let server = make(site.id, site.servers(), process::incarnation())
             .map_err(|error| Failure::usage(error, "`serve --help` describes ID and N"))?;
         process::abort_on_panic();
+        crate::descriptors::raise_limit();
         let server = wrap(server.with_memory(chatroom_driver::huge_pages));
         self.launch(server, site, state, None, Times::default(), Vec::new())
     }

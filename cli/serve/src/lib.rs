@@ -48,6 +48,8 @@ mod command_line;
 #[cfg(unix)]
 mod config;
 #[cfg(unix)]
+mod descriptors;
+#[cfg(unix)]
 mod environment;
 #[cfg(unix)]
 mod grid;

@@ -21,7 +21,7 @@ pub const LIMITS: &str = "check the limits on processes and descriptors (ulimit 
 /// The runtime of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Runtime {
-    /// One thread per busy connection.
+    /// One thread per busy connection, up to 16.
     Std,
     /// One thread for all connections.
     Smol,

@@ -58,7 +58,13 @@ fn replay_one<P: Protocol>(
         unknown = settings::unknown(header);
         let server = Node::<P>::new(config).map_err(|error| error.to_string())?;
         Ok(if recorded_by == settings::WITHOUT_LIMITS {
-            server.without_limits()
+            server.without_limits().without_client_budget()
+        } else if recorded_by.ends_with(settings::WITHOUT_BUDGET) {
+            server.without_client_budget()
+        } else if let Some(bytes) = settings::client_memory(header)? {
+            server
+                .with_client_memory(bytes)
+                .map_err(|error| error.to_string())?
         } else {
             server
         })

@@ -1,6 +1,7 @@
 //! Builds the node for a protocol, with its state directory and its recorder, and launches it.
 
 use crate::config::config_failure;
+use crate::descriptors;
 use crate::failure::Failure;
 use crate::grid_file::GridFile;
 use crate::protocol_options::Frame;
@@ -64,7 +65,17 @@ impl Serve {
         if only_check {
             return Ok(ExitCode::SUCCESS);
         }
-        let non_default = [settings::non_default(&config), service.non_default].concat();
+        let mut non_default = [settings::non_default(&config), service.non_default].concat();
+        let memory = self.options.settings.client_memory;
+        non_default.extend(memory.map(|bytes| format!("--{} {bytes}", settings::CLIENT_MEMORY)));
+        let limit = descriptors::raise_limit();
+        let clients = descriptors::max_clients(&config.limits, config.servers, limit);
+        if clients < config.limits.masters {
+            config.limits.masters = clients;
+            non_default.push(format!(
+                "--max-clients {clients} (lowered to fit ulimit -Hn {limit})"
+            ));
+        }
         if self.options.tls.is_on() {
             // The first line of a link follows the TLS handshake, which has its own timeout.
             config.times.greeting = config.times.greeting + HANDSHAKE;
@@ -94,6 +105,9 @@ impl Serve {
         }
         let server = Node::<P>::new(config.clone()).map_err(config_failure)?;
         let mut server = server.with_memory(chatroom_driver::huge_pages);
+        if let Some(bytes) = memory {
+            server = server.with_client_memory(bytes).map_err(config_failure)?;
+        }
         if self.options.framing == Frame::Length {
             server = server.with_framed_replies();
         }
@@ -101,6 +115,7 @@ impl Serve {
             None => server.boxed(),
             Some(path) => {
                 let mut header = settings::header_of(&config, &self.options.settings.chat());
+                header.extend(memory.map(|bytes| format!("{} {bytes}\n", settings::CLIENT_MEMORY)));
                 header.extend((P::WORD == Agents::WORD).then_some(settings::AGENTS));
                 record(server, &header, path)?.boxed()
             }

@@ -10,8 +10,15 @@ use std::fmt::Write;
 use std::str::FromStr;
 
 /// The program's version, as written to the header of a recording. The suffix distinguishes it from
-/// [`WITHOUT_LIMITS`].
-pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+limits");
+/// earlier releases, such as [`WITHOUT_LIMITS`].
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+budget");
+
+/// The suffix of the version whose servers announced their limits, but had no memory budget for
+/// clients and no connection slots for operators.
+pub(crate) const WITHOUT_BUDGET: &str = "+limits";
+
+/// The name of the memory budget for clients, as an option and in the header of a recording.
+pub(crate) const CLIENT_MEMORY: &str = "max-client-memory";
 
 /// The version of the release whose servers did not announce their limits to peers. A replay of its
 /// recordings must leave out that announcement too.
@@ -71,6 +78,15 @@ macro_rules! settings {
                 )]
                 $option: $option_kind,
             )*
+            /// Maximum number of bytes of buffered requests and unsent replies of all clients
+            /// together. Near the limit clients are paused, and at the limit those that hold the
+            /// most are disconnected. The default is 256 MiB, or four times the largest buffer of
+            /// one client if that is more.
+            #[arg(
+                id = CLIENT_MEMORY, long = CLIENT_MEMORY, env = "CHATROOM_MAX_CLIENT_MEMORY",
+                value_name = "MAX", help_heading = "Limits"
+            )]
+            pub(crate) client_memory: Option<usize>,
             /// The defaults for all timeouts and intervals. Use the same value on all servers of a
             /// grid.
             #[arg(
@@ -197,7 +213,8 @@ macro_rules! settings {
         pub fn unknown(header: &[u8]) -> Vec<String> {
             let known = [
                 "chatroom", "id", "servers", "grid", "clients", "seed", "incarnation", "observe",
-                "protocol", "max-nameless", $(former_name($long),)* $($option_long,)* $($time_long,)*
+                "protocol", "max-nameless", CLIENT_MEMORY,
+                $(former_name($long),)* $($option_long,)* $($time_long,)*
             ];
             let text = String::from_utf8_lossy(header);
             let names = text.lines().map(|line| line.split(' ').next().unwrap_or(line));
@@ -231,6 +248,11 @@ pub(crate) const AGENTS: &str = "protocol agents\n";
 pub fn has_agents(header: &[u8]) -> bool {
     let mut lines = header.split_inclusive(|byte| *byte == b'\n');
     lines.any(|line| line == AGENTS.as_bytes())
+}
+
+/// Returns the memory budget for clients that the header of a recording sets, if any.
+pub(crate) fn client_memory(header: &[u8]) -> Result<Option<usize>, String> {
+    value(&String::from_utf8_lossy(header), CLIENT_MEMORY)
 }
 
 /// Parses the value on the line that begins with `name`, if there is one.

@@ -3,52 +3,96 @@
 //! A client requests a slot with its first valid command. If all slots are in use, an idle client
 //! is evicted, or the new client waits briefly and is then rejected. These slots are only counted,
 //! and are unrelated to the table index `Conn::slot`.
+//!
+//! [`RESERVED_SLOTS`] further slots serve only the commands of operators. Ordinary clients begin
+//! with `status` too, so the holder of such a slot needs a regular one for any other command.
 
-use super::{CHUNK_SIZE, Client, Clients};
-use crate::config::{IDLE, PLACE_TIMEOUT};
+use super::{CHUNK_SIZE, Client, Clients, FEW_CLIENTS, Wait};
+use crate::config::{IDLE, Limits, PLACE_TIMEOUT, RESERVED_SLOTS};
 use crate::error_code::ErrorCode;
 use crate::event::CloseReason;
+use crate::frame::Framer;
 use crate::outputs::Outputs;
 use crate::slots::Owner;
 use crate::timers::Timer;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
+use core::cmp::Reverse;
+
+/// While this many clients wait for a slot, further ones are refused at once. Waiting clients would
+/// otherwise pause the listener, and operators would queue behind them.
+const MAX_WAITING: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Slot {
+    Regular,
+    Reserved,
+}
+
+/// A client's request for a connection slot.
+#[derive(Clone, Copy)]
+pub(crate) struct SlotRequest<'a> {
+    pub(crate) conn: Conn,
+    /// Whether the client's command may run in a reserved slot.
+    pub(crate) is_operator: bool,
+    /// Returns whether the protocol will still reply to a client.
+    pub(crate) owes: &'a dyn Fn(Conn) -> bool,
+}
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct ConnectionSlots {
+    /// The number of regular slots in use, at most `Limits::masters`.
+    in_use: usize,
+    /// The holders of reserved slots, at most [`RESERVED_SLOTS`].
+    reserved: Vec<Conn>,
+    /// The clients that the last search found idle. The last one is evicted first.
+    idle: Vec<Conn>,
+    /// Until when `idle` is reused, so that not every new client causes a search.
+    next_search: Option<Instant>,
+    /// The clients dismissed within the last [`PLACE_TIMEOUT`], in order of their deadlines.
+    dismissed: VecDeque<(Instant, Conn)>,
+}
 
 impl Clients {
-    /// Requests a connection slot for a client that has sent a valid command, and returns whether
-    /// its commands can run now. If all slots are in use, the client waits for up to
-    /// [`PLACE_TIMEOUT`]. A client that has closed its sending side needs no slot.
+    /// Returns whether a client may run any command: it has a regular slot, or needs none because
+    /// it has closed its sending side.
     #[inline]
-    pub(crate) fn request_slot(&mut self, out: &mut Outputs, conn: Conn) -> bool {
-        let served = |client: &&mut Client| client.has_connection_slot || client.finished;
-        if let Some(client) = self.get_mut(conn).filter(served) {
-            client.last_active = out.now;
-            return true;
-        }
-        self.request_new_slot(out, conn)
-    }
-
-    fn request_new_slot(&mut self, out: &mut Outputs, conn: Conn) -> bool {
-        let (now, free) = (out.now, self.has_free_slot());
-        let Some(client) = self.get_mut(conn) else {
+    pub(crate) fn use_slot(&mut self, now: Instant, conn: Conn) -> bool {
+        let served = |client: &&mut Client| client.slot == Some(Slot::Regular) || client.finished;
+        let Some(client) = self.get_mut(conn).filter(served) else {
             return false;
         };
-        if free {
-            self.assign_slot(out, conn);
+        client.last_active = now;
+        true
+    }
+
+    /// Requests a connection slot for a client that has sent a valid command, and returns whether
+    /// the command can run now. If all slots are in use, the client waits for up to
+    /// [`PLACE_TIMEOUT`], or is refused.
+    pub(crate) fn request_slot(&mut self, out: &mut Outputs, request: SlotRequest<'_>) -> bool {
+        let SlotRequest { conn, owes, .. } = request;
+        let (now, is_operator) = (out.now, request.is_operator && !self.is_legacy);
+        if self.use_slot(now, conn) || self.assign_slot(out, conn, is_operator) {
             return true;
         }
-        if client.waits_for_slot() {
+        let Some(client) = self.get_mut(conn).filter(|client| !client.waits_for_slot()) else {
+            return false;
+        };
+        client.slot_deadline = Some(now + PLACE_TIMEOUT);
+        client.is_operator = is_operator;
+        let delays_operators = client.slot == Some(Slot::Reserved)
+            || !is_operator && self.waiting.queue(Wait::Slot).len() >= MAX_WAITING;
+        let has_idle = self.evictable(now, is_operator, owes).is_some();
+        if delays_operators && !has_idle && !owes(conn) && !self.is_legacy {
+            self.refuse_slot(out, conn);
             return false;
         }
-        client.slot_deadline = Some(now + PLACE_TIMEOUT);
-        if !client.paused {
-            self.waiting.push(conn);
-        }
+        self.wait_for(conn, Wait::Check);
         out.gate(Owner::Clients).mark_waiting(conn);
-        // Evict idle clients only from the timer, before which the driver reads all sockets. A
+        // Evict idle clients only from the timer, before which the driver reads their sockets. A
         // client that looks idle now may have unread input.
-        let has_idle = self.longest_idle(now).is_some();
         let at = if has_idle { now } else { now + PLACE_TIMEOUT };
         out.timers.set_at_latest(Timer::ConnectionSlot, at);
         false
@@ -61,12 +105,14 @@ impl Clients {
             if client.unprocessed.len() > CHUNK_SIZE {
                 self.pause(out, conn);
             }
+            self.count_input(conn);
         }
     }
 
     /// Records that a client has closed its sending side or, with `gone`, that its connection
     /// broke. Returns the input that was waiting for a connection slot, which can be handled now.
     pub(crate) fn finish(&mut self, out: &mut Outputs, conn: Conn, gone: bool) -> Vec<u8> {
+        self.wake(conn);
         let now = out.now;
         let Some(client) = self.get_mut(conn) else {
             return Vec::new();
@@ -79,63 +125,160 @@ impl Clients {
         core::mem::take(&mut client.unprocessed)
     }
 
-    const fn has_free_slot(&self) -> bool {
-        self.slots_in_use < self.limits.masters
+    pub(crate) const fn slots_in_use(&self) -> usize {
+        self.slots.in_use
     }
 
-    fn assign_slot(&mut self, out: &mut Outputs, conn: Conn) {
-        let Some(client) = self.get_mut(conn) else {
-            return;
+    pub(super) const fn has_free_slot(&self) -> bool {
+        self.slots.in_use < self.limits.masters
+    }
+
+    pub(super) const fn has_reserved_slot(&self) -> bool {
+        self.slots.reserved.len() < RESERVED_SLOTS
+    }
+
+    /// Lets unidentified connections use the room of free slots, unless their limit was lowered.
+    /// Thousands of clients may connect together and take a while to send their first commands.
+    pub(super) fn lend_free_slots(&self, out: &mut Outputs) {
+        if self.limits.unidentified >= Limits::default().unidentified && !self.is_legacy {
+            out.gate(Owner::Clients).extra_room = self.limits.masters - self.slots.in_use;
+        }
+    }
+
+    /// Gives a client without a regular slot one for its command. Returns false if none is free.
+    pub(crate) fn assign_slot(&mut self, out: &mut Outputs, conn: Conn, is_operator: bool) -> bool {
+        let slot = if self.has_free_slot() {
+            Slot::Regular
+        } else if is_operator && (self.has_reserved_slot() || self.slots.reserved.contains(&conn)) {
+            Slot::Reserved
+        } else {
+            return false;
         };
-        client.has_connection_slot = true;
+        self.release_slot(out, conn);
+        let Some(client) = self.get_mut(conn) else {
+            return false;
+        };
+        client.slot = Some(slot);
         client.last_active = out.now;
         client.slot_deadline = None;
-        self.slots_in_use += 1;
+        match slot {
+            Slot::Regular => self.slots.in_use += 1,
+            Slot::Reserved => self.slots.reserved.push(conn),
+        }
         out.gate(Owner::Clients).remove(conn, false);
+        self.lend_free_slots(out);
+        self.wake(conn);
+        true
+    }
+
+    pub(super) fn release_slot(&mut self, out: &mut Outputs, conn: Conn) {
+        match self.get_mut(conn).and_then(|client| client.slot.take()) {
+            Some(Slot::Regular) => self.slots.in_use -= 1,
+            Some(Slot::Reserved) => self.slots.reserved.retain(|holder| *holder != conn),
+            None => return,
+        }
+        self.lend_free_slots(out);
     }
 
     fn refuse_slot(&mut self, out: &mut Outputs, conn: Conn) {
         let slots = self.limits.masters;
-        let why = format!("all {slots} places for masters are taken: try again later");
+        // Released programs may match the sentence, so the option follows it.
+        let option = if self.is_legacy {
+            ""
+        } else {
+            ", or raise --max-clients"
+        };
+        let why = format!("all {slots} places for masters are taken: try again later{option}");
         self.dismiss(out, conn, CloseReason::Full, ErrorCode::Unavailable, &why);
     }
 
-    /// Chooses a client to evict among those inactive for [`IDLE`]: the least recently active one
-    /// from the source address that holds the most connection slots. Subscribers and clients that
-    /// the server has paused are exempt, unless they leave their output unread.
-    fn longest_idle(&self, now: Instant) -> Option<Conn> {
-        let holders = || {
-            self.clients
-                .iter()
-                .flatten()
-                .filter(|client| client.has_connection_slot)
-        };
-        let idle = |client: &&Client| {
-            // A half-closed client is paused while it awaits a reply. That reply may never come, so
-            // this pause must not prevent eviction.
-            let has_input =
-                client.paused && !(client.awaits_reply && client.unprocessed.is_empty());
-            client.last_active + IDLE <= now
-                && (!client.queued.is_empty() || !client.watching && !has_input)
-        };
-        holders().find(idle)?;
-        // Sorted, because a search of all clients for each idle one would be quadratic.
-        let mut sources: Vec<_> = holders().map(|client| client.source).collect();
-        sources.sort_unstable();
-        let slots = |source| {
-            sources.partition_point(|&other| other <= source)
-                - sources.partition_point(|&other| other < source)
-        };
-        holders()
-            .filter(idle)
-            .min_by_key(|client| {
-                (
-                    core::cmp::Reverse(slots(client.source)),
-                    client.last_active,
-                    client.conn.slot(),
-                )
-            })
+    /// Chooses a client whose slot a waiting client can have.
+    fn evictable(
+        &mut self,
+        now: Instant,
+        for_operator: bool,
+        owes: &dyn Fn(Conn) -> bool,
+    ) -> Option<Conn> {
+        let idle = self.longest_idle(now, owes);
+        if idle.is_some() || !for_operator {
+            return idle;
+        }
+        let holders = self
+            .slots
+            .reserved
+            .iter()
+            .filter_map(|conn| self.get(*conn));
+        holders
+            .filter(|client| client.last_active + PLACE_TIMEOUT <= now && !owes(client.conn))
+            .min_by_key(|client| client.last_active)
             .map(|client| client.conn)
+    }
+
+    /// Returns whether a client has a regular slot and was inactive for [`IDLE`]. Subscribers and
+    /// clients that wait for the server are exempt, unless they leave their output unread.
+    fn is_idle(&self, client: &Client, now: Instant, owes: &dyn Fn(Conn) -> bool) -> bool {
+        // The reply that a half-closed client awaits may never come, and its process may be gone,
+        // so neither that reply nor the pause for it prevents eviction.
+        let has_input = client.paused && !(client.awaits_reply && client.unprocessed.is_empty());
+        let is_owed = || !client.finished && !self.is_legacy && owes(client.conn);
+        client.slot == Some(Slot::Regular)
+            && client.last_active + IDLE <= now
+            && (!client.queued.is_empty() || !client.watching && !has_input && !is_owed())
+    }
+
+    /// Chooses an idle client to evict: the least recently active one from the source address that
+    /// holds the most connection slots.
+    fn longest_idle(&mut self, now: Instant, owes: &dyn Fn(Conn) -> bool) -> Option<Conn> {
+        if self.slots.next_search.is_none_or(|at| at <= now) {
+            self.find_idle(now, owes);
+        }
+        while let Some(&conn) = self.slots.idle.last() {
+            if self
+                .get(conn)
+                .is_some_and(|client| self.is_idle(client, now, owes))
+            {
+                return Some(conn);
+            }
+            self.slots.idle.pop();
+        }
+        None
+    }
+
+    fn find_idle(&mut self, now: Instant, owes: &dyn Fn(Conn) -> bool) {
+        let mut held = BTreeMap::<u128, usize>::new();
+        let mut idle = Vec::new();
+        for client in self.clients.iter().flatten() {
+            *held.entry(client.source).or_default() +=
+                usize::from(client.slot == Some(Slot::Regular));
+            if self.is_idle(client, now, owes) {
+                idle.push(client);
+            }
+        }
+        idle.sort_by_cached_key(|client| (Reverse(held[&client.source]), client.last_active));
+        self.slots.idle = idle.iter().rev().map(|client| client.conn).collect();
+        let is_costly = self.slots.in_use > FEW_CLIENTS && !self.is_legacy;
+        self.slots.next_search = is_costly.then_some(now + PLACE_TIMEOUT);
+    }
+
+    /// Returns the clients that wait for a slot, in order of arrival.
+    fn slot_waiters(&self) -> Vec<Conn> {
+        let queues = [Wait::Check, Wait::Slot, Wait::AnySlot].map(|wait| self.waiting.queue(wait));
+        let mut waiters: Vec<_> = (queues.into_iter().flatten())
+            .filter(|(_, conn)| self.get(**conn).is_some_and(Client::waits_for_slot))
+            .collect();
+        waiters.sort_unstable();
+        waiters.into_iter().map(|(_, conn)| *conn).collect()
+    }
+
+    /// Returns the clients that wait for a slot, and those that are next to be evicted for them.
+    pub(crate) fn slot_contenders(&self) -> Vec<Conn> {
+        let mut conns = self.slot_waiters();
+        if !conns.is_empty() {
+            let count = conns.len() + FEW_CLIENTS;
+            conns.extend(self.slots.idle.iter().rev().take(count));
+            conns.extend(&self.slots.reserved);
+        }
+        conns
     }
 
     /// Sends a client an error, and closes it once that is sent or [`PLACE_TIMEOUT`] has passed.
@@ -147,18 +290,21 @@ impl Clients {
         code: ErrorCode,
         why: &str,
     ) {
-        self.queue_error(out, conn, code, why);
-        self.pause(out, conn);
-        let (now, by) = (out.now, out.now + PLACE_TIMEOUT);
-        out.gate(Owner::Clients).mark_closing(now, conn);
         let Some(client) = self.get_mut(conn) else {
             return;
         };
-        client.dismissed = Some((reason, by));
+        client.dismissed = Some(reason);
         client.unprocessed = Vec::new();
+        client.framer = Framer::default();
         client.slot_deadline = None;
-        let has_connection_slot = core::mem::take(&mut client.has_connection_slot);
-        self.slots_in_use -= usize::from(has_connection_slot);
+        self.count_input(conn);
+        self.release_slot(out, conn);
+        self.queue_error(out, conn, code, why);
+        self.pause(out, conn);
+        self.wake(conn);
+        let (now, by) = (out.now, out.now + PLACE_TIMEOUT);
+        out.gate(Owner::Clients).mark_closing(now, conn);
+        self.slots.dismissed.push_back((by, conn));
         out.timers.set_at_latest(Timer::ConnectionSlot, by);
     }
 
@@ -166,36 +312,64 @@ impl Clients {
     /// slots of idle clients to those that wait, in order of arrival, and refuses those that have
     /// waited too long. Must be called only after the driver has delivered everything that had
     /// arrived.
-    pub(crate) fn handle_slot_timeout(&mut self, out: &mut Outputs) {
-        let now = out.now;
-        let late = |client: &Client| client.dismissed.filter(|&(_, by)| by <= now);
-        let late: Vec<_> = (self.clients.iter().flatten())
-            .filter_map(|client| late(client).map(|(reason, _)| (client.conn, reason)))
-            .collect();
+    pub(crate) fn handle_slot_timeout(&mut self, out: &mut Outputs, owes: &dyn Fn(Conn) -> bool) {
+        self.close_dismissed(out);
+        let waiters = self.slot_waiters();
+        for &conn in &waiters {
+            self.admit_or_refuse(out, conn, owes);
+        }
+        let deadlines = waiters
+            .iter()
+            .filter_map(|conn| self.get(*conn)?.slot_deadline);
+        let dismissed = self.slots.dismissed.front().map(|&(by, _)| by);
+        out.timers
+            .set(Timer::ConnectionSlot, deadlines.chain(dismissed).min());
+    }
+
+    fn close_dismissed(&mut self, out: &mut Outputs) {
+        let mut late = BTreeMap::new();
+        while let Some(&(by, conn)) = self.slots.dismissed.front() {
+            if let Some(reason) = self.get(conn).and_then(|client| client.dismissed) {
+                if by > out.now {
+                    break;
+                }
+                late.insert(conn, reason);
+            }
+            self.slots.dismissed.pop_front();
+        }
         for (conn, reason) in late {
             self.end(out, conn, reason, false);
         }
-        for at in 0..self.waiting.len() {
-            let conn = self.waiting[at];
-            let client = self.at(conn.slot()).filter(|client| client.conn == conn);
-            let Some(by) = client.and_then(|client| client.slot_deadline) else {
-                continue;
+    }
+
+    fn admit_or_refuse(&mut self, out: &mut Outputs, conn: Conn, owes: &dyn Fn(Conn) -> bool) {
+        let Some(&Client {
+            slot_deadline: Some(by),
+            is_operator,
+            ..
+        }) = self.get(conn)
+        else {
+            return;
+        };
+        if self.assign_slot(out, conn, is_operator) {
+            return;
+        }
+        if let Some(idle) = self.evictable(out.now, is_operator, owes) {
+            let time = if self.slots.reserved.contains(&idle) {
+                PLACE_TIMEOUT
+            } else {
+                IDLE
             };
-            if !self.has_free_slot()
-                && let Some(longest_idle) = self.longest_idle(now)
-            {
-                let why = format!("idle for {IDLE} or more: the place went to another client");
-                let (reason, code) = (CloseReason::Idle, ErrorCode::Unavailable);
-                self.dismiss(out, longest_idle, reason, code, &why);
-            }
-            if self.has_free_slot() {
-                self.assign_slot(out, conn);
-            } else if by <= now {
+            let why = format!("idle for {time} or more: the place went to another client");
+            self.dismiss(out, idle, CloseReason::Idle, ErrorCode::Unavailable, &why);
+            self.assign_slot(out, conn, is_operator);
+        } else if by <= out.now {
+            if !(self.slots.reserved.contains(&conn) && owes(conn)) {
                 self.refuse_slot(out, conn);
+            } else if let Some(client) = self.get_mut(conn) {
+                // The error would be taken for the reply to an earlier command.
+                client.slot_deadline = Some(out.now + PLACE_TIMEOUT);
             }
         }
-        let next = |client: &Client| client.dismissed.map(|(_, by)| by).or(client.slot_deadline);
-        let next = self.clients.iter().flatten().filter_map(next).min();
-        out.timers.set(Timer::ConnectionSlot, next);
     }
 }

@@ -269,7 +269,7 @@ impl Mesh {
     /// Starts to send broadcasts to peers that sent no second line in time. The broadcasts are
     /// still retained, because the `hello` may be late.
     pub(super) fn handle_hello_timeout(&mut self, out: &mut Outputs) {
-        for slot in 0..self.links.len() {
+        for slot in self.link_slots.clone() {
             if let Some(link) = &self.links[slot]
                 && link.peer().is_some()
                 && let Stream::Waiting { until, count } = link.stream

@@ -35,7 +35,10 @@ impl Mesh {
         self.log.append_line(&self.prefix, body);
         if self.lagging != self.up {
             self.lagging = self.up;
-            for link in self.links.iter_mut().flatten() {
+            for &slot in &self.link_slots {
+                let Some(link) = &mut self.links[slot] else {
+                    continue;
+                };
                 if link.is_streaming() && link.offset == start {
                     link.wake(out);
                 }
@@ -199,7 +202,8 @@ impl Mesh {
         let end = self.log.end();
         self.slowest = match self.lagging {
             0 => end,
-            _ => (self.links.iter().flatten())
+            _ => self
+                .links()
                 .filter(|link| link.peer().is_some())
                 .map(|link| link.offset)
                 .min()
@@ -231,7 +235,7 @@ impl Mesh {
             return None;
         }
         let near = (self.limits.lag - self.limits.lag / 4) as u64;
-        (self.links.iter().flatten())
+        self.links()
             .filter(|link| link.peer().is_some())
             .map(|link| (link, link.queued(&self.log)))
             .filter(|&(_, lag)| lag > high_water)

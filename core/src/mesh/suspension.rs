@@ -20,7 +20,10 @@ impl Mesh {
     /// that has not been heard since its last grace period gets no new one.
     pub(crate) fn grant_grace_period(&mut self, now: Instant) {
         let until = now + self.times.heartbeat;
-        for link in self.links.iter_mut().flatten() {
+        for &slot in &self.link_slots {
+            let Some(link) = &mut self.links[slot] else {
+                continue;
+            };
             link.grace_until.get_or_insert(until);
         }
     }

@@ -3,7 +3,7 @@
 
 use super::erased::AnyProtocol;
 use super::{AnyNode, LINKS, MASTERS, Phase};
-use crate::clients::Client;
+use crate::clients::{Client, FEW_CLIENTS};
 use crate::config::MAX_SERVERS;
 use crate::event::{CloseReason, NodeEvent};
 use crate::protocol::ClientCall;
@@ -340,7 +340,13 @@ impl AnyNode<'_> {
             }
         }
         if out.timers.fired(Timer::ConnectionSlot, now) {
-            self.clients.handle_slot_timeout(out);
+            self.clients
+                .handle_slot_timeout(out, &|conn| self.protocol.owes(conn));
+        }
+        if out.timers.fired(Timer::ClientMemory, now) {
+            self.clients.handle_memory_timeout(out);
+            // The protocol may have held back replies.
+            self.needs_flush = true;
         }
         // A link that was read above may have caused a timeout that is due already.
         let due = self.protocol.next_timeout().is_some_and(|at| at <= now);
@@ -420,6 +426,24 @@ impl AnyNode<'_> {
         })
     }
 
+    pub(super) fn suspects(&self, report: &mut dyn FnMut(Conn)) -> bool {
+        // A hosted service does not tell which of its clients it may close.
+        if self.out.slots.len() <= FEW_CLIENTS || self.protocol.suspects_at().is_some() {
+            return false;
+        }
+        let mut conns = self.clients.slot_contenders();
+        conns.extend(
+            self.out.gates()[usize::from(MASTERS.0)]
+                .next_evicted()
+                .map(|(_, conn)| conn),
+        );
+        conns.extend(self.mesh.links().map(|link| link.conn));
+        conns.sort_unstable();
+        conns.dedup();
+        conns.into_iter().for_each(report);
+        true
+    }
+
     fn call_service(&mut self, call: ClientCall<'_>) -> Result<(), ApiMisuse> {
         self.with(|protocol, cx| protocol.client(cx, call))
     }
@@ -466,7 +490,7 @@ impl AnyNode<'_> {
             Some(client) => {
                 client.awaits_reply = awaits_reply;
                 if awaits_reply {
-                    // Paused clients are checked again after every call.
+                    // The pause puts it on the wait list, which notices when nothing is owed.
                     clients.pause(out, conn);
                 }
             }

@@ -1,6 +1,6 @@
 //! A [`Protocol`] as a trait object, through which the node's logic calls it.
 
-use crate::clients::Clients;
+use crate::clients::{Clients, SlotRequest};
 use crate::config::Limits;
 use crate::event::CloseReason;
 use crate::mesh::Mesh;
@@ -196,8 +196,15 @@ impl<P: Protocol> AnyProtocol for Typed<P> {
         {
             return Err(Unhandled::Forbidden(reason));
         }
-        if !cx.clients.request_slot(cx.out, client) {
-            return Err(Unhandled::NoConnectionSlot);
+        if !cx.clients.use_slot(cx.out.now, client) {
+            let request = SlotRequest {
+                conn: client,
+                is_operator: P::is_for_operators(&command),
+                owes: &|conn| self.state.owes(conn),
+            };
+            if !cx.clients.request_slot(cx.out, request) {
+                return Err(Unhandled::NoConnectionSlot);
+            }
         }
         let cx = &mut cx.context(&mut self.events);
         if let Input::Frame(frame) = input {

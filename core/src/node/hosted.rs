@@ -26,6 +26,10 @@ pub(crate) trait Hosted: Machine<Event = ServiceEvent> + Send {
     /// react.
     fn handle_suspicion(&mut self, now: Instant);
 
+    /// Gives the service its share of the host's memory budget for clients, which `services` divide
+    /// equally. The share is larger if one client could not otherwise reach its own limits.
+    fn share_budget(&mut self, total: usize, services: usize);
+
     /// Returns the [`Node`].
     fn node(&self) -> &dyn Any;
 }
@@ -58,6 +62,11 @@ where
             node.fail();
             node.finish_call();
         }
+    }
+
+    fn share_budget(&mut self, total: usize, services: usize) {
+        let clients = &mut self.machine_mut().inner.clients;
+        clients.set_budget(clients.budget_for_one().clamp(total / services, total));
     }
 
     fn node(&self) -> &dyn Any {

@@ -157,7 +157,8 @@ impl<'p> AnyNode<'p> {
     fn is_settled(&self) -> bool {
         !(self.needs_flush && (self.features.flushes || self.features.volumes > 0))
             && self.phase == Phase::Running
-            && self.clients.waiting.is_empty()
+            && !self.clients.has_waiting()
+            && !self.clients.budget.needs_enforcing()
             && !self.mesh.has_reports()
             && !self.out.has_changes()
     }
@@ -171,6 +172,10 @@ impl<'p> AnyNode<'p> {
             {
                 self.with(|protocol, cx| protocol.stored(cx, volume, next));
                 self.dispatch();
+            }
+            if self.clients.budget.needs_enforcing() && self.phase != Phase::Halted {
+                let owes = |conn| self.protocol.owes(conn);
+                self.needs_flush |= self.clients.enforce_budget(&mut self.out, &owes);
             }
             let needs_flush = core::mem::take(&mut self.needs_flush);
             if !(self.features.flushes && needs_flush) || self.phase == Phase::Halted {
@@ -206,13 +211,13 @@ impl<'p> AnyNode<'p> {
             }
             return;
         }
-        while !self.clients.waiting.is_empty() {
-            self.clients.has_unthrottled = false;
+        while self.clients.has_waiting() {
+            self.clients.needs_another_pass = false;
             self.resume_clients();
             self.flush();
             // Repeat if the flush unthrottled a client, since there may be no later event to resume
             // it.
-            if !self.clients.has_unthrottled || self.phase != Phase::Running {
+            if !self.clients.needs_another_pass || self.phase != Phase::Running {
                 break;
             }
         }

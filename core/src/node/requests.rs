@@ -2,6 +2,7 @@
 
 use super::erased::{Input, Request, Unhandled};
 use super::{AnyNode, MAX_MESSAGE_LIMIT, Phase};
+use crate::clients::{Client, SMALL_BUFFER, SlotRequest, Wait};
 use crate::config::Limits;
 use crate::error_code::ErrorCode;
 use crate::event::CloseReason;
@@ -19,9 +20,30 @@ impl AnyNode<'_> {
         self.clients.backpressured(conn) || self.features.flushes && self.clients.is_throttled(conn)
     }
 
+    /// Leaves large input unhandled, and returns true, if the protocol is still congested.
+    /// Congestion pauses a client only after a read, and thousands of such reads would add up.
+    #[cold]
+    fn defer_if_congested(&mut self, conn: Conn, bytes: &[u8]) -> bool {
+        if !self.is_congested() {
+            self.clients.budget.overshoot = 0;
+            return false;
+        }
+        let is_large = |client: &&mut Client| client.framer.len() + bytes.len() > SMALL_BUFFER;
+        let Some(client) = self.clients.get_mut(conn).filter(is_large) else {
+            return false;
+        };
+        client.blocked = true;
+        self.clients.defer(&mut self.out, conn, bytes);
+        self.clients.pause(&mut self.out, conn);
+        true
+    }
+
     /// Handles a client's input until the client is backpressured or has to wait for a connection
     /// slot.
     pub(super) fn read_client(&mut self, conn: Conn, mut bytes: &[u8]) {
+        if self.clients.budget.is_overshot() && self.defer_if_congested(conn, bytes) {
+            return;
+        }
         let Some(client) = self.clients.get_mut(conn) else {
             return;
         };
@@ -46,6 +68,9 @@ impl AnyNode<'_> {
         let rights = client.rights;
         let mut framer = core::mem::take(&mut client.framer);
         let mut skipping = client.skipping;
+        let received = framer.len() + bytes.len();
+        // The buffered input is about to be consumed, and must not count against its own replies.
+        self.clients.count_input(conn);
         let (broadcasts, cost) = (self.out.counters.broadcasts, self.volumes.cost());
         self.limits.text = self.mesh.max_client_message;
         // One check of the whole input is several times faster than one for each line.
@@ -136,10 +161,19 @@ impl AnyNode<'_> {
                 && (self.has_storage_backlog() || self.mesh.congested_until().is_some());
         let backpressured = self.must_wait(conn);
         if let Some(client) = self.clients.get_mut(conn) {
+            let handled = received.saturating_sub(framer.len() + client.unprocessed.len());
+            framer.free_if_empty();
             client.framer = framer;
             client.skipping = skipping;
             client.blocked |= congested;
-            if congested || backpressured {
+            self.clients.count_input(conn);
+            if congested {
+                self.clients.budget.overshoot += handled;
+            }
+            if handled > 0 {
+                self.clients.end_turn(conn);
+            }
+            if congested || backpressured || self.clients.needs_turn(conn) {
                 self.clients.pause(&mut self.out, conn);
             }
         }
@@ -155,7 +189,12 @@ impl AnyNode<'_> {
                 self.refuse(conn, ErrorCode::Forbidden, &reason);
                 return true;
             }
-            if !self.clients.request_slot(&mut self.out, conn) {
+            let request = SlotRequest {
+                conn,
+                is_operator: true,
+                owes: &|conn| self.protocol.owes(conn),
+            };
+            if !self.clients.request_slot(&mut self.out, request) {
                 return false;
             }
             self.with(|protocol, cx| protocol.status(cx, conn));
@@ -221,65 +260,94 @@ impl AnyNode<'_> {
         self.volumes.cost() > self.limits.high_water
     }
 
+    /// Returns whether the peers, the disk or the protocol's queue are too far behind.
+    fn is_congested(&self) -> bool {
+        self.has_storage_backlog()
+            || self.protocol.is_full()
+            || self.mesh.congested_until().is_some()
+    }
+
+    /// Continues with the clients whose wait may be over, in the order in which they began to wait.
     pub(super) fn resume_clients(&mut self) {
-        let mut until = self.mesh.congested_until();
-        let mut waits = false;
-        let mut next = 0;
-        while let Some(&conn) = self.clients.waiting.get(next) {
-            next += 1;
-            let client = self.clients.at(conn.slot());
-            let Some(client) = client.filter(|client| client.conn == conn && client.is_held())
-            else {
-                continue;
-            };
-            if client.is_dismissed() {
-                continue;
-            }
-            if client.blocked
-                && (until.is_some() || self.has_storage_backlog() || self.protocol.is_full())
-            {
-                waits = true;
-                continue;
-            }
-            if self.clients.is_behind(conn)
-                || self.features.flushes && self.clients.is_throttled(conn)
-            {
-                continue;
-            }
-            if client.waits_for_slot() && !self.clients.request_slot(&mut self.out, conn) {
-                continue;
-            }
-            if let Some(client) = self.clients.get_mut(conn) {
-                client.blocked = false;
-                let unprocessed = core::mem::take(&mut client.unprocessed);
-                self.read_client(conn, &unprocessed);
-            }
+        self.clients.wake_answered(&|conn| self.protocol.owes(conn));
+        let mut from = 0;
+        while let Some((ticket, conn)) = self.clients.next_waiting(from, self.is_congested()) {
+            from = ticket + 1;
+            let wait = self.resume_client(conn);
             if self.phase == Phase::Halted {
                 return;
             }
-            until = self.mesh.congested_until();
-            let backpressured = self.must_wait(conn);
-            if let Some(client) = self.clients.get_mut(conn) {
-                client.awaits_reply = client.finished && self.protocol.owes(conn);
-                if client.blocked {
-                    waits = true;
-                } else if client.is_dismissed() || client.waits_for_slot() {
-                } else if client.finished
-                    && !client.awaits_reply
-                    && client.unprocessed.is_empty()
-                    && client.queue_cost() == 0
-                {
-                    self.clients
-                        .end(&mut self.out, conn, CloseReason::Finished, false);
-                } else if !backpressured && !client.finished {
-                    self.clients.resume(&mut self.out, conn);
-                }
+            match wait {
+                Some(wait) => self.clients.wait_for(conn, wait),
+                None => self.clients.stop_waiting(ticket, conn),
             }
         }
-        self.clients.remove_resumed();
+        self.clients.reset_tickets();
         let soonest = self.out.now + Duration::from_micros(1);
-        let until = until.filter(|_| waits).map(|until| until.max(soonest));
-        self.out.timers.set(Timer::Stall, until);
+        let waits = self.clients.any_waits_for(Wait::Congestion);
+        let until = self.mesh.congested_until().filter(|_| waits);
+        self.out
+            .timers
+            .set(Timer::Stall, until.map(|until| until.max(soonest)));
+    }
+
+    /// Handles a waiting client's input if possible. Returns what it waits for afterwards; `None`
+    /// if it was resumed or is closed.
+    fn resume_client(&mut self, conn: Conn) -> Option<Wait> {
+        let client = self.clients.get(conn).filter(|client| client.is_held())?;
+        let Client {
+            blocked,
+            is_operator,
+            ..
+        } = *client;
+        if client.is_dismissed() {
+            return Some(Wait::OwnEvent);
+        }
+        if client.waits_for_slot() && !self.clients.assign_slot(&mut self.out, conn, is_operator) {
+            return Some(if is_operator {
+                Wait::AnySlot
+            } else {
+                Wait::Slot
+            });
+        }
+        if blocked {
+            if self.is_congested() {
+                return Some(Wait::Congestion);
+            }
+            self.clients.budget.overshoot = 0;
+        }
+        if self.clients.is_behind(conn) || self.must_wait(conn) {
+            return Some(Wait::OwnEvent);
+        }
+        let client = self.clients.get_mut(conn)?;
+        client.blocked = false;
+        let unprocessed = core::mem::take(&mut client.unprocessed);
+        self.read_client(conn, &unprocessed);
+        if self.phase == Phase::Halted {
+            return None;
+        }
+        let backpressured = self.must_wait(conn);
+        let client = self.clients.get_mut(conn)?;
+        client.awaits_reply = client.finished && self.protocol.owes(conn);
+        let is_drained = client.finished && client.unprocessed.is_empty();
+        if client.is_dismissed() || client.waits_for_slot() {
+            Some(Wait::Check)
+        } else if client.blocked {
+            Some(Wait::Congestion)
+        } else if is_drained && client.awaits_reply {
+            Some(Wait::Reply)
+        } else if is_drained && client.queue_cost() == 0 {
+            self.clients
+                .end(&mut self.out, conn, CloseReason::Finished, false);
+            None
+        } else if backpressured || client.finished {
+            Some(Wait::OwnEvent)
+        } else if self.clients.needs_turn(conn) && !self.clients.begin_turn(&mut self.out, conn) {
+            Some(Wait::Memory)
+        } else {
+            self.clients.resume(&mut self.out, conn);
+            None
+        }
     }
 }
 

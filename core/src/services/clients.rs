@@ -84,6 +84,7 @@ impl Services {
     /// paused accepting, the client is queued, or closed if the queue is full or the service has
     /// stopped for good.
     fn join(&mut self, cx: &mut Cx<'_>, conn: Conn, index: usize) -> bool {
+        let services = self.services.len();
         let service = &mut self.services[index];
         let Some(client) = self.clients[conn.slot()].as_mut() else {
             return false;
@@ -99,6 +100,7 @@ impl Services {
             return false;
         }
         let node = &mut service.node;
+        node.share_budget(cx.clients.budget.limit, services);
         let accepted = node.handle_accepted(cx.now(), MASTERS, client.remote);
         if let Ok(inner) = accepted {
             if let Some(rights) = client.rights {

@@ -1,4 +1,4 @@
-//! Serves all sockets before a timeout that may suspect peers.
+//! Before a timeout that may suspect peers, serves the sockets that it may close.
 //!
 //! Two rules must both hold. Input must never be backdated, so the clock is read after each read
 //! from a socket. And a connection may count as silent only if it was polled after the latest clock
@@ -7,13 +7,14 @@
 use super::{Driver, Observer, get};
 use crate::{InjectedFault, System};
 use chatroom_machine::{Conn, Duration, Machine};
+use std::collections::BTreeSet;
 
 /// After a pass that took this long, the connections that it read first may look silent again: the
 /// process was probably paused. The pass is repeated only once, so that load can't starve timeouts.
 const SLOW_PASS: Duration = Duration::from_millis(10);
 
 impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
-    /// Reads from every connection that has input, and continues all blocked writes.
+    /// Reads from every suspect connection that has input, and continues its blocked writes.
     pub(super) fn catch_up(&mut self) {
         let started = self.now;
         self.serve_all();
@@ -23,13 +24,17 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     }
 
     fn serve_all(&mut self) {
-        let connections = self.connections.iter().flatten();
-        let mut silent = connections.map(|connection| connection.conn).collect();
+        let mut suspects = Vec::new();
+        if !self.machine.suspects(&mut |conn| suspects.push(conn)) {
+            let connections = self.connections.iter().flatten();
+            suspects.extend(connections.map(|connection| connection.conn));
+        }
+        let mut silent = suspects.clone();
         let mut polled_at = self.now;
         self.read_ready(&mut silent);
         // Retrying writes here would mask the injected bug `LostWakeUp`.
         if S::INJECTED_FAULT != Some(InjectedFault::LostWakeUp) {
-            self.write_all();
+            self.write_all(&suspects);
         }
         // The time advances only if `silent` shrinks, so this ends.
         while polled_at < self.now {
@@ -50,18 +55,18 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             .filter(|connection| connection.is_read())
             .map(|connection| (connection.conn, &*connection.socket))
             .unzip();
-        let mut was_read = vec![false; self.connections.len()];
+        let mut was_read = BTreeSet::new();
         for index in self.system.wait(&sockets, Duration::ZERO) {
             // Remaining input does not matter: one byte proves that the peer is alive.
             let _ = self.read(conns[index]);
             self.drain();
-            was_read[conns[index].slot()] = true;
+            was_read.insert(conns[index]);
         }
-        silent.retain(|conn| !was_read[conn.slot()]);
+        silent.retain(|conn| !was_read.contains(conn));
     }
 
-    fn write_all(&mut self) {
-        let connections = self.connections.iter().flatten();
+    fn write_all(&mut self, conns: &[Conn]) {
+        let connections = conns.iter().filter_map(|conn| self.connection(*conn));
         let blocked = connections.filter(|connection| connection.blocked);
         for conn in blocked.map(|blocked| blocked.conn).collect::<Vec<_>>() {
             self.continue_writing(conn);

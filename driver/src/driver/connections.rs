@@ -31,6 +31,8 @@ pub(super) struct Connection<T> {
     pub(super) write_failed: bool,
     /// Something was sent, which the peer may not have read yet.
     pub(super) has_sent: bool,
+    /// The round of actions in which it was last written to; 0 if it has been read from since.
+    pub(super) written_in: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,7 @@ impl<T> Connection<T> {
             blocked: false,
             write_failed: false,
             has_sent: false,
+            written_in: 0,
         }
     }
 
@@ -104,6 +107,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         if connection.paused || connection.stage == Stage::Dialling {
             return Progress::Idle;
         }
+        connection.written_in = 0;
         let received = self.system.receive(&connection.socket, &mut self.buffer);
         // Read the clock after the socket, so that input is never backdated.
         self.now = self.system.now();
@@ -122,6 +126,9 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                 Progress::Over
             }
             Attempt::Done(count) => {
+                if let Some(batch) = &mut self.batch {
+                    batch.input += count;
+                }
                 ignore_stale(
                     self.machine
                         .handle_bytes(self.now, conn, &self.buffer[..count]),
@@ -205,7 +212,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
         {
             match action {
                 Action::Dial { conn, to } => self.dial(conn, to),
-                Action::Send(conn) => self.send(conn),
+                Action::Send(conn) => self.send_or_defer(conn),
                 Action::Pause(conn) => {
                     if let Some(connection) = self.connection_mut(conn) {
                         connection.paused = true;
@@ -240,6 +247,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
                 Action::Halt(Halt::Unfinished) => self.outcome = Some(Outcome::Unfinished),
             }
         }
+        self.round += 1;
     }
 
     fn dial(&mut self, conn: Conn, to: RemoteId) {
@@ -275,6 +283,7 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             match sent {
                 Attempt::Done(count) => {
                     connection.has_sent = true;
+                    connection.written_in = self.round;
                     budget -= count;
                     ignore_stale(self.machine.handle_sent(self.now, conn, count));
                 }

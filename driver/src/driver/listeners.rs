@@ -1,5 +1,6 @@
 //! A machine's listeners, and the admission of new connections.
 
+use super::batches::MAX_BUSY;
 use super::connections::{Connection, Stage};
 use super::{Change, Driver, Observer, Progress, get};
 use crate::{Accept, System};
@@ -54,6 +55,7 @@ impl<S: System> Listener<S> {
 
 impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
     pub(super) fn accept_some(&mut self, id: ListenerId) -> Progress {
+        let until = self.now + MAX_BUSY;
         for _ in 0..MAX_ACCEPTS {
             let Some(listener) = self.listeners.get_mut(usize::from(id.0)) else {
                 return Progress::Over;
@@ -88,6 +90,9 @@ impl<M: Machine, O: Observer<M>, S: System> Driver<M, O, S> {
             }
             // The machine may pause the listener after any connection.
             self.drain();
+            if self.now >= until {
+                break;
+            }
         }
         Progress::More
     }

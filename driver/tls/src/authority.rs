@@ -1,5 +1,8 @@
 //! A private certificate authority, for grids that have none.
 
+#[cfg(all(test, unix))]
+mod intermediate_tests;
+
 use crate::{Identity, identity, pem_file};
 use graviola::hashing::{Hash, Sha256};
 use graviola::signing::ecdsa::{P256, SigningKey};

@@ -1,10 +1,10 @@
 //! A machine whose connections are TLS sessions.
 //!
 //! Identity is checked twice: the certificate must belong to the server that was dialled, or to any
-//! server on the link port, and the first line must claim the id of that server. Every half second,
-//! each open connection's peer certificate is checked for expiry, and its whole chain is verified
-//! again if the credentials have changed. A link that fails this check is closed, and reconnects
-//! with the current certificates.
+//! server on the link port, and the first line must claim the id of that server. Within half a
+//! second after the credentials change or a certificate of a peer's chain expires, that chain is
+//! queued to be verified again. A link that fails this check is closed, and reconnects with the
+//! current certificates.
 
 use crate::credentials::{self, Current};
 use crate::session::{Peer, Session, Side};
@@ -15,7 +15,7 @@ use chatroom_machine::{
 };
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, Error, InvalidMessage, ServerConnection};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -27,6 +27,10 @@ pub const HANDSHAKE: Duration = Duration::from_millis(3000);
 /// timeout of the inner machine, which saves an idle server a wake-up.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(400);
 const RECHECK_SLACK: Duration = Duration::from_millis(100);
+/// How many chains are verified again in one timeout, and the time until the next. Verifying
+/// thousands at once would delay heartbeats until peers drop their links.
+const VERIFY_BATCH: usize = 32;
+const VERIFY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The rules for accepting certificates.
 #[derive(Clone, Debug)]
@@ -154,6 +158,10 @@ pub struct Layer {
     queue: VecDeque<QueuedAction>,
     /// The deadline of each handshake, oldest first.
     handshakes: VecDeque<(Instant, Conn)>,
+    /// The sessions whose peers are known, by when their chains must be verified again.
+    expiries: BTreeSet<(SystemTime, Conn)>,
+    /// The sessions whose chains wait to be verified again.
+    unverified: BTreeSet<Conn>,
     recheck_at: Instant,
     /// The time of the last call.
     now: Instant,
@@ -186,6 +194,8 @@ impl Layer {
             buffer: Vec::new(),
             queue: VecDeque::new(),
             handshakes: VecDeque::new(),
+            expiries: BTreeSet::new(),
+            unverified: BTreeSet::new(),
             recheck_at: Instant::ZERO,
             now: Instant::ZERO,
             halted: false,
@@ -206,7 +216,10 @@ impl Layer {
 
     fn remove(&mut self, conn: Conn) -> Option<Session> {
         let session = self.sessions.get_mut(conn.slot())?;
-        session.take_if(|session| session.conn == conn)
+        let session = session.take_if(|session| session.conn == conn)?;
+        self.expiries.remove(&(session.not_after, conn));
+        self.unverified.remove(&conn);
+        Some(session)
     }
 
     /// Calls `change` on a session, and queues a `Send` if that made the first bytes pending.
@@ -275,6 +288,8 @@ impl Layer {
             (Side::Dialled(_), Holder::Client(_)) => None,
         };
         session.peer = peer.ok_or(Refusal::NotExpected(identity))?;
+        session.is_client = matches!(session.side, Side::Accepted { at, .. } if Some(at) != *links);
+        self.expiries.insert((session.not_after, conn));
         // Drop the deadlines of completed handshakes, which would only cause needless wake-ups.
         while let Some(&(_, conn)) = self.handshakes.front()
             && self
@@ -324,18 +339,39 @@ impl Layer {
         if now < self.recheck_at {
             return;
         }
-        self.recheck_at = now + RECHECK_INTERVAL;
         let current = self.credentials.current();
         let is_new = !Arc::ptr_eq(&current, &self.current);
-        let wall = SystemTime::now();
-        let known = self.sessions.iter().flatten();
-        let known = known.filter(|session| !matches!(session.peer, Peer::Unknown));
-        let ended: Vec<Conn> = known
-            .filter(|session| session.not_after < wall || is_new && !is_trusted(session, &current))
-            .map(|session| session.conn)
-            .collect();
         self.current = current;
-        for conn in ended {
+        let wall = SystemTime::now();
+        while let Some(&(not_after, conn)) = self.expiries.first()
+            && (is_new || not_after < wall)
+        {
+            self.expiries.pop_first();
+            self.unverified.insert(conn);
+        }
+        for _ in 0..VERIFY_BATCH {
+            if let Some(conn) = self.unverified.pop_first() {
+                self.verify(conn, wall);
+            }
+        }
+        let interval = if self.unverified.is_empty() {
+            RECHECK_INTERVAL
+        } else {
+            VERIFY_INTERVAL
+        };
+        self.recheck_at = now + interval;
+    }
+
+    /// Verifies a peer's chain again. It may pass although one of its certificates has expired, if
+    /// the path to the authority does not need that one.
+    fn verify(&mut self, conn: Conn, wall: SystemTime) {
+        let Some(session) = find(&mut self.sessions, conn) else {
+            return;
+        };
+        if session.leaf_not_after >= wall && is_trusted(session, &self.current) {
+            session.not_after = session.next_expiry(wall);
+            self.expiries.insert((session.not_after, conn));
+        } else {
             self.fail(conn, &Refusal::NoLongerTrusted);
         }
     }
@@ -344,7 +380,8 @@ impl Layer {
     fn timeout(&self, inner: Option<Instant>) -> Option<Instant> {
         let handshake = self.handshakes.front().map(|(until, _)| *until);
         let by = self.recheck_at + RECHECK_SLACK;
-        let alone = inner.is_none_or(|at| at > by) && self.sessions.iter().any(Option::is_some);
+        let alone = !self.unverified.is_empty()
+            || inner.is_none_or(|at| at > by) && !self.expiries.is_empty();
         let recheck = alone.then_some(self.recheck_at);
         handshake.into_iter().chain(recheck).min()
     }
@@ -389,7 +426,7 @@ impl<M: Machine> Machine for Secured<M> {
 
     forward!(self, self.machine => volumes, handle_recovered, handle_recovery_done, refusal,
         handle_start, handle_accept_failed, handle_stored, handle_remotes, handle_shutdown,
-        unsaved);
+        unsaved, suspects);
 
     fn handle_accepted(
         &mut self,

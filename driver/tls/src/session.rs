@@ -5,7 +5,7 @@ use chatroom_machine::{Conn, ListenerId, Machine, RemoteId, Rights};
 use rustls::Connection;
 use std::collections::VecDeque;
 use std::io::{IoSlice, Read, Write};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// The number of bytes to encrypt ahead of the transport.
 const ENCRYPT_AHEAD: usize = 64 * 1024;
@@ -13,6 +13,10 @@ const ENCRYPT_AHEAD: usize = 64 * 1024;
 const MAX_CHUNKS: usize = 16;
 /// The maximum size of a TLS record, in bytes of plaintext.
 const RECORD: usize = 16 * 1024;
+/// The bytes of buffer that a client keeps while nothing is sent to it.
+const IDLE_CAPACITY: usize = 2048;
+/// The resolution of the times in certificates.
+const SECOND: Duration = Duration::from_secs(1);
 
 /// Which side opened a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +53,12 @@ pub(crate) struct Session {
     pub(crate) peer: Peer,
     /// The identity in the peer's certificate, once it is known.
     pub(crate) identity: Option<Identity>,
+    /// When the peer's own certificate expires.
+    pub(crate) leaf_not_after: SystemTime,
+    /// When the next certificate of the peer's chain expires.
     pub(crate) not_after: SystemTime,
+    /// Whether the peer is a client. There may be thousands, so idle ones keep no large buffer.
+    pub(crate) is_client: bool,
     /// Whether the connection was refused and its `Close` has not been polled yet.
     pub(crate) failed: bool,
     /// Whether the peer has finished sending.
@@ -75,6 +84,8 @@ impl Session {
             peer: Peer::Unknown,
             identity: None,
             not_after: SystemTime::UNIX_EPOCH,
+            leaf_not_after: SystemTime::UNIX_EPOCH,
+            is_client: false,
             failed: false,
             finished: false,
             tls,
@@ -150,6 +161,9 @@ impl Session {
                 length += chunk.len();
             }
             let Some(tls) = self.tls.as_mut().filter(|_| length > 0) else {
+                if self.is_client && self.out.is_empty() {
+                    self.out.shrink_to(IDLE_CAPACITY);
+                }
                 return;
             };
             let Ok(taken @ 1..) = tls.writer().write_vectored(&slices[..count]) else {
@@ -203,13 +217,26 @@ impl Session {
         }
     }
 
+    /// Returns when the first certificate of the peer's chain expires, among its own and the
+    /// intermediate ones that are still valid at `wall`.
+    pub(crate) fn next_expiry(&self, wall: SystemTime) -> SystemTime {
+        let chain = self.tls.as_ref().and_then(|tls| tls.peer_certificates());
+        let intermediates = chain.unwrap_or_default().iter().skip(1);
+        intermediates
+            // A certificate is accepted throughout the second that it names.
+            .filter_map(|der| Some(identity::read(der)?.not_after + SECOND))
+            .filter(|expiry| *expiry > wall)
+            .fold(self.leaf_not_after, SystemTime::min)
+    }
+
     /// Reads the identity and the expiry of the peer's certificate, once the handshake is complete.
     pub(crate) fn identify(&mut self, nodes: &NodeNames) -> Result<Identity, Unidentified> {
         let certificates = self.tls.as_ref().and_then(|tls| tls.peer_certificates());
         let certificate = certificates.and_then(<[_]>::first);
         let read = certificate.and_then(|der| identity::read(der));
         let read = read.ok_or(Unidentified::Unknown(None))?;
-        self.not_after = read.not_after;
+        self.leaf_not_after = read.not_after;
+        self.not_after = self.next_expiry(SystemTime::UNIX_EPOCH);
         let identity = read.identify(nodes)?;
         self.identity = Some(identity.clone());
         Ok(identity)

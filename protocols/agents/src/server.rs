@@ -337,6 +337,14 @@ impl Protocol for Agents {
         true
     }
 
+    fn is_for_operators(command: &Command<'_>) -> bool {
+        // The client library chooses an agent and a format for replies in its greeting.
+        matches!(
+            command,
+            Command::Order(_) | Command::Choose(_) | Command::Message(COUNT_LINES)
+        ) || Self::needed_role(command) == Role::Admin
+    }
+
     fn needed_role(command: &Command<'_>) -> Role {
         match command {
             Command::Choose(_) | Command::Order(Order::Show | Order::Clock) => Role::Read,

@@ -325,6 +325,11 @@ impl Protocol for Chat {
         command::parse(line, limits.text)
     }
 
+    fn is_for_operators(_: &Command<'_>) -> bool {
+        // `crash` is the only command for administrators, and only the labs use it.
+        false
+    }
+
     fn needed_role(command: &Command<'_>) -> Role {
         match command {
             Command::Get | Command::Alive | Command::Watch { .. } => Role::Read,

@@ -108,6 +108,12 @@ impl Command<'_> {
         }
     }
 
+    /// Returns whether the command may use a connection slot that is reserved for operators.
+    pub(crate) fn is_for_operators(&self) -> bool {
+        matches!(self, Self::Change(_) | Self::Status)
+            || matches!(self, Self::Service(Request::Read(_, query)) if query.starts_with(crate::backup::QUERY))
+    }
+
     /// Returns whether the command is answered through the read queue, without a log entry of its
     /// own.
     pub(crate) const fn is_query(&self) -> bool {

@@ -430,6 +430,10 @@ impl<S: StateMachine, R: Rules> Protocol for Paxos<S, R> {
         command::parse::<S>(line.as_bytes(), max_command_len(limits))
     }
 
+    fn is_for_operators(command: &Self::Command<'_>) -> bool {
+        command.is_for_operators()
+    }
+
     fn needed_role(command: &Command<'_>) -> chatroom_machine::Role {
         command.needed_role::<S>()
     }

@@ -58,7 +58,8 @@ pub(crate) fn http_requests_are_refused_and_not_executed(kind: Kind) {
 /// for ten seconds, the new client gets a slot, and the evicted one gets an error.
 pub(crate) fn idle_masters_are_evicted_with_an_error(kind: Kind) {
     const MASTERS: usize = 32;
-    let grid = RecordedGrid::connected(&all(kind, 1), long_timeouts());
+    let options = format!("{} --max-clients {MASTERS}", long_timeouts());
+    let grid = RecordedGrid::connected(&all(kind, 1), &options);
     let mut idle: Vec<_> = (0..MASTERS).map(|_| grid.master(0)).collect();
     // The client that `RecordedGrid::connected` used has left, but keeps its connection slot until
     // the server notices.

@@ -216,7 +216,7 @@ impl Caller<'_> {
         let (g, l) = (self.server.gauges(), &self.limits);
         let log = self.server.protocol();
         // Clients with a connection slot, without one, and idle ones that are being closed.
-        let masters = l.unidentified + 2 * l.masters;
+        let masters = l.unidentified + 2 * (l.masters + RESERVED_SLOTS);
         assert!(g.peers <= 3 && g.unidentified <= l.unidentified && g.masters <= masters);
         assert!(log.bytes() <= LOG && log.bytes() == log.log().len() as u64);
         assert!(g.lag_bytes <= l.lag as u64 + BLOCK);

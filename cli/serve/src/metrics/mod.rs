@@ -10,7 +10,7 @@ pub use chatroom_core::ProtocolGauge;
 use crate::failure::Failure;
 use crate::liveness::Liveness;
 use chatroom_core::{
-    CloseReason, Counters, Gauges, NamedGauge, Node, NodeEvent, Protocol, Session,
+    ClientUsage, CloseReason, Counters, Gauges, NamedGauge, Node, NodeEvent, Protocol, Session,
 };
 use chatroom_machine::Duration;
 use clap::ValueEnum;
@@ -43,6 +43,7 @@ pub const THREADS: usize = 1;
 pub struct Measurement {
     counters: Counters,
     gauges: Gauges,
+    clients: ClientUsage,
     servers: u32,
     /// The sessions with peers that are up.
     sessions: Vec<Session>,
@@ -63,6 +64,7 @@ impl Measurement {
         Self {
             counters: node.counters().clone(),
             gauges: node.gauges(),
+            clients: node.client_usage(),
             servers: node.servers(),
             sessions: node.sessions().collect(),
             unready: node.unready(),
@@ -128,6 +130,7 @@ impl Metrics {
     pub fn new(server: u32, servers: u32, runtime: &'static str) -> Arc<Self> {
         let latest = Measurement {
             counters: Counters::default(),
+            clients: ClientUsage::default(),
             gauges: Gauges {
                 peers: 0,
                 unidentified: 0,
@@ -261,6 +264,7 @@ impl Collector for Metrics {
         let Measurement {
             counters,
             gauges,
+            clients,
             servers,
             sessions,
             unready: _,
@@ -323,6 +327,11 @@ impl Collector for Metrics {
                 "Accepts that failed for lack of resources",
                 counters.accept_failed,
             ),
+            (
+                "clients_shed",
+                "Clients disconnected to keep within --max-client-memory",
+                counters.shed,
+            ),
             ("dials", "Dials started", counters.dials),
             ("sessions", "Sessions started with peers", counters.ups),
         ] {
@@ -343,6 +352,26 @@ impl Collector for Metrics {
                 gauges.unidentified as u64,
             ),
             ("masters", "Connected clients", gauges.masters as u64),
+            (
+                "client_slots",
+                "Connection slots in use",
+                clients.slots as u64,
+            ),
+            (
+                "client_slots_limit",
+                "The number of connection slots",
+                clients.max_slots as u64,
+            ),
+            (
+                "client_memory_bytes",
+                "Bytes of buffered requests and unsent replies",
+                clients.memory as u64,
+            ),
+            (
+                "client_memory_limit_bytes",
+                "The memory budget for clients",
+                clients.max_memory as u64,
+            ),
             ("log_texts", "Messages in the log", log_texts),
             ("log_bytes", "Bytes in the log", log_bytes),
             (

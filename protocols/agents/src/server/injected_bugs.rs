@@ -485,6 +485,10 @@ impl Protocol for Flawed {
         self.agents.client_closed(client);
     }
 
+    fn is_for_operators(command: &Self::Command<'_>) -> bool {
+        Agents::is_for_operators(command)
+    }
+
     fn needed_role(command: &Command<'_>) -> Role {
         Agents::needed_role(command)
     }

@@ -51,7 +51,7 @@ fn refused_clients_learn_that_they_may_come_again() {
     assert_eq!(s.ask(second, "codes"), "codes\n", "it needs no place");
     assert_eq!(s.ask(second, "alive"), "");
     s.advance(PLACE_TIMEOUT);
-    let refused = "error unavailable all 1 places for masters are taken: try again later\n";
+    let refused = "error unavailable all 1 places for masters are taken: try again later, or raise --max-clients\n";
     assert_eq!(s.read(second), refused);
     s.advance(IDLE);
     let third = s.client();

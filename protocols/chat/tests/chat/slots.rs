@@ -71,7 +71,8 @@ fn waiting_client_is_refused_at_its_timeout() {
     s.advance_to(from + PLACE_TIMEOUT - us(1));
     assert_eq!(s.read(m), "");
     s.advance(us(1));
-    let refused = "error all 2 places for masters are taken: try again later\n";
+    let refused =
+        "error all 2 places for masters are taken: try again later, or raise --max-clients\n";
     assert_eq!(
         (s.read(m).as_str(), s.reason(m)),
         (refused, Some(CloseReason::Full))
