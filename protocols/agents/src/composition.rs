@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn mistakes_name_the_setting_and_what_was_expected() {
         type Change = fn(&mut AgentSpec);
-        let cases: [(Change, &str); 11] = [
+        let cases: [(Change, &str); 10] = [
             (|_| {}, ""),
             (
                 |agent| agent.kind = "lock".into(),
