@@ -316,7 +316,7 @@ mod tests {
             assert_eq!(role(line), Ok(Role::Admin), "{line}");
         }
         assert_eq!(role("@grid show"), Ok(Role::Read));
-        assert_eq!(role("grid apply"), Ok(Role::Speak));
+        assert_eq!(role("grid apply"), Ok(Role::Read));
         let why =
             "@grid \"apply now\": expected want WHAT, plan, apply VERSION, show, trace or clock";
         assert_eq!(role("@grid apply now"), Err(why.into()));

@@ -189,7 +189,7 @@ impl State {
         for (id, to) in used.iter().copied().chain(unused) {
             let bytes = match self.pack(id, effects) {
                 Some(mut packed) => {
-                    packed.sessions = self.sessions.export(scope.group.id, to);
+                    packed.sessions = self.sessions.export(id, scope.group.id, to);
                     scope.require("snapshot", move || packed.to_bytes())?
                 }
                 None => Vec::new(),

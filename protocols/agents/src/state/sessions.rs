@@ -10,6 +10,7 @@
 //! [`Handover`] travels with it.
 
 mod handover;
+mod waiters;
 
 pub(crate) use handover::Handover;
 
@@ -30,6 +31,7 @@ use chatroom_replica::sessions::{
 };
 use chatroom_store::KeyValue;
 use core::ops::Range;
+use waiters::Waiters;
 
 /// The bucket that issues an agent's session ids.
 pub(crate) const ISSUING_BUCKET: u16 = 0;
@@ -57,6 +59,7 @@ pub(crate) struct Sessions {
     /// The deferred requests, by the address that their agent has kept. Not stored. It may have
     /// outdated entries, but at most twice as many entries as there were sessions.
     deferred: BTreeMap<Address, RequestId>,
+    waiters: Waiters,
 }
 
 /// What has become of a session's last request.
@@ -64,18 +67,9 @@ pub(crate) struct Sessions {
 enum Outcome {
     #[default]
     OneWay,
-    Deferred(Box<Deferred>),
+    /// The agent has kept this address, and may answer later.
+    Deferred(Box<Address>),
     Answered(Vec<u8>),
-}
-
-/// A request that its agent may answer later.
-#[derive(Clone, Debug)]
-struct Deferred {
-    /// The address that the agent has kept.
-    original: Address,
-    /// The address of the latest attempt, at which the client waits.
-    latest: Address,
-    retries: u64,
 }
 
 impl AsRef<[u8]> for Outcome {
@@ -122,23 +116,17 @@ impl Sessions {
         reply
     }
 
-    /// Returns `None` if the agent must handle the request, and otherwise what to tell `sender`.
-    fn admit(&mut self, id: RequestId, sender: &Address, is_sharded: bool) -> Option<Outcome> {
+    /// Returns `None` if the agent must handle the request, and otherwise what to tell the client.
+    fn admit(&mut self, id: RequestId, is_sharded: bool) -> Option<Outcome> {
         let now = self.tick();
         if is_sharded && id.session > self.evicted && self.table.get(id.session).is_none() {
             self.table.open(id.session, now);
         }
-        let mut outcome = match self.table.admit(id, now) {
-            Admission::New => return None,
-            Admission::Repeated(outcome) => outcome.clone(),
-            Admission::Refused(error) => Outcome::Answered(error.into()),
-        };
-        if let Outcome::Deferred(deferred) = &mut outcome {
-            deferred.latest = sender.clone();
-            deferred.retries += 1;
-            self.table.record(id, outcome.clone());
+        match self.table.admit(id, now) {
+            Admission::New => None,
+            Admission::Repeated(outcome) => Some(outcome.clone()),
+            Admission::Refused(error) => Some(Outcome::Answered(error.into())),
         }
-        Some(outcome)
     }
 
     /// Records what an agent did with a request from `sender`.
@@ -152,25 +140,20 @@ impl Sessions {
         let outcome = match answer {
             Some(text) => Outcome::Answered(text.into()),
             None if is_one_way => Outcome::OneWay,
-            None => Outcome::Deferred(Box::new(Deferred {
-                original: sender.clone(),
-                latest: sender.clone(),
-                retries: 0,
-            })),
+            None => Outcome::Deferred(Box::new(sender.clone())),
         };
         self.index(id, &outcome);
         self.table.record(id, outcome);
     }
 
     fn index(&mut self, id: RequestId, outcome: &Outcome) {
-        let Outcome::Deferred(deferred) = outcome else {
+        let Outcome::Deferred(original) = outcome else {
             return;
         };
         if self.deferred.len() >= 2 * self.table.count() {
-            self.deferred
-                .retain(|_, id| pending(&self.table, *id).is_some());
+            self.deferred.retain(|_, id| is_pending(&self.table, *id));
         }
-        self.deferred.insert(deferred.original.clone(), id);
+        self.deferred.insert(Address::clone(original), id);
     }
 
     fn insert(&mut self, id: u64, session: Session<Outcome>) {
@@ -184,24 +167,27 @@ impl Sessions {
         self.table.insert(id, session);
     }
 
-    /// Records an agent's answer to an earlier request. Returns the address of a retry that waits
-    /// for the answer too.
-    pub(super) fn answer_deferred(&mut self, to: &Address, text: &[u8]) -> Option<Address> {
-        let id = self.deferred.remove(to)?;
-        let latest = pending(&self.table, id)?.latest.clone();
-        let (reply, last_used) = (Outcome::Answered(text.into()), self.tick());
-        self.table.insert(
-            id.session,
-            Session {
-                number: id.number,
-                reply,
-                last_used,
-            },
-        );
-        (latest != *to).then_some(latest)
+    /// Records an agent's answer to an earlier request. Returns the addresses of the retries that
+    /// wait for the answer too.
+    pub(super) fn answer_deferred(&mut self, to: &Address, text: &[u8]) -> Vec<Address> {
+        if let Some(id) = self.deferred.remove(to)
+            && is_pending(&self.table, id)
+        {
+            let (reply, last_used) = (Outcome::Answered(text.into()), self.tick());
+            self.table.insert(
+                id.session,
+                Session {
+                    number: id.number,
+                    reply,
+                    last_used,
+                },
+            );
+        }
+        core::iter::from_fn(|| self.waiters.pop(to)).collect()
     }
 
     fn evict(&mut self, capacity: Capacity) {
+        self.waiters.limit(capacity.sessions);
         self.evicted = self.evicted.max(self.table.evict(capacity).unwrap_or(0));
     }
 
@@ -215,6 +201,7 @@ impl Sessions {
                 out.number(*clock);
             });
         }
+        self.waiters.write(out);
         out.list(self.table.iter(), |out, (id, session)| {
             write_session(id, session, out)
         });
@@ -228,6 +215,7 @@ impl Sessions {
             issued: from.number()?..from.number()?,
             exported: from.list(clock)?.into_iter().collect(),
             imported: from.list(clock)?.into_iter().collect(),
+            waiters: Waiters::read(from)?,
             ..Self::default()
         };
         for (id, session) in from.list(read_session)? {
@@ -237,15 +225,11 @@ impl Sessions {
     }
 }
 
-/// Returns a request that is deferred, and still the last of its session.
-fn pending(table: &SessionTable<Outcome>, id: RequestId) -> Option<&Deferred> {
-    let session = table
-        .get(id.session)
-        .filter(|session| session.number == id.number)?;
-    match &session.reply {
-        Outcome::Deferred(deferred) => Some(deferred),
-        Outcome::OneWay | Outcome::Answered(_) => None,
-    }
+/// Returns whether a request is deferred, and still the last of its session.
+fn is_pending(table: &SessionTable<Outcome>, id: RequestId) -> bool {
+    table.get(id.session).is_some_and(|session| {
+        session.number == id.number && matches!(session.reply, Outcome::Deferred(_))
+    })
 }
 
 fn write_session(id: u64, session: &Session<Outcome>, out: &mut Vec<u8>) {
@@ -254,11 +238,9 @@ fn write_session(id: u64, session: &Session<Outcome>, out: &mut Vec<u8>) {
     }
     match &session.reply {
         Outcome::OneWay => out.push(0),
-        Outcome::Deferred(deferred) => {
+        Outcome::Deferred(original) => {
             out.push(1);
-            deferred.original.write(out);
-            deferred.latest.write(out);
-            out.number(deferred.retries);
+            original.write(out);
         }
         Outcome::Answered(text) => {
             out.push(2);
@@ -271,11 +253,7 @@ fn read_session(from: &mut &[u8]) -> Option<(u64, Session<Outcome>)> {
     let (id, number, last_used) = (from.number()?, from.number()?, from.number()?);
     let reply = match from.byte()? {
         0 => Outcome::OneWay,
-        1 => Outcome::Deferred(Box::new(Deferred {
-            original: Address::read(from)?,
-            latest: Address::read(from)?,
-            retries: from.number()?,
-        })),
+        1 => Outcome::Deferred(Box::new(Address::read(from)?)),
         2 => Outcome::Answered(from.bytes()?.into()),
         _ => return None,
     };
@@ -317,13 +295,18 @@ impl State {
             Header::Verify { session } => Some(Outcome::Answered(sessions.verify(session))),
             Header::Once(id) => {
                 source.request = Some(id);
-                sessions.admit(id, source.sender, scope.agent.is_sharded)
+                sessions.admit(id, scope.agent.is_sharded)
             }
         };
         let (answer, is_one_way) = match known {
             None => return self.handle(scope, bucket, "", source, &request.message, effects),
             Some(Outcome::OneWay) => (None, true),
-            Some(Outcome::Deferred(_)) => (None, false),
+            Some(Outcome::Deferred(original)) => {
+                sessions
+                    .waiters
+                    .add(*original, source.sender.clone(), bucket, sessions.clock);
+                (None, false)
+            }
             Some(Outcome::Answered(text)) => (Some(text), false),
         };
         // The first reply may still wait for the leader's confirmation, so this one waits too.

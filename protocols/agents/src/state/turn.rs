@@ -200,7 +200,7 @@ impl State {
                     None => answer = Some(text),
                 },
                 Output::Answer(to, text) => {
-                    if let Some(retry) = self.sessions.answer_deferred(&to, &text) {
+                    for retry in self.sessions.answer_deferred(&to, &text) {
                         self.answer(id, &retry, Some(text.clone()), effects);
                     }
                     self.answer(id, &to, Some(text), effects);

@@ -1,6 +1,7 @@
 //! Sessions, frames and error codes, as a client sees them.
 
 use super::*;
+use chatroom_machine::{Rights, Role};
 
 fn open(grid: &mut Grid, server: u32) -> u64 {
     let reply = &grid.ask(server, "@grid session\n", 200)[0];
@@ -77,4 +78,41 @@ fn an_agent_keeps_its_own_words_and_its_errors_get_codes() {
         "@lines 0",
     ]);
     assert_eq!(grid.ask(0, &requests, 200).join("\n"), replies);
+}
+
+#[test]
+fn all_retries_get_a_deferred_reply_after_the_session_has_moved_on() {
+    let mut grid = Grid::with_puppet();
+    let id = open(&mut grid, 0);
+    let line = format!("@grid once {id} 1 after 1000 news\n");
+    let attempts = [0, 1, 0].map(|server| grid.connect(server, &line));
+    grid.run(200);
+    assert_eq!(
+        grid.ask(0, &format!("@grid once {id} 2 echo a\n"), 200),
+        ["a"]
+    );
+    for attempt in attempts {
+        assert_eq!(grid.read(attempt, 1_000), ["news"]);
+    }
+}
+
+#[test]
+fn the_role_read_may_send_only_reads() {
+    let mut grid = with_shards();
+    let id = open(&mut grid, 0);
+    let client = grid.connect(
+        0,
+        &format!("codes\nput a 1\n@{id} 1 put a 1\nsession\nget a\n"),
+    );
+    grid.call(0, |node, now| {
+        node.handle_rights(now, client.1, Rights::of(Role::Read))
+            .unwrap()
+    });
+    let replies = grid.read(client, 200);
+    assert!(
+        replies[1..4]
+            .iter()
+            .all(|reply| reply.starts_with("error forbidden "))
+    );
+    assert_eq!(replies[4..], ["none"]);
 }

@@ -4,7 +4,7 @@
 //! way to any bucket. So the receiver needs all sessions. The first bucket takes the whole table
 //! along, and later ones take only the sessions that were used since.
 
-use super::{ISSUING_BUCKET, Outcome, Sessions, read_session, write_session};
+use super::{ISSUING_BUCKET, Outcome, Sessions, Waiters, read_session, write_session};
 use crate::codec::{Read, Write};
 use crate::keys::GroupId;
 use alloc::vec::Vec;
@@ -23,20 +23,21 @@ pub(crate) struct Handover {
     issued: Range<u64>,
     /// The sessions that were used during `period`, with their ids.
     sessions: Vec<(u64, Session<Outcome>)>,
+    /// The retries that wait for the bucket's answers.
+    waiters: Waiters,
 }
 
 /// Orders the states through which one session goes.
-fn progress(session: &Session<Outcome>) -> (u64, u64) {
-    let stage = match &session.reply {
-        Outcome::Deferred(deferred) => deferred.retries,
-        Outcome::OneWay | Outcome::Answered(_) => u64::MAX,
-    };
-    (session.number, stage)
+const fn progress(session: &Session<Outcome>) -> (u64, bool) {
+    (
+        session.number,
+        !matches!(session.reply, Outcome::Deferred(_)),
+    )
 }
 
 impl Sessions {
     /// Returns what a bucket takes along, or `None` if the group has never had a session.
-    pub(crate) fn export(&self, from: GroupId, to: GroupId) -> Option<Handover> {
+    pub(crate) fn export(&mut self, bucket: u16, from: GroupId, to: GroupId) -> Option<Handover> {
         let since = self.exported.get(&to).copied().unwrap_or(0);
         let used = self.table.used_after(since);
         (self.clock > 0 || self.issued.end > 0).then(|| Handover {
@@ -45,6 +46,7 @@ impl Sessions {
             evicted: self.evicted,
             highest: self.table.iter().next_back().map_or(0, |(id, _)| id),
             issued: self.issued.clone(),
+            waiters: self.waiters.take_bucket(bucket),
             sessions: used.map(|(id, session)| (id, session.clone())).collect(),
         })
     }
@@ -57,7 +59,8 @@ impl Sessions {
     }
 
     pub(crate) fn import(&mut self, bucket: u16, handover: Handover) {
-        self.tick();
+        let now = self.tick();
+        self.waiters.merge(handover.waiters, now);
         if bucket == ISSUING_BUCKET {
             self.issued = handover.issued;
         }
@@ -100,6 +103,7 @@ impl Handover {
         ] {
             out.number(number);
         }
+        self.waiters.write(out);
         out.list(&self.sessions, |out, (id, session)| {
             write_session(*id, session, out)
         });
@@ -112,6 +116,7 @@ impl Handover {
             evicted: from.number()?,
             highest: from.number()?,
             issued: from.number()?..from.number()?,
+            waiters: Waiters::read(from)?,
             sessions: from.list(read_session)?,
         })
     }
@@ -126,7 +131,7 @@ mod tests {
     /// Returns whether a shard applies a request.
     fn applies(shard: &mut Sessions, session: u64, number: u64) -> bool {
         let (id, sender) = (RequestId { session, number }, Address::new(Origin::Timer));
-        let is_new = shard.admit(id, &sender, true).is_none();
+        let is_new = shard.admit(id, true).is_none();
         if is_new {
             shard.record(id, &sender, Some(b"ok"), false);
         }
@@ -143,8 +148,8 @@ mod tests {
             sessions: 1,
             reply_bytes: 0,
         });
-        evicts.import(5, keeps.export(1, 0).unwrap());
-        keeps.import(6, evicts.export(0, 1).unwrap());
+        evicts.import(5, keeps.export(5, 1, 0).unwrap());
+        keeps.import(6, evicts.export(6, 0, 1).unwrap());
         assert!(!applies(&mut evicts, 1, 2) && !applies(&mut keeps, 1, 2));
         assert!(!applies(&mut keeps, 2, 1) && applies(&mut keeps, 2, 2));
     }
@@ -154,7 +159,7 @@ mod tests {
         let [mut sender, mut receiver] = <[Sessions; 2]>::default();
         assert!(applies(&mut sender, 1, 1));
         sender.note_exported(1);
-        receiver.import(5, sender.export(0, 1).unwrap());
+        receiver.import(5, sender.export(5, 0, 1).unwrap());
         assert!(!applies(&mut receiver, 1, 1) && applies(&mut receiver, 2, 1));
     }
 }
