@@ -24,7 +24,7 @@ SERVERS = {}
 
 def setUpModule():
     owner = types.SimpleNamespace(addCleanup=unittest.addModuleCleanup)
-    SERVERS[None] = Service(owner, KV).addresses
+    SERVERS[None] = Service(owner, f"{KV}\nmax-message = {4 * MIB}").addresses
     SERVERS["whole"] = SERVERS["sharded"] = Service(owner, tail=AGENTS).addresses
 
 
@@ -95,6 +95,12 @@ class Everywhere(Base):
 
     def test_value_of_a_mebibyte(self):
         value = random.Random(0).randbytes(MIB)
+        if self.interface is Lines and self.agent:
+            # These servers have the default `max-message`, which only frames may exceed.
+            self.assertIn(b"65536", self.refused(["put", self.key, value], "too-long"))
+            self.same(self.other.ask("put", self.key, value), "ok")
+            self.check(["get", self.key], "value", value)
+            return
         self.check(["put", self.key, value], "ok")
         self.refused(["put", self.key, b"x" * (MIB + 1)], "too-long")
         self.check(["get", self.key], "value", value)
