@@ -102,7 +102,9 @@ class Everywhere(Base):
             self.check(["get", self.key], "value", value)
             return
         self.check(["put", self.key, value], "ok")
-        self.refused(["put", self.key, b"x" * (MIB + 1)], "too-long")
+        # `--protocol kv` limits a value only by `max-message`.
+        limit = MIB if self.agent else 4 * MIB
+        self.refused(["put", self.key, b"x" * (limit + 1)], "too-long")
         self.check(["get", self.key], "value", value)
         self.check(["delete", self.key], "ok")
 
