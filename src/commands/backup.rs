@@ -1,22 +1,26 @@
-//! `chatroom backup` saves the key-value store to a file, and `chatroom restore` loads that file
-//! into a new cluster.
+//! `chatroom backup` saves a key-value store or a grid of agents to a file, and `chatroom restore`
+//! loads that file into a new cluster.
 
+mod agents;
 mod draft;
 mod file;
+mod progress;
 
 use super::client_options::{ClientOptions, failure};
 use chatroom_cli::failure::Failure;
-use chatroom_client::{Config, ErrorCode, Store};
+use chatroom_client::{Config, Error, ErrorCode, Store};
 use chatroom_paxos::{KeyValue, Sessions, StateMachine};
 use chatroom_serve::output::{print, print_error};
 use clap::Args;
+use file::Contents;
+use progress::Progress;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// The maximum number of attempts. A backup starts over if its server fails.
 const ATTEMPTS: usize = 5;
 
-/// Save the key-value store to a file, while it runs.
+/// Save the key-value store, or all agents of a grid, to a file while they run.
 ///
 /// The backup is a consistent point-in-time snapshot with every write that was acknowledged before
 /// it began. An existing file is replaced only once the new one is complete and synced to disk.
@@ -36,14 +40,17 @@ pub(crate) struct Backup {
     /// up-to-date server that answers, and reports what may be missing.
     #[arg(long)]
     alone: bool,
+    /// Replace a backup that has data even by one that is empty or incomplete.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     client: ClientOptions,
 }
 
-/// Restore a backup into a new cluster of the key-value store.
+/// Restore a backup into a new cluster of the key-value store, or a new grid of agents.
 ///
-/// The store must be empty. It serves no other client until all keys are restored. If the restore
-/// is interrupted, run it again.
+/// The store or the agents must be empty. They serve no other client until everything is restored.
+/// If the restore is interrupted, run it again.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -56,6 +63,9 @@ EXIT STATUS
 pub(crate) struct Restore {
     /// The file that `chatroom backup` wrote.
     file: PathBuf,
+    /// Restore only this agent: from a backup of its grid, or of a store of `--protocol kv`.
+    #[arg(long, value_name = "NAME")]
+    agent: Option<String>,
     #[command(flatten)]
     client: ClientOptions,
 }
@@ -79,14 +89,33 @@ fn count(number: u64, noun: &str) -> String {
 fn unexpected() -> Failure {
     Failure::denied(
         "the server's reply is not that of a key-value store",
-        "this works with servers of `--protocol kv`",
+        "this works with servers of `--protocol kv`, and with agents",
     )
+}
+
+/// Why there is no snapshot.
+enum NoSnapshot {
+    RunsAgents,
+    Failed(Failure),
+}
+
+impl From<Failure> for NoSnapshot {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+fn runs_agents(error: &Error) -> bool {
+    error.code == ErrorCode::Invalid && error.message.contains("the server runs agents")
 }
 
 /// Downloads a snapshot. Returns `None` if the server failed meanwhile, since no other server can
 /// resume the download.
-fn try_download(client: &mut Store, command: &[&[u8]]) -> Result<Option<Snapshot>, Failure> {
-    let head = client.query(command).map_err(failure)?;
+fn try_download(client: &mut Store, command: &[&[u8]]) -> Result<Option<Snapshot>, NoSnapshot> {
+    let head = match client.query(command) {
+        Err(error) if runs_agents(&error) => return Err(NoSnapshot::RunsAgents),
+        head => head.map_err(failure)?,
+    };
     let head = String::from_utf8_lossy(&head);
     let field = |name: &str| {
         let value = head.split(' ').find_map(|word| word.strip_prefix(name));
@@ -97,6 +126,7 @@ fn try_download(client: &mut Store, command: &[&[u8]]) -> Result<Option<Snapshot
     let (commands, undecided) = (field("commands=")?, field("undecided=")?);
     let server = client.server().map_err(failure)?.to_owned();
     let mut snapshot = Vec::new();
+    let mut progress = Progress::new("saved", 0);
     loop {
         let reply = match client.query(&[b"backup", b"more"]) {
             Err(error) if error.code == ErrorCode::Expired => return Ok(None),
@@ -104,6 +134,7 @@ fn try_download(client: &mut Store, command: &[&[u8]]) -> Result<Option<Snapshot
         };
         let (kind, part) = reply.split_at_checked(5).ok_or_else(unexpected)?;
         snapshot.extend_from_slice(part);
+        progress.add(part.len());
         if kind != b"part " {
             break;
         }
@@ -118,7 +149,7 @@ fn try_download(client: &mut Store, command: &[&[u8]]) -> Result<Option<Snapshot
     }))
 }
 
-fn copy(config: Config, command: &[&[u8]]) -> Result<Snapshot, Failure> {
+fn copy(config: Config, command: &[&[u8]]) -> Result<Snapshot, NoSnapshot> {
     // Following a new leader would abort the download.
     let mut client = Store::new(config.follow_leader(false));
     let copy = (0..ATTEMPTS).find_map(|_| try_download(&mut client, command).transpose());
@@ -126,18 +157,20 @@ fn copy(config: Config, command: &[&[u8]]) -> Result<Snapshot, Failure> {
         Err(Failure::denied(
             format!("{ATTEMPTS} connections in a row ended during the backup"),
             "`chatroom status` shows how the servers are; a slow network needs a higher --timeout",
-        ))
+        )
+        .into())
     })
 }
 
 /// Returns the most up-to-date snapshot among the servers that answer. The first reply would not
 /// do, because a server that lost its disk returns an empty one.
-fn download_newest(config: &Config) -> Result<Snapshot, Failure> {
-    let mut best: Result<Snapshot, Failure> = Err(unexpected());
+fn download_newest(config: &Config) -> Result<Snapshot, NoSnapshot> {
+    let mut best: Result<Snapshot, NoSnapshot> = Err(unexpected().into());
     for (server, config) in config.each_server() {
         match (copy(config, &[b"backup", b"alone"]), &best) {
             (Ok(copy), Ok(known)) if copy.commands <= known.commands => {}
             (Ok(copy), _) => best = Ok(copy),
+            (Err(NoSnapshot::RunsAgents), _) => return Err(NoSnapshot::RunsAgents),
             (Err(failure), _) => {
                 print_error(format!("warning: {server} gave no backup\n").as_bytes());
                 best = best.or(Err(failure));
@@ -148,12 +181,35 @@ fn download_newest(config: &Config) -> Result<Snapshot, Failure> {
 }
 
 impl Backup {
+    /// Refuses to replace an earlier backup, if `loss` says what the new one lacks in comparison.
+    fn protect(&self, loss: impl FnOnce(&Contents) -> Option<String>) -> Result<(), Failure> {
+        if !self.force
+            && self.file.is_file()
+            && let Ok(before) = file::read(&self.file)
+            && let Some(loss) = loss(&before)
+        {
+            return Err(Failure::denied(
+                format!(
+                    "{loss}, and {} has data: nothing was written",
+                    self.file.display()
+                ),
+                "check that these are the right servers; then name another file, or add --force",
+            ));
+        }
+        Ok(())
+    }
+
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         let config = self.client.config()?;
         let copy = if self.alone {
-            download_newest(&config)?
+            download_newest(&config)
         } else {
-            copy(config, &[b"backup"])?
+            copy(config.clone(), &[b"backup"])
+        };
+        let copy = match copy {
+            Ok(copy) => copy,
+            Err(NoSnapshot::RunsAgents) => return self.save_agents(&config),
+            Err(NoSnapshot::Failed(failure)) => return Err(failure),
         };
         if copy.commands == 0 && self.alone {
             return Err(Failure::denied(
@@ -166,6 +222,9 @@ impl Backup {
                 "a backup is being restored into this store, so keys may be missing: nothing was written",
                 "wait for `chatroom restore`, or run it again",
             ));
+        }
+        if copy.store.size().0 == 0 {
+            self.protect(|before| before.has_data().then(|| "the store is empty".into()))?;
         }
         file::write(&self.file, &copy.store)?;
         let (keys, commands) = (count(copy.store.size().0, "key"), copy.commands);
@@ -192,11 +251,23 @@ impl Backup {
 
 impl Restore {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
-        let backup = file::read(&self.file)?;
+        let backup = match (file::read(&self.file)?, &self.agent) {
+            (Contents::Agents(manifest, parts), _) => return self.restore_agents(manifest, parts),
+            (Contents::Store(store), Some(name)) => return self.import(&store, name),
+            (Contents::Store(store), None) => store,
+        };
         let mut client = Store::new(self.client.config()?);
-        let begun = client.command(&[b"restore"]).map_err(failure)?;
+        let begun = client.command(&[b"restore"]).map_err(|error| {
+            if runs_agents(&error) {
+                Failure::denied(error, "add --agent NAME")
+            } else {
+                failure(error)
+            }
+        })?;
+        let mut progress = Progress::new("restored", backup.used() as u64);
         let number = begun.strip_prefix(b"restore ").ok_or_else(unexpected)?;
         for step in backup.restoration() {
+            progress.add(step.iter().map(Vec::len).sum());
             let words = [b"restore", number].into_iter();
             let words: Vec<_> = words.chain(step.iter().map(Vec::as_slice)).collect();
             client.command(&words).map_err(|error| {

@@ -27,7 +27,7 @@ pub(crate) struct ClientOptions {
     servers: Vec<String>,
     /// The timeout of each request, including its retries on all servers.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     #[command(flatten)]
     tls: Tls,
 }

@@ -24,17 +24,19 @@ pub(crate) enum Service {
     Store(Option<String>),
     Chat,
     Agent(String),
+    /// The administrative commands of a grid of agents.
+    Grid,
 }
 
 impl Service {
     pub(crate) const fn is_framed(&self) -> bool {
-        matches!(self, Self::Store(_))
+        matches!(self, Self::Store(_) | Self::Grid)
     }
 
     pub(crate) fn agent(&self) -> Option<&str> {
         match self {
             Self::Store(Some(name)) | Self::Agent(name) => Some(name),
-            Self::Store(None) | Self::Chat => None,
+            Self::Store(None) | Self::Chat | Self::Grid => None,
         }
     }
 
@@ -164,6 +166,7 @@ impl Connection {
         let field = |name| status.split(' ').find_map(|field| field.strip_prefix(name));
         self.leads = match (self.service.agent(), field("leads=")) {
             _ if !status.starts_with("status ") => return Err(Error::unexpected(&reply)),
+            _ if self.service == Service::Grid => true,
             (Some(name), Some(groups)) => {
                 let mut groups = groups.trim_matches(['[', ']']).split(',');
                 groups.any(|group| group.split('/').next() == Some(name))

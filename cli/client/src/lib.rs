@@ -24,6 +24,7 @@ mod chat;
 mod config;
 mod connection;
 mod error;
+mod frames;
 mod link;
 mod lock;
 mod pipeline;
@@ -41,6 +42,8 @@ pub use chat::{Chat, Event, Events};
 pub use chatroom_core::ErrorCode;
 pub use config::Config;
 pub use error::Error;
+#[doc(hidden)]
+pub use frames::Frames;
 pub use lock::Lock;
 pub use store::{Lease, Pair, Scan, Stat, Store};
 // For the subcommands of `chatroom` that speak the protocol themselves.

@@ -39,6 +39,18 @@ pub(crate) enum Item<'a> {
     /// The sender's replicas of `groups` have durably completed the reconfiguration step of this
     /// table version.
     Done { version: u64, groups: Vec<GroupId> },
+    /// An encoded call from the coordinator of a backup or restore to the replica of `group`.
+    BackupCall {
+        number: u64,
+        group: GroupId,
+        call: &'a [u8],
+    },
+    /// The reply to the call `number`.
+    BackupOutcome {
+        number: u64,
+        status: u8,
+        body: &'a [u8],
+    },
     /// The grid has adopted this format version. It precedes all items that use the format.
     Format(Format),
     /// The number of servers in the sender's grid file.
@@ -77,6 +89,25 @@ impl<'a> Item<'a> {
             Self::Envelope { hops, envelope } => {
                 out.extend([1, *hops]);
                 envelope.write(out);
+            }
+            Self::BackupCall {
+                number,
+                group,
+                call,
+            } => {
+                out.push(50);
+                out.number(*number);
+                out.number(*group);
+                out.bytes(call);
+            }
+            Self::BackupOutcome {
+                number,
+                status,
+                body,
+            } => {
+                out.extend([51, *status]);
+                out.number(*number);
+                out.bytes(body);
             }
             Self::Hello(hello) => {
                 out.push(2);
@@ -188,6 +219,16 @@ impl<'a> Item<'a> {
                 version: from.number()?,
                 group: from.number()?,
                 is_stranded: from.flag()?,
+            },
+            50 => Self::BackupCall {
+                number: from.number()?,
+                group: from.number()?,
+                call: from.bytes()?,
+            },
+            51 => Self::BackupOutcome {
+                status: from.byte()?,
+                number: from.number()?,
+                body: from.bytes()?,
             },
             _ => return None,
         })

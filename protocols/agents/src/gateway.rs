@@ -394,6 +394,12 @@ impl Gateway {
         self.last
     }
 
+    /// Opens a request of `length` bytes that the server itself answers later, and returns its number.
+    pub(crate) fn reserve(&mut self, conn: Conn, length: usize) -> u64 {
+        self.set_style(conn, Style::default());
+        self.begin(Some(conn), None, length)
+    }
+
     /// Queues a reply from the server itself behind the client's open requests. Returns the replies
     /// that are ready to send.
     pub(crate) fn reply(&mut self, conn: Conn, reply: Reply) -> Replies {

@@ -44,6 +44,8 @@ extern crate std;
 mod address;
 mod agent;
 mod backlog;
+#[doc(hidden)]
+pub mod backup;
 mod clock;
 mod codec;
 mod composition;

@@ -10,7 +10,7 @@ use crate::format::Format;
 use crate::keys::GroupId;
 use crate::reply::Reply;
 use crate::settings::{Assignment, Settings};
-use crate::state::Bounds;
+use crate::state::{Bounds, RESTORING, Step};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -146,6 +146,8 @@ pub(crate) enum Entry<'a> {
     /// Makes the replicas checksum their states after this value, and compare the result with the
     /// leader's. See `replica/comparison.rs`.
     CompareStates,
+    /// A step of restoring a backup. Needs [`Format::V2`].
+    Restore(Step<'a>),
 }
 
 /// The checksums of what a replica computed for the value of a slot.
@@ -331,6 +333,10 @@ impl Entry<'_> {
                 bounds.write(out);
             }
             Self::CompareStates => out.push(21),
+            Self::Restore(step) => {
+                out.push(40);
+                step.write(out);
+            }
             Self::Format(format) => {
                 out.push(7);
                 format.write(out);
@@ -398,6 +404,7 @@ impl<'a> Entry<'a> {
             17 => Self::Confirmation(Confirmation::read(from)?),
             20 => Self::Bounds(Bounds::read(from)?),
             21 => Self::CompareStates,
+            40 => Self::Restore(Step::read(from)?),
             _ => return None,
         })
     }
@@ -423,7 +430,7 @@ pub(crate) enum OutboxEntry {
     /// follows.
     OneWay { incarnation: u64, request: u64 },
     /// A client's request was refused without effect, because the group's outboxes or timers are
-    /// full.
+    /// full, or it is being restored.
     Full {
         incarnation: u64,
         request: u64,
@@ -449,7 +456,14 @@ impl OutboxEntry {
                 incarnation,
                 request,
                 reason,
-            } => Some((incarnation, request, Reply::Error(ErrorCode::Full, reason))),
+            } => {
+                let code = if reason == RESTORING {
+                    ErrorCode::Unavailable
+                } else {
+                    ErrorCode::Full
+                };
+                Some((incarnation, request, Reply::Error(code, reason)))
+            }
             Self::Message { .. } => None,
         }
     }

@@ -25,6 +25,17 @@ const MAX_ACKS: usize = 256;
 const TIME_STEPS: u64 = 16;
 const MIN_TIME_STEP: Duration = Duration::from_millis(1_000);
 
+/// How far a leader has got with holding its log still for a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pause {
+    /// It proposes nothing. The pause is aborted at `until`.
+    Holding { until: Instant },
+    /// It proposes again.
+    Confirming,
+    /// The next value in the log was its own, so no other leader has changed the state meanwhile.
+    Confirmed,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
     /// The encoded entries that wait to be proposed.
@@ -61,6 +72,8 @@ pub(crate) struct Proposals {
     /// Whether the server is about to exit, so that the agent gets no more messages from this
     /// leader.
     pub(crate) is_draining: bool,
+    /// The latest pause, with the server that coordinates its backup.
+    pub(crate) pause: Option<(u32, Pause)>,
 }
 
 impl Proposals {
@@ -88,7 +101,26 @@ impl Proposals {
     /// Returns `true` if an earlier leader's value came first, as when a late promise reports it.
     /// This leader's values in flight will then be skipped.
     pub(crate) fn is_overtaken_by(&mut self, log: u64) -> bool {
-        self.log.is_some() && self.in_flight.pop_front() != Some(log)
+        let is_own = self.in_flight.pop_front() == Some(log);
+        match &mut self.pause {
+            Some((_, pause @ Pause::Confirming)) if is_own => *pause = Pause::Confirmed,
+            Some(_) if !is_own => self.pause = None,
+            Some(_) | None => {}
+        }
+        self.log.is_some() && !is_own
+    }
+
+    const fn paused_until(&self) -> Option<Instant> {
+        match self.pause {
+            Some((_, Pause::Holding { until })) => Some(until),
+            Some(_) | None => None,
+        }
+    }
+
+    pub(crate) fn expire_pause(&mut self, now: Instant) {
+        if self.paused_until().is_some_and(|until| until <= now) {
+            self.pause = None;
+        }
     }
 
     pub(crate) fn are_in_flight(&self, state: &State) -> bool {
@@ -159,6 +191,9 @@ impl Proposals {
     /// Returns when a value must be proposed even without new messages: for a delayed
     /// acknowledgement, a timer or a state comparison.
     pub(crate) fn due(&self, state: &State) -> Option<Instant> {
+        if let Some(until) = self.paused_until() {
+            return Some(until);
+        }
         let acks = (!self.acks.is_empty()).then(|| self.acks_since + ACK_DELAY);
         let timer = state.next_timer().filter(|at| *at > self.last);
         let step = |at: u64| ((at - self.last) / TIME_STEPS).max(MIN_TIME_STEP.as_micros());
@@ -170,6 +205,9 @@ impl Proposals {
 
     /// Returns whether there is anything to propose.
     pub(crate) fn has_pending(&self, now: Instant, state: &State, scope: Scope<'_>) -> bool {
+        if self.paused_until().is_some() {
+            return false;
+        }
         // One value at a time lets the server send the replies of each before it computes more.
         let frees_turns = self.in_flight.is_empty()
             && (state.has_pending_turns()

@@ -2,6 +2,7 @@
 //! agent's outgoing messages.
 
 mod apply;
+mod backup;
 mod changes;
 mod comparison;
 mod message;
@@ -442,6 +443,11 @@ impl Replica {
         let message = match Entry::read(&mut &*entry) {
             Some(Entry::Probe(probe)) => return self.handle_probe(env, probe, outputs),
             Some(Entry::Message(message)) if self.defers(env, &message) => return,
+            Some(Entry::Message(message))
+                if message.from.is_agent() && self.state.is_restoring() =>
+            {
+                return;
+            }
             Some(Entry::Message(message)) if self.state.holds(env.scope, message.bucket) => message,
             Some(Entry::BucketChunk(chunk))
                 if self.state.moves.count(chunk.bucket) >= chunk.count =>
@@ -667,6 +673,7 @@ impl Replica {
             new_epoch(&env)
         };
         (self.proposals.format, self.proposals.bounds) = (env.format, Some(env.bounds));
+        self.proposals.expire_pause(now);
         // A new leader must know that it is one, and have applied all decisions, before it makes a
         // value.
         self.drain(env, outputs);
@@ -804,6 +811,9 @@ impl Replica {
         }
         self.send_buckets(env, outputs);
         for (bucket, to) in core::mem::take(&mut self.touched) {
+            if to.is_agent() && self.state.is_restoring() {
+                continue;
+            }
             let send_window = self.sent.entry((bucket, to)).or_default();
             let from = bucket_address(env.scope, bucket);
             for (at, after, outgoing) in self.state.outgoing(bucket, to, send_window.last) {

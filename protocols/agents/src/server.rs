@@ -1,6 +1,7 @@
 //! [`Agents`], the protocol that hosts a server's replicas and serves its clients. This file has
 //! its state and its entry points, and each submodule implements one of its jobs.
 
+mod backup;
 mod balance;
 mod chains;
 mod clients;
@@ -53,6 +54,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use backup::{Backups, is_backup_command};
 use balance::{Balancer, Offers};
 use chatroom_core::{
     CloseReason, Config, Context, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal,
@@ -112,6 +114,7 @@ pub struct Agents {
     versions: Versions,
     membership: Membership,
     balancer: Balancer,
+    backups: Backups,
     /// The local replicas by group index; `None` for groups without one.
     replicas: Vec<Option<Replica>>,
     /// The group index of each local replica, by its id in the journal.
@@ -239,6 +242,7 @@ impl Protocol for Agents {
             versions: Versions::default(),
             membership: Membership::default(),
             balancer: Balancer::default(),
+            backups: Backups::default(),
             owners: BTreeMap::new(),
             holders: BTreeMap::new(),
             sizes: BTreeMap::new(),
@@ -277,10 +281,11 @@ impl Protocol for Agents {
         if line == "codes" {
             return Err("codes is no message for an agent".into());
         }
-        if let Some(order) = line
-            .strip_prefix("@grid ")
-            .filter(|_| line != COUNT_LINES && !is_session_command(line.as_bytes()))
-        {
+        if let Some(order) = line.strip_prefix("@grid ").filter(|_| {
+            line != COUNT_LINES
+                && !is_session_command(line.as_bytes())
+                && !is_backup_command(line.as_bytes())
+        }) {
             return Order::parse(order).map(Command::Order);
         }
         Ok(match line.strip_prefix("agent ") {
@@ -423,6 +428,7 @@ impl Protocol for Agents {
             ..Peer::default()
         };
         self.versions.has_news = true;
+        self.forget_backup_peer(cx.now(), peer);
         self.pair_all(peer);
         for group in 0..self.routes.len() {
             self.forget_leader(group, peer);

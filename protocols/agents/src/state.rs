@@ -5,11 +5,13 @@ mod audit;
 mod backlog;
 mod epoch;
 mod expiry;
+mod export;
 mod mailbox;
 mod moves;
 mod queries;
 mod reader;
 mod rehash;
+mod restoration;
 mod sessions;
 mod stop;
 mod turn;
@@ -18,11 +20,13 @@ mod writer;
 
 pub(crate) use audit::Audit;
 pub(crate) use backlog::{Backpressure, Bounds};
-pub(crate) use epoch::{first_id, new_epoch};
+pub(crate) use epoch::{first_id, id_after, id_at, new_epoch};
+pub(crate) use export::{BucketExport, Export, Holding, Inventory};
 pub(crate) use moves::{ALL_RECEIVED, Moves, Packed};
 pub(crate) use queries::Trials;
 pub(crate) use reader::Reader;
 pub(crate) use rehash::Rehash;
+pub(crate) use restoration::{Action, RESTORING, Step};
 pub(crate) use sessions::{ISSUING_BUCKET, Sessions, issued_ids};
 pub(crate) use stop::Stop;
 pub(crate) use turn::{read, unroutable};
@@ -47,6 +51,7 @@ use backlog::{Backlog, ReplySizes};
 use chatroom_machine::Duration;
 use core::any::Any;
 use mailbox::Mailboxes;
+use restoration::Restoration;
 
 /// A bucket deduplicates messages across this many epochs of each sending agent, which starts a new
 /// epoch whenever it loses its state. A delayed message from an older epoch can be applied twice.
@@ -109,7 +114,7 @@ impl<'a> Scope<'a> {
 }
 
 /// The replicated state of one group.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct State {
     /// The format version that governs how the next entry is applied.
     pub(crate) format: Format,
@@ -140,11 +145,12 @@ pub(crate) struct State {
     pub(crate) bounds: Option<Bounds>,
     pub(crate) mailboxes: Mailboxes,
     pub(crate) sessions: Sessions,
+    restoration: Option<Restoration>,
     pub(crate) audit: Audit,
 }
 
 /// One instance of the agent's state with its message streams. It moves between shards as a unit.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Bucket {
     /// The agent's state. It is copied on write while a snapshot in progress shares it.
     pub(crate) agent: Arc<dyn AnyAgent>,
@@ -161,7 +167,7 @@ pub(crate) struct Bucket {
 }
 
 /// A bucket's unacknowledged messages to one receiver.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
     /// The position of the newest message.
     last: Position,
@@ -183,7 +189,7 @@ pub(crate) struct Effects {
     pub(crate) touched: BTreeSet<(u16, Endpoint)>,
     /// The buckets that have moved here from other groups.
     pub(crate) acquired: Vec<u16>,
-    /// Whether the migration of keys has ended, during which requests had no effect.
+    /// Whether a migration of keys or a restore has ended, during which messages had no effect.
     pub(crate) resumed: bool,
     /// A log line for each value that the migration has put under another key.
     pub(crate) conflicts: Vec<String>,
@@ -249,8 +255,12 @@ pub struct Observed {
 
 impl Bucket {
     fn new(kind: &AgentType, epoch: u64) -> Self {
+        Self::with_agent((kind.new)().into(), epoch)
+    }
+
+    const fn with_agent(agent: Arc<dyn AnyAgent>, epoch: u64) -> Self {
         Self {
-            agent: (kind.new)().into(),
+            agent,
             handled: 0,
             epoch,
             offset: 0,
@@ -290,6 +300,14 @@ impl Bucket {
     fn restore(&mut self, snapshot: &[u8], at: usize, size: usize) -> Option<usize> {
         let next = self.agent_mut().restore_part(snapshot, at, size)?;
         (next == snapshot.len() || (at + 1..snapshot.len()).contains(&next)).then_some(next)
+    }
+
+    fn restore_whole(&mut self, snapshot: &[u8]) -> Option<()> {
+        let mut at = None;
+        while at != Some(snapshot.len()) {
+            at = Some(self.restore(snapshot, at.unwrap_or(0), usize::MAX)?);
+        }
+        Some(())
     }
 
     /// Returns the number of unacknowledged entries in the outbox.
@@ -337,7 +355,11 @@ impl State {
         let expiry = self
             .next_expiry
             .map(|at| at.max(self.now.saturating_add(1)));
-        timer.into_iter().chain(expiry).min()
+        timer
+            .into_iter()
+            .chain(expiry)
+            .min()
+            .filter(|_| !self.is_restoring())
     }
 
     /// Returns a bucket's outbox entries for `to` after the position `after`, as (position,
@@ -432,6 +454,9 @@ impl State {
             match entry {
                 // Replicas that store nothing may have lost the first slots and kept a later one.
                 Entry::Message(_) | Entry::BucketChunk(_) if !self.has_begun() => {}
+                Entry::Message(message) if message.from.is_agent() && self.is_restoring() => {}
+                Entry::BucketChunk(_) if self.is_restoring() => {}
+                Entry::Restore(step) => self.apply_step(scope, step, effects),
                 Entry::Message(message) => self.receive(scope, message, effects)?,
                 Entry::Confirmation(leaders) => self.confirm(leaders, effects)?,
                 Entry::Ack {
@@ -479,7 +504,7 @@ impl State {
         self.free_expired_locks();
         self.evict_sessions();
         self.continue_rehash(scope, effects);
-        if may_move && !self.rehash.is_migrating() {
+        if may_move && !self.rehash.is_migrating() && !self.is_restoring() {
             self.start_moves(scope, effects)?;
         }
         self.close_batch(scope, slot, effects);
@@ -550,7 +575,10 @@ impl State {
             return;
         };
         let stream = bucket.outbox.entry(to).or_default();
-        stream.last.epoch = bucket.epoch;
+        // A restored bucket has a new epoch, but continues the streams that it had.
+        if stream.last.number == 0 {
+            stream.last.epoch = bucket.epoch;
+        }
         stream.last.number += 1;
         stream.waiting.push_back(outgoing);
         self.waiting += 1;
@@ -606,6 +634,9 @@ impl State {
         }
         if self.format >= Format::V2 {
             self.sessions.write(&mut writer.frame);
+            writer
+                .frame
+                .list(&self.restoration, |out, latest| latest.write(out));
         }
         writer
     }
@@ -651,6 +682,7 @@ impl State {
         }
         if state.format >= Format::V2 {
             state.sessions = Sessions::read(from)?;
+            state.restoration = from.list(Restoration::read)?.pop();
         }
         state.count_backlog();
         from.is_empty().then(|| Reader::new(state, agents))

@@ -12,6 +12,7 @@
 //! 3. [`Stage::Settled`]: replicas, groups and agents that are no longer needed are deleted.
 
 mod absence;
+mod adoption;
 mod chain;
 mod change;
 mod codec;

@@ -6,30 +6,44 @@
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{self, Path, PathBuf};
 
 const SUFFIX: &str = ".partial";
 
-/// Replaces a file as a whole, durably. Only its owner may read it.
-pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let path = path::absolute(path)?;
-    if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file()) {
-        return Err(io::Error::other("it is not a regular file"));
+/// A file's future contents, which only its owner may read. Dropping it leaves the file unchanged.
+pub(super) struct Draft {
+    pub(super) file: File,
+    path: PathBuf,
+    target: PathBuf,
+}
+
+impl Draft {
+    pub(super) fn of(target: &Path) -> io::Result<Self> {
+        let target = path::absolute(target)?;
+        if fs::symlink_metadata(&target).is_ok_and(|found| !found.is_file()) {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        remove_abandoned(target.parent().unwrap_or(&target), &target);
+        let (file, path) = create(&target)?;
+        Ok(Self { file, path, target })
     }
-    let folder = path.parent().unwrap_or(&path);
-    remove_abandoned(folder, &path);
-    let (mut file, draft) = create(&path)?;
-    let written = file.write_all(text.as_bytes());
-    let written = written.and_then(|()| file.sync_all());
-    if let Err(error) = written.and_then(|()| fs::rename(&draft, &path)) {
-        // The first error says more than this one could.
-        let _ = fs::remove_file(&draft);
-        return Err(error);
+
+    /// Replaces the file, durably.
+    pub(super) fn commit(self) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.path, &self.target)?;
+        File::open(self.target.parent().unwrap_or(&self.target))?.sync_all()
     }
-    File::open(folder)?.sync_all()
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        // After a commit it is gone already. Otherwise the next writer removes what remains.
+        let _ = fs::remove_file(&self.path);
+    }
 }
 
 /// Creates and locks a draft of `path`.

@@ -1,5 +1,6 @@
 //! Decodes the frames from peers, and passes each item to its handler.
 
+use super::backup::Call;
 use super::{Agents, Cx};
 use crate::codec::Read;
 use crate::frame::Item;
@@ -28,6 +29,16 @@ impl Agents {
             match Item::read(from)? {
                 Item::Replica(id, message) => self.deliver(cx, peer, id, message)?,
                 Item::Envelope { hops, envelope } => self.envelopes.push_back((hops, envelope)),
+                Item::BackupCall {
+                    number,
+                    group,
+                    call,
+                } => self.handle_call(cx, peer, number, group, &Call::read(call)?),
+                Item::BackupOutcome {
+                    number,
+                    status,
+                    body,
+                } => self.handle_outcome(cx.now(), peer, number, status, body),
                 Item::Format(format) => self.adopt_format(cx, format),
                 Item::Listed(servers) => session.listed = Some(servers),
                 Item::Offer { group, links } => self.handle_offer(cx, peer, group, links),

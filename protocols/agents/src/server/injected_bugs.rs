@@ -244,6 +244,8 @@ impl Flawed {
                 | Item::Stranded { .. }
                 | Item::Table { .. }
                 | Item::Holds(..)
+                | Item::BackupCall { .. }
+                | Item::BackupOutcome { .. }
                 | Item::Format(_)
                 | Item::Done { .. }) => item.write(&mut out),
             }
@@ -268,6 +270,7 @@ impl Flawed {
                     | Entry::Probe(_)
                     | Entry::Bounds(_)
                     | Entry::CompareStates
+                    | Entry::Restore(_)
                     | Entry::Confirmation(_) => {
                         return None;
                     }

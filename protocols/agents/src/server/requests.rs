@@ -1,5 +1,6 @@
 //! Parses and authorizes a client's request, and submits it to its agent.
 
+use super::backup::is_backup_command;
 use super::{Agents, Cx};
 use crate::agent::BucketAddress;
 use crate::event::AgentsEvent;
@@ -26,6 +27,9 @@ impl Agents {
     /// Handles a line or frame for the client's agent.
     pub(super) fn handle_request(&mut self, cx: &mut Cx<'_>, client: Conn, input: &[u8]) {
         let routed = self.selected_agent(client).and_then(|agent| {
+            if is_backup_command(input) {
+                return self.queue_backup_command(cx, client, input);
+            }
             let request = self.parse_request(cx, client, agent, input)?;
             self.route_request(cx, client, agent, request)
         });
@@ -69,6 +73,12 @@ impl Agents {
         let agent = &self.directory.agents[agent];
         let (is_store, is_framed) = (agent.kind.is_store(), cx.is_framed(client));
         let invalid = |why| (ErrorCode::Invalid, why);
+        // `chatroom backup` tries the command of `--protocol kv` first, also without a quorum.
+        if is_store && input.starts_with(b"backup") {
+            return Err(invalid(
+                "the server runs agents: expected `chatroom backup` of this release".into(),
+            ));
+        }
         let mut request = Request::parse(input, is_store).map_err(invalid)?;
         let (command, in_session) = (request.message.clone(), request.header != Header::None);
         let is_escaped = is_framed && is_store && self.format < Format::V2;

@@ -33,6 +33,7 @@ impl Agents {
             } else {
                 self.answer_postponed(cx);
                 self.maintain_table(cx);
+                self.advance_backups(cx);
                 self.send_again_to_reachable(cx.now());
                 self.start_reads(cx);
                 self.dispatch(cx);

@@ -30,7 +30,7 @@ const HASH_PANICKED: &str =
     "its `Hash` panicked. It goes on, but its replicas can't compare their states";
 
 /// The checksums and held-back outputs with which a replica detects that it has diverged.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Audit {
     /// The checksum of the values applied since [`Format::V1`], and their size in bytes.
     pub(crate) log: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Audit {
 
 /// The outputs of a user-defined agent for one log value, held back until the leader's checksum
 /// confirms them.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) expected: Confirmation,
     /// Whether the value started to move a bucket away. The bucket is not sent before the

@@ -54,7 +54,7 @@ impl Bounds {
 
 /// The sizes in bytes of a group's outboxes, timers and unacknowledged replies. They include
 /// outputs that are held back until they are confirmed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Backlog {
     /// The bytes of unacknowledged messages to agents.
     outboxes: usize,
@@ -64,7 +64,7 @@ pub(crate) struct Backlog {
 
 /// The bytes of replies, counted per server so that one that is down or busy does not hold up the
 /// others.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ReplySizes(BTreeMap<u32, usize>);
 
 impl ReplySizes {

@@ -6,8 +6,9 @@
 //! encodes a first id, from which these ids count. It is derived from the wall clock, because a
 //! resource that checks fencing tokens needs later tokens to be higher.
 
-use crate::keys::mix;
+use crate::keys::{GroupId, mix};
 use crate::replica::ReplicaEnv;
+use chatroom_machine::Instant;
 
 /// The top byte that marks an epoch as encoding the first id to hand out. Untagged epochs are
 /// nanoseconds since 1970.
@@ -18,6 +19,8 @@ const ID_MASK: u64 = (1 << 53) - 1;
 /// The first id grows by one per this many nanoseconds of wall-clock time. A bucket would have to
 /// average 2 million ids a second to reach a later history's ids. 53 bits last until 2116.
 const NANOS_PER_ID: u64 = 512;
+/// How many ids a restore skips at least if it can't rely on the clock.
+const RESTORE_GAP: u64 = 1 << 40;
 /// Incarnations below this (the year 2006) are counters, not times.
 const EARLIEST_TIME: u64 = 1 << 60;
 
@@ -30,14 +33,33 @@ pub(crate) fn new_epoch(env: &ReplicaEnv<'_>) -> u64 {
         return unique;
     }
     let uptime = env.now.as_micros().wrapping_mul(1_000);
-    let first_id = if env.incarnation >= EARLIEST_TIME {
-        // The group id adds at most a millisecond's worth of ids, so that ids still increase if the
-        // next history belongs to another group.
-        env.incarnation.wrapping_add(uptime) / NANOS_PER_ID + (env.scope.group.id >> 53)
+    if env.incarnation >= EARLIEST_TIME {
+        epoch_from(id_at(env.incarnation, env.now), env.scope.group.id)
     } else {
-        mix(unique, uptime)
-    };
-    TAG | first_id & ID_MASK
+        TAG | mix(unique, uptime) & ID_MASK
+    }
+}
+
+/// Returns the first id of a history that begins `now`, by a server's wall clock.
+pub(crate) const fn id_at(incarnation: u64, now: Instant) -> u64 {
+    incarnation.wrapping_add(now.as_micros().wrapping_mul(1_000)) / NANOS_PER_ID
+}
+
+/// Returns the first id of a history that continues a backup whose ids count from at most `saved`.
+/// `current` is the id for the present time.
+pub(crate) const fn id_after(saved: u64, current: u64) -> u64 {
+    if current > saved {
+        current
+    } else {
+        // The clock is behind the old grid's. It still tells two restores of the backup apart.
+        saved.saturating_add(RESTORE_GAP + current % RESTORE_GAP)
+    }
+}
+
+pub(super) const fn epoch_from(first_id: u64, group: GroupId) -> u64 {
+    // The group id adds at most a millisecond's worth of ids, so that ids still increase if the
+    // next history belongs to another group.
+    TAG | first_id.wrapping_add(group >> 53) & ID_MASK
 }
 
 /// Returns the number from which lock tokens, lease ids and revisions count in an epoch.

@@ -40,7 +40,7 @@ impl State {
 
     pub(super) fn free_expired_locks(&mut self) {
         let now = self.now;
-        if self.next_expiry.is_none_or(|expiry| expiry > now) {
+        if self.next_expiry.is_none_or(|expiry| expiry > now) || self.is_restoring() {
             return;
         }
         for bucket in self.buckets.values_mut() {

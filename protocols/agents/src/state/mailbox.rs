@@ -37,17 +37,17 @@ impl From<Endpoint> for Senders {
 }
 
 /// The queues of committed messages that wait for room. An empty mailbox is removed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Mailboxes(BTreeMap<Senders, Mailbox>);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Mailbox {
     messages: VecDeque<Postponed>,
     bytes: usize,
 }
 
 /// The messages of a committed batch that the agent has not handled yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Postponed {
     /// The log time in microseconds at which the batch was committed.
     since: u64,
@@ -157,7 +157,9 @@ impl State {
 
     fn can_fire_timer(&self) -> bool {
         let next = self.timers.first_key_value();
-        next.is_some_and(|((at, _), _)| *at <= self.now) && self.pressure() < Backpressure::Timers
+        next.is_some_and(|((at, _), _)| *at <= self.now)
+            && self.pressure() < Backpressure::Timers
+            && !self.is_restoring()
     }
 
     /// Returns whether a due timer or a postponed message has room now, and only needs another
@@ -292,7 +294,9 @@ impl State {
             wants_relay: message.wants_relay,
             ..Source::new(&message.sender, message.at.epoch)
         };
-        if !message.from.is_agent() && self.pressure() >= Backpressure::Clients {
+        if !message.from.is_agent()
+            && (self.pressure() >= Backpressure::Clients || self.is_restoring())
+        {
             self.refuse(scope, message.bucket, &message.sender, effects);
         } else if self.format >= Format::V2
             && !message.from.is_agent()

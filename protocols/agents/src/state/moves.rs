@@ -8,11 +8,13 @@
 use super::backlog::timer_size;
 use super::sessions::Handover;
 use super::{Bucket, Effects, Scope, State, Stop, Writer};
+use crate::agent::AnyAgent;
 use crate::codec::{Read, Write};
 use crate::keys::{GroupId, hash};
 use crate::message::BucketChunk;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// How many non-empty buckets a group sends at a time. Messages to these buckets wait meanwhile.
@@ -21,7 +23,7 @@ const MAX_CONCURRENT_MOVES: usize = 4;
 pub(crate) const ALL_RECEIVED: u64 = u64::MAX;
 
 /// A group's replicated record of the buckets that move into and out of it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Moves {
     /// The last move of each bucket into or out of this group, as (move number, whether it was
     /// inbound).
@@ -32,7 +34,7 @@ pub(crate) struct Moves {
 }
 
 /// An outgoing bucket that its destination has not fully acknowledged.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Leaving {
     pub(crate) to: GroupId,
     /// The version of the assignment that started the move.
@@ -46,7 +48,7 @@ pub(crate) struct Leaving {
 #[derive(Debug)]
 pub(crate) struct Packed {
     /// The name of the agent type that wrote the state.
-    kind: String,
+    pub(super) kind: String,
     /// The bucket's time in microseconds, which is paused during the move.
     pub(crate) now: u64,
     /// The bucket's timers in firing order, as (remaining microseconds, payload).
@@ -56,6 +58,17 @@ pub(crate) struct Packed {
 }
 
 impl Packed {
+    /// Returns a bucket that has had no messages, and whose clock is at 0.
+    pub(crate) fn new(kind: &str, agent: Arc<dyn AnyAgent>, timers: Vec<(u64, Vec<u8>)>) -> Self {
+        Self {
+            kind: kind.into(),
+            now: 0,
+            timers,
+            bucket: Bucket::with_agent(agent, 0),
+            sessions: None,
+        }
+    }
+
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.bytes(self.kind.as_bytes());
@@ -77,11 +90,9 @@ impl Packed {
         let kind = from.text()?;
         let now = from.number()?;
         let timers = from.list(|from| Some((from.number()?, from.bytes()?.to_vec())))?;
-        let (snapshot, mut at) = (from.bytes()?, None);
+        let snapshot = from.bytes()?;
         let mut bucket = Bucket::read(scope.directory.kind(kind)?, from)?;
-        while at != Some(snapshot.len()) {
-            at = Some(bucket.restore(snapshot, at.unwrap_or(0), usize::MAX)?);
-        }
+        bucket.restore_whole(snapshot)?;
         Some(Self {
             kind: kind.into(),
             now,
@@ -214,7 +225,7 @@ impl State {
         Ok(())
     }
 
-    fn pack(&mut self, id: u16, effects: &mut Effects) -> Option<Packed> {
+    pub(super) fn pack(&mut self, id: u16, effects: &mut Effects) -> Option<Packed> {
         if self.buckets.contains_key(&id) {
             self.hold_bucket(id, effects);
         }
@@ -301,28 +312,34 @@ impl State {
         Ok(Some(ALL_RECEIVED))
     }
 
-    fn unpack(&mut self, scope: Scope<'_>, id: u16, bytes: &[u8]) -> Option<()> {
+    pub(super) fn unpack(&mut self, scope: Scope<'_>, id: u16, bytes: &[u8]) -> Option<()> {
+        let mut packed = Packed::read(scope, bytes)?;
+        if *packed.kind != *self.settings.kind {
+            packed.bucket.agent = self.kind(scope).upgrade(&*packed.bucket.agent)?.into();
+        }
+        self.install(id, packed, self.now);
+        self.rehash_arrival(id);
+        Some(())
+    }
+
+    /// Adds a bucket, whose clock goes on from the log time `since`.
+    pub(super) fn install(&mut self, id: u16, packed: Packed, since: u64) {
         let Packed {
-            kind,
             now,
             timers,
             mut bucket,
             sessions,
-        } = Packed::read(scope, bytes)?;
-        if *kind != *self.settings.kind {
-            bucket.agent = self.kind(scope).upgrade(&*bucket.agent)?.into();
-        }
+            ..
+        } = packed;
         if let Some(sessions) = sessions {
             self.sessions.import(id, sessions);
         }
-        bucket.offset = now.wrapping_sub(self.now);
+        bucket.offset = now.wrapping_sub(since);
         for (left, message) in timers {
             self.timers_set += 1;
             self.backlog.timers += timer_size(&message);
-            self.timers.insert(
-                (self.now.saturating_add(left), self.timers_set),
-                (id, message),
-            );
+            self.timers
+                .insert((since.saturating_add(left), self.timers_set), (id, message));
         }
         self.waiting += bucket.waiting();
         for (to, outgoing) in bucket.outbox_entries() {
@@ -331,7 +348,5 @@ impl State {
         self.buckets.insert(id, bucket);
         self.forget_usage();
         self.note_expiry(id);
-        self.rehash_arrival(id);
-        Some(())
     }
 }

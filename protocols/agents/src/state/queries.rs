@@ -78,7 +78,10 @@ fn only_reply(outputs: Vec<Output>, sender: &Address) -> Option<Vec<u8>> {
 
 impl State {
     pub(crate) fn takes_queries(&self) -> bool {
-        self.has_begun() && self.format >= Format::V2 && !self.rehash.is_migrating()
+        self.has_begun()
+            && self.format >= Format::V2
+            && !self.rehash.is_migrating()
+            && !self.is_restoring()
     }
 
     /// Runs a read-only message, or returns `None` if it needs the log. `leader_time` is the log
@@ -167,6 +170,9 @@ impl State {
 
     /// Returns the state of an unsharded store, unless it has never had a message.
     pub(crate) fn watched_store(&mut self) -> Option<&KeyValue> {
+        if self.is_restoring() {
+            return None;
+        }
         let bucket = self.buckets.get_mut(&0)?;
         let first_id = first_id(bucket.epoch);
         let store = bucket.agent_as_mut::<Store>()?.key_value_mut();

@@ -44,7 +44,7 @@ const BATCH: usize = 512 << 10;
 const OVERHEAD: usize = 64;
 
 /// A group's progress in migrating a store's keys to their canonical buckets.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Rehash {
     /// Keys are hashed as written: the group is in format 0, or is not part of a sharded store.
     #[default]

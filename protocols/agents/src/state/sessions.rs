@@ -42,7 +42,7 @@ const HIGH_WATER_PER_SESSION: usize = 16;
 /// The bound on the replies that sessions keep, as a multiple of [`Limits::high_water`].
 const MAX_REPLIES: usize = 16;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Sessions {
     table: SessionTable<Outcome>,
     /// Counts the uses of sessions.

@@ -235,7 +235,7 @@ impl State {
         if !self.has_begun() || !self.holds(scope, id) || !self.audit.unconfirmed.is_empty() {
             return None;
         }
-        if self.may_be_elsewhere(scope, id, message) {
+        if self.may_be_elsewhere(scope, id, message) || self.is_restoring() {
             return None;
         }
         let kind = self.kind(scope);
@@ -270,7 +270,7 @@ impl State {
         Some((answer, at))
     }
 
-    /// Tells a client that the group has no room for its request, which has no effect.
+    /// Tells a client that the group is full or being restored, so its request has no effect.
     pub(super) fn refuse(
         &mut self,
         scope: Scope<'_>,
@@ -284,7 +284,11 @@ impl State {
             request,
         } = client.0
         {
-            let reason = self.backlog.refusal(&scope.agent.name);
+            let reason = if self.is_restoring() {
+                super::RESTORING.into()
+            } else {
+                self.backlog.refusal(&scope.agent.name)
+            };
             self.post(
                 from,
                 Endpoint::Server(server),

@@ -8,7 +8,7 @@ use crate::agent::AgentType;
 use alloc::vec::Vec;
 use chatroom_paxos::OrderedChat;
 pub use locks::Locks;
-pub(crate) use spelling::Respelled;
+pub(crate) use spelling::{Respelled, canonical_bucket};
 pub(crate) use store::{FRAMED, unframe};
 pub use store::{Machine, Store};
 

@@ -73,7 +73,7 @@ fn unescape(word: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the bucket of a key, which is that of its canonical spelling.
-pub(super) fn canonical_bucket(key: &[u8]) -> u16 {
+pub(crate) fn canonical_bucket(key: &[u8]) -> u16 {
     if escaped_len(key) == key.len() {
         return bucket_of(key);
     }

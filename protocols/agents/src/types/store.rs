@@ -152,6 +152,16 @@ impl Store {
             .unwrap_or(DEFAULT_QUOTA)
     }
 
+    /// Wraps a store whose clock is at 0. Returns the timer that its leases need, as (microseconds,
+    /// payload).
+    pub(crate) fn adopting(mut store: KeyValue) -> (Self, Option<(u64, Vec<u8>)>) {
+        let alarm = store.next_alarm(chatroom_machine::Duration::ZERO);
+        (
+            Self(Machine(store)),
+            alarm.map(|after| (after.as_micros(), ALARM.into())),
+        )
+    }
+
     pub(crate) const fn key_value(&self) -> &KeyValue {
         &self.0.0
     }

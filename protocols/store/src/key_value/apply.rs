@@ -246,7 +246,11 @@ impl KeyValue {
     }
 
     /// Makes all writes of a transaction, or none.
-    fn write_all(&mut self, host: &Host, mut writes: Vec<Write<'_>>) -> Result<(), String> {
+    pub(super) fn write_all(
+        &mut self,
+        host: &Host,
+        mut writes: Vec<Write<'_>>,
+    ) -> Result<(), String> {
         self.check_writes(host, &writes)?;
         // Watchers get the changes of a revision in key order.
         writes.sort_unstable_by_key(|write| write.key);

@@ -1,12 +1,14 @@
 //! Generates the commands that restore a backup into a new group of servers.
 
-use super::KeyValue;
 use super::history::History;
-use super::update::{MAX_STEPS, NUMBERS};
+use super::update::{Lifetime, MAX_STEPS, NUMBERS, Write};
+use super::{Host, KeyValue};
 use crate::pairs::Pair;
+use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
+use chatroom_machine::Duration;
 use chatroom_replica::escape::push_word;
 
 /// The size up to which pairs share a command, in bytes.
@@ -76,5 +78,59 @@ impl KeyValue {
         let (keys, next) = (self.pairs.len() as u64, next.min(*NUMBERS.end()));
         steps.push(vec![b"end".to_vec(), text(keys), text(next)]);
         steps
+    }
+}
+
+/// Prepares a store for a host whose log has a clock, which is at 0.
+#[doc(hidden)]
+impl KeyValue {
+    pub const RESTORING: &'static str = super::apply::RESTORING;
+
+    #[must_use]
+    pub const fn has_leases(&self) -> bool {
+        self.leases.all.len() > 0
+    }
+
+    /// Returns a copy in which every lease has its full time left.
+    #[must_use]
+    pub fn with_deadlines(&self) -> Self {
+        let mut copy = self.clone();
+        copy.adopt_v1();
+        for lease in self.leases.iter() {
+            copy.leases.set(lease.starting(Some(Duration::ZERO)));
+        }
+        copy
+    }
+
+    /// Divides the keys among buckets. A lease can't span buckets, so each of its keys gets a time to
+    /// live instead.
+    pub fn split(&self, bucket_of: impl Fn(&[u8]) -> u16) -> BTreeMap<u16, Self> {
+        let host = Host {
+            now: Some(Duration::ZERO),
+            quota: usize::MAX,
+            ..Host::of_state_machine(0)
+        };
+        let mut empty = Self::default();
+        empty.advance_ids(self.history.revision.max(self.leases.last));
+        let mut buckets = BTreeMap::new();
+        for Pair { key, value, .. } in self.pairs.iter() {
+            let lease = self.leases.holder(key).and_then(|id| self.leases.get(id));
+            let lifetime =
+                lease.map_or(Lifetime::Unlimited, |lease| Lifetime::Millis(lease.millis));
+            let store = buckets
+                .entry(bucket_of(key))
+                .or_insert_with(|| empty.clone());
+            let written = store.write_all(
+                &host,
+                vec![Write {
+                    key,
+                    value: Some(value),
+                    lifetime,
+                }],
+            );
+            debug_assert!(written.is_ok(), "the host has no limits");
+            store.history.close(store.rules, 0);
+        }
+        buckets
     }
 }

@@ -1,0 +1,169 @@
+//! The contents of a backup of agents: a [`Manifest`], then *parts*, each a sequence of records.
+//!
+//! A backup consists of key buckets, and names no server or shard, so it can be restored with any
+//! placement. Files keep these bytes, so the encoding must stay readable.
+
+mod import;
+
+pub use import::import;
+
+use crate::agent::BucketAddress;
+use crate::codec::{Read, Write};
+use crate::keys::{BUCKETS, mix};
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// The size in bytes at which a part is complete.
+pub(crate) const MAX_PART: usize = 512 << 10;
+
+/// Lists what a backup contains.
+#[derive(Clone, Debug, Default)]
+pub struct Manifest {
+    /// Tells this backup from others, so that an interrupted restore can be completed.
+    pub(crate) id: u64,
+    /// Restored lock tokens, lease ids and revisions must count from a higher number than this.
+    pub(crate) first_id: u64,
+    /// Whether one agent is restored by itself, without its message streams to and from others.
+    pub(crate) is_isolated: bool,
+    /// Whether some buckets had no surviving replica.
+    pub has_gaps: bool,
+    /// The agents.
+    pub agents: Vec<SavedAgent>,
+    /// The ids of removed agents, to which outboxes may still have messages.
+    pub(crate) removed: Vec<u64>,
+    /// Lines that tell the operator what the backup may lack.
+    pub notes: Vec<String>,
+}
+
+/// An agent in a backup.
+#[derive(Clone, Debug)]
+pub struct SavedAgent {
+    /// The agent's name.
+    pub name: String,
+    pub(crate) id: u64,
+    pub(crate) kind: String,
+    pub(crate) is_sharded: bool,
+    /// The saved buckets, each with the bytes that it counts against a store's quota.
+    pub(crate) buckets: BTreeMap<u16, u64>,
+    /// Whether the agent is durable, and has keys or leases if it is a store, or else any bucket.
+    pub has_data: bool,
+}
+
+impl Manifest {
+    /// Encodes the manifest.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        out.number(self.id);
+        out.number(self.first_id);
+        out.extend([self.is_isolated, self.has_gaps].map(u8::from));
+        out.list(&self.agents, |out, agent| {
+            out.bytes(agent.name.as_bytes());
+            out.number(agent.id);
+            out.bytes(agent.kind.as_bytes());
+            out.extend([agent.is_sharded, agent.has_data].map(u8::from));
+            out.list(&agent.buckets, |out, (bucket, used)| {
+                out.number((*bucket).into());
+                out.number(*used);
+            });
+        });
+        out.numbers(&self.removed);
+        out.list(&self.notes, |out, note| out.bytes(note.as_bytes()));
+        out
+    }
+
+    /// Decodes a manifest, or returns `None` if it is invalid.
+    #[must_use]
+    pub fn read(mut bytes: &[u8]) -> Option<Self> {
+        let bucket =
+            |from: &mut &[u8]| Some((from.small().filter(|id| *id < BUCKETS)?, from.number()?));
+        let agent = |from: &mut &[u8]| {
+            Some(SavedAgent {
+                name: from.text()?.into(),
+                id: from.number()?,
+                kind: from.text()?.into(),
+                is_sharded: from.flag()?,
+                has_data: from.flag()?,
+                buckets: BTreeMap::from_iter(from.list(bucket)?),
+            })
+        };
+        let from = &mut bytes;
+        let manifest = Self {
+            id: from.number()?,
+            first_id: from.number()?,
+            is_isolated: from.flag()?,
+            has_gaps: from.flag()?,
+            agents: from.list(agent)?,
+            removed: from.numbers()?,
+            notes: from.list(|from| from.text().map(String::from))?,
+        };
+        from.is_empty().then_some(manifest)
+    }
+
+    /// Returns the total size of the stores in bytes. That of other agents is not known in advance.
+    #[must_use]
+    pub fn store_size(&self) -> u64 {
+        self.agents
+            .iter()
+            .flat_map(|agent| agent.buckets.values().copied())
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Returns the manifest that restores only the agent `name`, if the backup has it.
+    #[must_use]
+    pub fn only(&self, name: &str) -> Option<Self> {
+        let agent = self.agents.iter().find(|agent| agent.name == name)?;
+        Some(Self {
+            id: mix(self.id, agent.id),
+            is_isolated: true,
+            agents: [agent.clone()].into(),
+            ..self.clone()
+        })
+    }
+}
+
+/// A chunk of a bucket. The records of a bucket are consecutive, except for [`Section::Sent`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Record<'a> {
+    pub(crate) address: BucketAddress,
+    pub(crate) section: Section,
+    pub(crate) bytes: &'a [u8],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Section {
+    /// A chunk of the agent's snapshot.
+    Snapshot,
+    /// A chunk of the bucket's clock, timers and message streams: a [`Packed`](crate::state::Packed)
+    /// bucket whose agent has its default state.
+    Packed,
+    /// The bucket is complete.
+    End,
+    /// A sender, and the position of the last message that it remembers sending to this bucket.
+    /// These records follow all buckets of a backup without a quorum, in which a sender may be older
+    /// than its receiver. Its next messages would otherwise be dropped as duplicates.
+    Sent,
+}
+
+impl<'a> Record<'a> {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
+        self.address.write(out);
+        out.push(self.section as u8);
+        out.bytes(self.bytes);
+    }
+
+    pub(crate) fn read(from: &mut &'a [u8]) -> Option<Self> {
+        const SECTIONS: [Section; 4] = [
+            Section::Snapshot,
+            Section::Packed,
+            Section::End,
+            Section::Sent,
+        ];
+        Some(Self {
+            address: BucketAddress::read(from)?,
+            section: *SECTIONS.get(usize::from(from.byte()?))?,
+            bytes: from.bytes()?,
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! Converts a backup of `--protocol kv` into that of a `kv` agent.
+
+use super::{MAX_PART, Manifest, SavedAgent};
+use crate::agent::BucketAddress;
+use crate::state::{BucketExport, Packed};
+use crate::types::{Store, canonical_bucket};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use chatroom_consensus::checksum;
+use chatroom_store::KeyValue;
+
+const KIND: &str = "kv";
+
+/// Returns the manifest and the parts that restore `store` into the agent `name`.
+#[must_use]
+pub fn import(store: &KeyValue, name: &str, is_sharded: bool) -> (Manifest, Vec<Vec<u8>>) {
+    let mut manifest = Manifest {
+        is_isolated: true,
+        first_id: if is_sharded { store.revision() } else { 0 },
+        ..Manifest::default()
+    };
+    let stores = if is_sharded {
+        store.split(canonical_bucket)
+    } else {
+        [(0, store.with_deadlines())].into()
+    };
+    if is_sharded && store.has_leases() {
+        manifest.notes.push(format!(
+            "not restored: leases, because {name} is sharded. Their keys expire after the lease's time, unless they are written again"
+        ));
+    }
+    let (mut parts, mut part, mut buckets) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for (bucket, store) in stores {
+        buckets.insert(bucket, store.used() as u64);
+        let (store, alarm) = Store::adopting(store);
+        let packed = Packed::new(KIND, Arc::new(store), Vec::from_iter(alarm));
+        let address = BucketAddress { agent: 0, bucket };
+        let mut export = BucketExport::new(address, packed, Arc::new(Store::default()));
+        while !export.write(MAX_PART, &mut part) {
+            parts.push(core::mem::take(&mut part));
+        }
+    }
+    parts.push(part);
+    manifest.id = parts.iter().fold(0, |sum, part| checksum::add(sum, part));
+    manifest.agents.push(SavedAgent {
+        name: name.into(),
+        id: 0,
+        kind: KIND.into(),
+        is_sharded,
+        buckets,
+        has_data: store.used() > 0,
+    });
+    (manifest, parts)
+}

@@ -1,0 +1,315 @@
+//! Coordinates a restore: checks that the backup fits, closes the agents' groups, sends each bucket
+//! to the group that holds it here, and opens the groups once all have their data.
+
+use super::calls::Call;
+use super::{Agents, Cx, DONE, Failure, Progress, TICK, out_of_order};
+use crate::agent::{BucketAddress, echo};
+use crate::backup::{Manifest, Record, SavedAgent, Section};
+use crate::keys::GroupId;
+use crate::message::Endpoint;
+use crate::state::{Action, Step, id_after, id_at};
+use crate::table::put;
+use crate::types::Store;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+use chatroom_machine::Instant;
+
+#[derive(Debug)]
+pub(super) struct Restore {
+    manifest: Manifest,
+    first_id: u64,
+    stage: Stage,
+    /// This grid's id of each agent, by its id in the backup.
+    agents: BTreeMap<u64, u64>,
+    /// The groups of these agents, each with the number of its next step.
+    groups: BTreeMap<GroupId, u64>,
+    /// The buckets of the manifest that have yet to be loaded.
+    missing: BTreeSet<BucketAddress>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Checking,
+    Closing,
+    /// Waits for the table after `version`, which gives the agents their ids from the backup.
+    Adopting {
+        version: u64,
+        deadline: Instant,
+    },
+    Ready,
+    Loading,
+    Opening,
+}
+
+impl Restore {
+    const fn step<'a>(&self, number: u64, action: Action<'a>) -> Step<'a> {
+        Step {
+            backup: self.manifest.id,
+            first_id: self.first_id,
+            is_isolated: self.manifest.is_isolated,
+            number,
+            action,
+        }
+    }
+}
+
+fn rejected<T>(why: impl Into<String>) -> Result<T, Failure> {
+    Err((ErrorCode::Rejected, why.into()))
+}
+
+fn damaged() -> Failure {
+    (
+        ErrorCode::Invalid,
+        "the backup is damaged or incomplete".into(),
+    )
+}
+
+impl Agents {
+    pub(super) fn begin_restore(
+        &mut self,
+        cx: &Cx<'_>,
+        manifest: &[u8],
+    ) -> Result<Restore, Failure> {
+        let manifest = Manifest::read(manifest).ok_or_else(damaged)?;
+        if !self.runs_agents() {
+            return Err((
+                ErrorCode::Unavailable,
+                "this server has no table of agents yet".into(),
+            ));
+        }
+        let addresses = manifest.agents.iter().flat_map(|saved| {
+            saved.buckets.keys().map(|&bucket| BucketAddress {
+                agent: saved.id,
+                bucket,
+            })
+        });
+        let mut restore = Restore {
+            first_id: id_after(manifest.first_id, id_at(self.incarnation, cx.now())),
+            missing: addresses.collect(),
+            manifest,
+            stage: Stage::Checking,
+            agents: BTreeMap::new(),
+            groups: BTreeMap::new(),
+        };
+        self.check_groups(cx, &mut restore)?;
+        Ok(restore)
+    }
+
+    pub(super) fn restored_agent(&self, name: &str) -> Result<usize, Failure> {
+        self.directory.find(name).ok_or_else(|| {
+            let why = format!(
+                "this grid has no agent {}: add it with `chatroom grid apply`",
+                echo(name.as_bytes())
+            );
+            (ErrorCode::Rejected, why)
+        })
+    }
+
+    /// Finds the groups to restore, and asks each whether it is empty.
+    fn check_groups(&mut self, cx: &Cx<'_>, restore: &mut Restore) -> Result<(), Failure> {
+        restore.agents.clear();
+        restore.groups.clear();
+        for saved in &restore.manifest.agents {
+            let agent = self.restored_agent(&saved.name)?;
+            self.check_fit(agent, saved)?;
+            let entry = &self.directory.table.agents[agent];
+            let is_taken = self
+                .directory
+                .agent(saved.id)
+                .is_some_and(|other| other != agent);
+            if restore.agents.insert(saved.id, entry.id).is_some() || is_taken {
+                return Err(damaged());
+            }
+            restore
+                .groups
+                .extend(entry.groups.iter().map(|group| (group.id, 0)));
+        }
+        let table = &self.directory.table;
+        let can_change = self.file.has_table && !self.is_ephemeral && table.is_settled();
+        if !restore.manifest.is_isolated
+            && !can_change
+            && table.adopt_ids(&restore.manifest).is_some()
+        {
+            return rejected(
+                "this backup must change the table of agents: expected servers with --state, and no unfinished `chatroom grid apply`",
+            );
+        }
+        let call = Call::Check {
+            version: table.version,
+            step: restore.step(0, Action::Begin),
+        };
+        for group in restore.groups.keys() {
+            self.call(cx, *group, None, &call);
+        }
+        restore.stage = Stage::Checking;
+        Ok(())
+    }
+
+    fn check_fit(&self, index: usize, saved: &SavedAgent) -> Result<(), Failure> {
+        let (agent, entry) = (
+            &self.directory.agents[index],
+            &self.directory.table.agents[index],
+        );
+        let name = &agent.name;
+        if entry.spec.kind != saved.kind {
+            let (kind, expected) = (&entry.spec.kind, echo(saved.kind.as_bytes()));
+            return rejected(format!(
+                "{name} has the type {kind:?}: expected {expected}, as in the backup"
+            ));
+        }
+        if agent.is_sharded != saved.is_sharded {
+            let (has, expected) = if saved.is_sharded {
+                ("no shards", "one or more")
+            } else {
+                ("shards", "none")
+            };
+            return rejected(format!(
+                "{name} has {has}: expected {expected}, as in the backup"
+            ));
+        }
+        let mut needed = alloc::vec![0_u64; entry.groups.len()];
+        for (bucket, used) in &saved.buckets {
+            let shard = usize::from(*entry.homes.get(usize::from(*bucket)).ok_or_else(damaged)?);
+            needed[shard] = needed[shard].saturating_add(*used);
+        }
+        let quota = Store::quota(&agent.settings.attributes) as u64;
+        match needed.into_iter().zip(0..).max() {
+            Some((needed, shard)) if needed > quota => Err((
+                ErrorCode::Full,
+                format!(
+                    "{} has a quota of {quota} bytes: expected at least {needed} for this backup",
+                    entry.name_of(shard)
+                ),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn send_step(
+        &mut self,
+        cx: &Cx<'_>,
+        restore: &mut Restore,
+        group: GroupId,
+        action: Action<'_>,
+    ) {
+        let next = restore.groups.entry(group).or_default();
+        let number = core::mem::replace(next, *next + 1);
+        let call = Call::Restore {
+            version: self.directory.table.version,
+            step: restore.step(number, action),
+        };
+        self.call(cx, group, None, &call);
+    }
+
+    fn send_step_to_all(&mut self, cx: &Cx<'_>, restore: &mut Restore, action: Action<'_>) {
+        for group in Vec::from_iter(restore.groups.keys().copied()) {
+            self.send_step(cx, restore, group, action);
+        }
+    }
+
+    pub(super) fn prepare_restore(&mut self, cx: &mut Cx<'_>, restore: &mut Restore) -> Progress {
+        let results = core::mem::take(&mut self.backups.round.results);
+        let table = &self.directory.table;
+        match restore.stage {
+            Stage::Checking if results.iter().all(|(_, is_complete)| *is_complete == [1]) => {
+                return rejected("this backup has already been restored here, completely");
+            }
+            Stage::Checking => {
+                self.send_step_to_all(cx, restore, Action::Begin);
+                restore.stage = Stage::Closing;
+            }
+            // Adopting ids replaces groups, which is safe only now that no client can write to them.
+            Stage::Closing => {
+                let next = table
+                    .adopt_ids(&restore.manifest)
+                    .filter(|_| !restore.manifest.is_isolated);
+                let Some(next) = next else {
+                    if !restore.manifest.is_isolated
+                        && restore.agents.iter().any(|(saved, own)| saved != own)
+                    {
+                        // The proposal of an earlier attempt has replaced the groups meanwhile.
+                        return self.check_groups(cx, restore).map(|()| None);
+                    }
+                    restore.stage = Stage::Ready;
+                    return Ok(Some(b"ok".into()));
+                };
+                restore.stage = Stage::Adopting {
+                    version: table.version,
+                    deadline: self.round_deadline(cx),
+                };
+                if table.is_settled() {
+                    self.ask_table(cx, None, put(self.id, &next.to_bytes()));
+                }
+            }
+            Stage::Adopting { version, .. } if table.version > version => {
+                self.check_groups(cx, restore)?
+            }
+            Stage::Adopting { deadline, .. } if cx.now() < deadline => {
+                self.backups.round.earliest_end = cx.now() + TICK
+            }
+            Stage::Adopting { .. } => {
+                let why = "the table of agents does not answer: expected a leader with a quorum";
+                return Err((ErrorCode::Unavailable, why.into()));
+            }
+            Stage::Ready | Stage::Loading | Stage::Opening => return Err(out_of_order()),
+        }
+        Ok(None)
+    }
+
+    pub(super) fn restore_part(
+        &mut self,
+        cx: &Cx<'_>,
+        restore: &mut Restore,
+        mut part: &[u8],
+    ) -> Progress {
+        if restore.stage == Stage::Loading {
+            self.backups.round.results.clear();
+            restore.stage = Stage::Ready;
+            return Ok(Some(b"ok".into()));
+        }
+        let mut loads: BTreeMap<GroupId, Vec<u8>> = BTreeMap::new();
+        while !part.is_empty() {
+            let record = Record::read(&mut part).ok_or_else(damaged)?;
+            let Some(&agent) = restore.agents.get(&record.address.agent) else {
+                continue;
+            };
+            let is_expected = match record.section {
+                Section::Packed | Section::Snapshot => restore.missing.contains(&record.address),
+                Section::End => restore.missing.remove(&record.address),
+                Section::Sent => true,
+            };
+            if !is_expected {
+                return Err(damaged());
+            }
+            let group = self.group_of(Endpoint::Agent(BucketAddress {
+                agent,
+                ..record.address
+            }));
+            let group = group.map(|group| self.directory.group(group).id);
+            let Some(group) = group.filter(|group| restore.groups.contains_key(group)) else {
+                return rejected("the agents have changed during the restore");
+            };
+            record.write(loads.entry(group).or_default());
+        }
+        for (group, records) in loads {
+            self.send_step(cx, restore, group, Action::Load(&records));
+        }
+        restore.stage = Stage::Loading;
+        Ok(None)
+    }
+
+    pub(super) fn finish_restore(&mut self, cx: &Cx<'_>, restore: &mut Restore) -> Progress {
+        if restore.stage == Stage::Opening {
+            return Ok(Some(DONE.into()));
+        }
+        if !restore.missing.is_empty() {
+            return Err(damaged());
+        }
+        self.send_step_to_all(cx, restore, Action::Finish);
+        restore.stage = Stage::Opening;
+        Ok(None)
+    }
+}

@@ -1,0 +1,282 @@
+//! Backs up and restores agents. One server coordinates; this side moves parts between that server
+//! and the file.
+
+use super::file::{Contents, Reader, Writer, unwritable};
+use super::{ATTEMPTS, Backup, Progress, Restore, count, unexpected};
+use crate::commands::client_options::failure;
+use crate::people::escape::escape_untrusted;
+use chatroom_agents::backup::{Manifest, import};
+use chatroom_cli::failure::Failure;
+use chatroom_client::{Config, Error, ErrorCode, Frames};
+use chatroom_paxos::{KeyValue, StateMachine};
+use chatroom_serve::output::{print, print_error};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// The pause between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const NOT_INCLUDED: &str =
+    "not included: clients' sessions, the history for watches, group agents, the grid's file";
+
+/// Why an attempt has ended.
+enum Interruption {
+    Server(Error),
+    Local(Failure),
+}
+
+impl From<Error> for Interruption {
+    fn from(error: Error) -> Self {
+        Self::Server(error)
+    }
+}
+
+impl From<Failure> for Interruption {
+    fn from(failure: Failure) -> Self {
+        Self::Local(failure)
+    }
+}
+
+impl Interruption {
+    /// `hint` applies unless the error's code has a better one.
+    fn into_failure(self, hint: &str) -> Failure {
+        let error = match self {
+            Self::Server(error) => error,
+            Self::Local(failure) => return failure,
+        };
+        let hint = if error.code == ErrorCode::Full {
+            "raise the agent's `attrs.quota` with `chatroom grid apply`, and run this again"
+        } else if error.code == ErrorCode::Forbidden {
+            "this needs a certificate from `chatroom cert client GRID admin`"
+        } else if error.code == ErrorCode::Invalid {
+            return failure(error);
+        } else {
+            hint
+        };
+        Failure::denied(escape_untrusted(&error.to_string()), hint)
+    }
+}
+
+/// Runs `begin` and then `transfer` at one server after the other. Gives up if no server has begun
+/// within `timeout`, or after [`ATTEMPTS`] transfers.
+fn with_failover<T>(
+    config: &Config,
+    timeout: Duration,
+    mut begin: impl FnMut(&mut Frames) -> Result<T, Interruption>,
+    mut transfer: impl FnMut(&mut Frames, &T) -> Result<(), Interruption>,
+) -> Result<T, Interruption> {
+    let servers = Vec::from_iter(config.each_server());
+    let (mut since, mut transfers, mut tried) = (Instant::now(), 0, 0);
+    // What a server has said explains more than that another one is down.
+    let mut refusal = None;
+    loop {
+        let (address, server) = &servers[tried % servers.len()];
+        tried += 1;
+        let before = transfers;
+        let attempt = Frames::connect(server).map(|mut frames| {
+            let begun = begin(&mut frames)?;
+            transfers += 1;
+            transfer(&mut frames, &begun).map(|()| begun)
+        });
+        let error = match attempt {
+            Ok(Err(Interruption::Server(error))) => refusal.insert(error).clone(),
+            Ok(result) => return result,
+            Err(error) => refusal.clone().unwrap_or(error),
+        };
+        let is_transient = [
+            ErrorCode::Unavailable,
+            ErrorCode::Uncertain,
+            ErrorCode::Expired,
+        ]
+        .contains(&error.code);
+        let is_late = transfers == before && tried >= servers.len() && since.elapsed() >= timeout;
+        if !is_transient || is_late || transfers == ATTEMPTS {
+            return Err(error.into());
+        }
+        if transfers > before {
+            since = Instant::now();
+            let why = escape_untrusted(&error.message);
+            print_error(format!("warning: starting over: {address}: {why}\n").as_bytes());
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+fn ask(frames: &mut Frames, head: &str, rest: &[u8]) -> Result<Vec<u8>, Error> {
+    frames.send(head, rest)?;
+    frames.reply()
+}
+
+fn report(summary: &str, notes: &[String]) -> Result<ExitCode, Failure> {
+    for line in [summary]
+        .into_iter()
+        .chain(notes.iter().map(String::as_str))
+    {
+        print(format!("{}\n", escape_untrusted(line)).as_bytes())?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Says what a new backup lacks that an earlier one has.
+fn loss(new: &Manifest, before: &Contents) -> Option<String> {
+    let mut empty = new.agents.iter().filter(|agent| !agent.has_data);
+    if !before.has_data() {
+        None
+    } else if new.has_gaps {
+        Some("some agents or shards have no replica that is up".into())
+    } else if empty.clone().count() == new.agents.len() {
+        Some("all agents are empty".into())
+    } else if let Contents::Agents(old, _) = before {
+        let emptied = empty.find(|agent| {
+            old.agents
+                .iter()
+                .any(|old| old.has_data && old.name == agent.name)
+        })?;
+        Some(format!(
+            "the agent {} is empty",
+            escape_untrusted(&emptied.name)
+        ))
+    } else {
+        None
+    }
+}
+
+impl Backup {
+    pub(super) fn save_agents(&self, config: &Config) -> Result<ExitCode, Failure> {
+        let command = if self.alone {
+            "@grid backup alone"
+        } else {
+            "@grid backup"
+        };
+        let begin = |frames: &mut Frames| {
+            let reply = ask(frames, command, b"")?;
+            let manifest = reply
+                .strip_prefix(b"part ")
+                .and_then(Manifest::read)
+                .ok_or_else(unexpected)?;
+            self.protect(|before| loss(&manifest, before))?;
+            Ok(manifest)
+        };
+        let saved = with_failover(config, self.client.timeout, begin, |frames, manifest| {
+            self.download(frames, manifest)
+        });
+        let hint = "nothing was written. `chatroom status` shows how the servers are; if a majority is lost for good, add --alone";
+        let mut manifest = saved.map_err(|why| why.into_failure(hint))?;
+        manifest.notes.push(NOT_INCLUDED.into());
+        let agents = count(manifest.agents.len() as u64, "agent");
+        report(
+            &format!("{}: {agents}", self.file.display()),
+            &manifest.notes,
+        )
+    }
+
+    fn download(&self, frames: &mut Frames, manifest: &Manifest) -> Result<(), Interruption> {
+        let failed = |error| unwritable(&self.file, &error);
+        let mut writer = Writer::new(&self.file, manifest).map_err(failed)?;
+        let mut progress = Progress::new("saved", manifest.store_size());
+        let mut reply = ask(frames, "@grid backup more", b"")?;
+        while reply != b"done" {
+            // The server prepares the next part while this one is written.
+            frames.send("@grid backup more", b"")?;
+            let part = reply.strip_prefix(b"part ").ok_or_else(unexpected)?;
+            writer.add(part).map_err(failed)?;
+            progress.add(part.len());
+            reply = frames.reply()?;
+        }
+        Ok(writer.commit().map_err(failed)?)
+    }
+}
+
+const RESTORE_HINT: &str = "a restore needs empty agents like those in the backup. If it was interrupted, run it again: they serve no client until it has completed";
+
+fn upload(
+    frames: &mut Frames,
+    size: u64,
+    parts: impl Iterator<Item = Result<Vec<u8>, Failure>>,
+) -> Result<(), Interruption> {
+    let mut progress = Progress::new("restored", size);
+    // Each part is sent while the one before it is being committed.
+    let mut in_flight = None;
+    for part in parts {
+        let part = part?;
+        frames.send("@grid restore part ", &part)?;
+        if let Some(length) = in_flight.replace(part.len()) {
+            frames.reply()?;
+            progress.add(length);
+        }
+    }
+    if in_flight.is_some() {
+        frames.reply()?;
+    }
+    ask(frames, "@grid restore end", b"")?;
+    Ok(())
+}
+
+impl Restore {
+    pub(super) fn restore_agents(
+        &self,
+        mut manifest: Manifest,
+        mut parts: Reader,
+    ) -> Result<ExitCode, Failure> {
+        if let Some(name) = &self.agent {
+            manifest = manifest.only(name).ok_or_else(|| {
+                let names =
+                    Vec::from_iter(manifest.agents.iter().take(20).map(|agent| &*agent.name));
+                let hint = format!("it has {}", escape_untrusted(&names.join(", ")));
+                Failure::denied(
+                    format!("{} has no agent {name:?}", self.file.display()),
+                    hint,
+                )
+            })?;
+            manifest.notes.push(format!(
+                "not restored: messages in flight from and to {name}"
+            ));
+        }
+        // Find damage before the agents are closed to their clients.
+        let (mut size, mut progress) = (0, Progress::new("checked", manifest.store_size()));
+        while let Some(part) = parts.next_block()? {
+            size += part.len() as u64;
+            progress.add(part.len());
+        }
+        let restored = with_failover(
+            &self.client.config()?,
+            self.client.timeout,
+            |frames| Ok(ask(frames, "@grid restore begin ", &manifest.to_bytes())?),
+            |frames, _| {
+                parts.rewind()?;
+                upload(
+                    frames,
+                    size,
+                    std::iter::from_fn(|| parts.next_block().transpose()),
+                )
+            },
+        );
+        restored.map_err(|why| why.into_failure(RESTORE_HINT))?;
+        report(
+            &format!("restored {}", count(manifest.agents.len() as u64, "agent")),
+            &manifest.notes,
+        )
+    }
+
+    /// Restores the backup of a store of `--protocol kv` into the agent `name`.
+    pub(super) fn import(&self, store: &KeyValue, name: &str) -> Result<ExitCode, Failure> {
+        let begin = |frames: &mut Frames| {
+            let is_sharded = ask(frames, "@grid restore shards ", name.as_bytes())? != b"shards 0";
+            let (manifest, parts) = import(store, name, is_sharded);
+            ask(frames, "@grid restore begin ", &manifest.to_bytes())?;
+            Ok((manifest, parts))
+        };
+        let restored = with_failover(
+            &self.client.config()?,
+            self.client.timeout,
+            begin,
+            |frames, (manifest, parts)| {
+                upload(frames, manifest.store_size(), parts.iter().cloned().map(Ok))
+            },
+        );
+        let (manifest, _) = restored.map_err(|why| why.into_failure(RESTORE_HINT))?;
+        report(
+            &format!("restored {}", count(store.size().0, "key")),
+            &manifest.notes,
+        )
+    }
+}
