@@ -31,7 +31,7 @@ PLAN = re.compile(r"^```plan\n(chatroom-plan 1\n# (\S+\.plan): .*?)^```$", re.DO
 DRAWINGS = {
     "docs/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
 }
-SESSIONS = ["docs/BACKUP.md", "docs/COMPOSING.md", "docs/CHANGING.md", "docs/SERVERS.md"]
+SESSIONS = ["docs/BACKUP.md", "docs/RECOVERY.md", "docs/COMPOSING.md", "docs/CHANGING.md", "docs/SERVERS.md"]
 # A block of a page, and the name of a file in its first line.
 ANY = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")

@@ -54,7 +54,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use backup::{Backups, is_backup_command};
+use backup::{Backups, is_backup_command, is_store_backup};
 use balance::{Balancer, Offers};
 use chatroom_core::{
     CloseReason, Config, Context, Limits, NamedGauge, Protocol, ProtocolGauge, Receipt, Refusal,
@@ -309,6 +309,9 @@ impl Protocol for Agents {
 
     fn parse_frame<'a>(limits: &Limits, frame: &'a [u8]) -> Result<Command<'a>, String> {
         // A `Command` holds only text, so `framed_command` takes a message from the frame itself.
+        if is_backup_command(frame) {
+            return Ok(Command::Message("@grid backup"));
+        }
         let line =
             (frame.len() <= limits.text && !frame.contains(&b'\n')).then(|| str::from_utf8(frame));
         Self::parse(limits, line.and_then(Result::ok).unwrap_or_default())
@@ -321,7 +324,7 @@ impl Protocol for Agents {
         command: Command<'_>,
         frame: &[u8],
     ) {
-        if command == Command::Message("") {
+        if command == Command::Message("") || is_backup_command(frame) {
             self.handle_request(cx, client, frame);
         } else {
             self.command(cx, client, command);
@@ -348,6 +351,7 @@ impl Protocol for Agents {
             command,
             Command::Order(_) | Command::Choose(_) | Command::Message(COUNT_LINES)
         ) || Self::needed_role(command) == Role::Admin
+            || matches!(command, Command::Message(line) if is_store_backup(line.as_bytes()) || is_backup_command(line.as_bytes()))
     }
 
     fn needed_role(command: &Command<'_>) -> Role {

@@ -9,7 +9,7 @@ use chatroom_sim::explore::AnyModel;
 use chatroom_sim::subject::AnySubject;
 #[cfg(unix)]
 use chatroom_sim::subject::erased;
-use chatroom_worlds::agents::{self, AgentServers};
+use chatroom_worlds::agents::{self, AgentServers, WithBackups};
 use chatroom_worlds::chain::{self, ChainServers};
 use chatroom_worlds::chat::{self, ChatServers, Explored, broken_servers, server};
 use chatroom_worlds::commit;
@@ -143,8 +143,10 @@ fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
     Simulation {
         servers: match bug {
             Some(InjectedBug::Agents(bug)) => Box::new(agents::broken_servers(bug)),
-            Some(InjectedBug::AgentsDefect(bug)) => Box::new(agents::defective_servers(bug)),
-            _ => Box::new(AgentServers::default()),
+            Some(InjectedBug::AgentsDefect(bug)) => {
+                Box::new(WithBackups::new(agents::defective_servers(bug), Some(bug)))
+            }
+            _ => Box::new(WithBackups::new(AgentServers::default(), None)),
         },
         #[cfg(unix)]
         driven: Box::new(Driven::new(erased(AgentServers::default()))),

@@ -7,7 +7,9 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::plan::Plan;
 use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::{judge, record, run_seed};
-use chatroom_worlds::agents::{AgentServers, PROGRESS, broken_servers, defective_servers};
+use chatroom_worlds::agents::{
+    AgentServers, PROGRESS, WithBackups, broken_servers, defective_servers,
+};
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -102,6 +104,8 @@ const FLAWS: [(Flaw, &str); 41] = [
 ];
 
 const DEFECTS: &[(Defect, &str)] = &[
+    (Defect::BackupUnpaused, "point-in-time"),
+    (Defect::BackupWithoutOutbox, "restored-once"),
     (Defect::StaleRead, "linearizable"),
     (Defect::WatchNeverWoken, PROGRESS),
     (Defect::AbsentAwaited, PROGRESS),
@@ -113,9 +117,10 @@ const DEFECTS: &[(Defect, &str)] = &[
 ];
 
 /// Returns the property that the plan violates with the injected bug, and without it.
-fn violated(broken: &AgentServers<Flawed>, plan: &Plan) -> [Option<&'static str>; 2] {
+fn violated(broken: &WithBackups<AgentServers<Flawed>>, plan: &Plan) -> [Option<&'static str>; 2] {
     let broken = judge(broken, plan).expect("it is in bounds");
-    let sound = judge(&AgentServers::default(), plan).expect("it is in bounds");
+    let sound =
+        judge(&WithBackups::new(AgentServers::default(), None), plan).expect("it is in bounds");
     [broken, sound].map(|judged| judged.verdict.violation.map(|violation| violation.property))
 }
 
@@ -130,9 +135,19 @@ fn each_flaw_is_found() {
             .iter()
             .find(|(listed, _)| *listed == defect)
             .expect(defect.name());
-        (defect.name(), defective_servers(defect), *property)
+        (
+            defect.name(),
+            WithBackups::new(defective_servers(defect), Some(defect)),
+            *property,
+        )
     });
-    let flaws = FLAWS.map(|(flaw, property)| (flaw.name(), broken_servers(flaw), property));
+    let flaws = FLAWS.map(|(flaw, property)| {
+        (
+            flaw.name(),
+            WithBackups::new(broken_servers(flaw), None),
+            property,
+        )
+    });
     for (name, broken, property) in defects.chain(flaws) {
         let path = format!("{name}.plan");
         let mut plan = read_plan(&path);
@@ -168,4 +183,23 @@ fn found_violations_stay_fixed() {
         let violation = judged.expect("it is in bounds").verdict.violation;
         assert_eq!(violation, None, "{name}");
     }
+}
+
+#[test]
+fn backups_are_restored_under_faults() {
+    let subject: &dyn chatroom_sim::subject::AnySubject =
+        &WithBackups::new(AgentServers::default(), None);
+    let plans = (0..).map(|seed| subject.plan(seed, Profile::Swarm));
+    let plans = plans.filter(|plan| {
+        plan.notes
+            .get("scenario")
+            .is_some_and(|name| name == "backup")
+    });
+    let mut restored = 0;
+    for plan in plans.take(8) {
+        let verdict = subject.verdict(&plan).unwrap();
+        assert_eq!(verdict.violation, None, "seed {}", plan.seed);
+        restored += verdict.sometimes.get("restored a backup");
+    }
+    assert!(restored > 0);
 }

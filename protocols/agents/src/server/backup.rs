@@ -87,6 +87,14 @@ pub(super) fn is_backup_command(input: &[u8]) -> bool {
     input.starts_with(b"@grid backup") || input.starts_with(b"@grid restore")
 }
 
+/// Returns whether this is the command `backup` of `--protocol kv`, as a plain or a counted word.
+pub(super) fn is_store_backup(input: &[u8]) -> bool {
+    input
+        .strip_prefix(b"6-")
+        .unwrap_or(input)
+        .starts_with(b"backup")
+}
+
 impl Agents {
     pub(super) fn queue_backup_command(
         &mut self,

@@ -149,6 +149,10 @@ injected_bugs! {
     StaleRead: "stale-read",
     /// A change does not wake its watchers.
     WatchNeverWoken: "watch-never-woken",
+    /// A leader goes on as soon as it has copied its state for a backup.
+    BackupUnpaused: "backup-unpaused",
+    /// A backup leaves out the messages in flight.
+    BackupWithoutOutbox: "backup-no-outbox",
     /// A change waits for a minority that is down.
     AbsentAwaited: "absent-awaited",
     /// A bucket moves to another shard without the sessions that have used it.
@@ -188,6 +192,30 @@ impl Flawed {
     /// Injects a bug into a server that has not started yet.
     pub const fn inject(&mut self, defect: Defect) {
         self.defect = Some(defect);
+    }
+
+    fn inject_backup_bug(&mut self) {
+        let Agents {
+            backups,
+            directory,
+            replicas,
+            dirty,
+            ..
+        } = &mut self.agents;
+        for (&(coordinator, id), capture) in &mut backups.participant.captures {
+            if self.defect == Some(Defect::BackupWithoutOutbox) {
+                let buckets = capture.export.state.buckets.values_mut();
+                buckets
+                    .flat_map(|bucket| bucket.outbox.values_mut())
+                    .for_each(|stream| stream.waiting.clear());
+            } else if self.defect == Some(Defect::BackupUnpaused)
+                && let Some(group) = directory.find_group(id)
+                && let Some(replica) = &mut replicas[group]
+            {
+                replica.end_pause(coordinator);
+                dirty.insert(group);
+            }
+        }
     }
 
     fn has(&self, bug: Flaw) -> bool {
@@ -571,6 +599,7 @@ impl Protocol for Flawed {
     fn flush(&mut self, cx: &mut Cx<'_>) {
         self.inject_membership_bug(cx);
         self.inject_read_bug(cx);
+        self.inject_backup_bug();
         match self.bug {
             Some(Flaw::LocalClock) => {
                 let now = cx.now().since(Instant::ZERO).as_micros();

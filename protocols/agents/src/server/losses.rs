@@ -217,11 +217,13 @@ impl Agents {
         let (directory, table_entry) = (&self.directory, self.directory.table_entry(group));
         let agent = &table_entry.spec.name;
         let remedy = if self.is_table_lost() {
-            "without the table, agents can't change, and servers with new disks can't join: copy the data to a new grid".into()
+            "without the table, agents can't change, and servers with new disks can't join: copy the data to a new grid with `chatroom backup --alone` and `chatroom restore`".into()
         } else if directory.group(group).is_spare {
             "it had no data yet: run `chatroom grid apply FILE` again".into()
         } else if table_entry.owners.is_empty() {
-            format!("`chatroom grid apply --reset {agent} FILE` lets it begin again, empty")
+            format!(
+                "`chatroom grid apply --reset {agent} FILE` lets it begin again, empty; `chatroom backup --alone` first saves what survivors have"
+            )
         } else {
             format!(
                 "buckets were moving, so remove {agent} with `chatroom grid apply --delete`, and add it again"

@@ -1,6 +1,6 @@
 //! Parses and authorizes a client's request, and submits it to its agent.
 
-use super::backup::is_backup_command;
+use super::backup::{is_backup_command, is_store_backup};
 use super::{Agents, Cx};
 use crate::agent::BucketAddress;
 use crate::event::AgentsEvent;
@@ -74,7 +74,7 @@ impl Agents {
         let (is_store, is_framed) = (agent.kind.is_store(), cx.is_framed(client));
         let invalid = |why| (ErrorCode::Invalid, why);
         // `chatroom backup` tries the command of `--protocol kv` first, also without a quorum.
-        if is_store && input.starts_with(b"backup") {
+        if is_store && is_store_backup(input) {
             return Err(invalid(
                 "the server runs agents: expected `chatroom backup` of this release".into(),
             ));

@@ -6,6 +6,7 @@
 //! and the clients' bytes.
 
 mod availability;
+mod backups;
 mod chain;
 mod checker;
 mod clients;
@@ -19,6 +20,7 @@ mod scenario;
 mod servers;
 mod writes;
 
+pub use backups::WithBackups;
 pub use chain::{chain, changed_chain, shop};
 pub use chatroom_agents::flaws::{Defect, Flaw};
 pub use checker::{Judge, PROGRESS};

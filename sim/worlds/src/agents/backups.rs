@@ -1,0 +1,143 @@
+//! The scenario `backup`. A plan takes backups of a busy grid under faults. At its end the checker
+//! restores them into other grids, each in a further run with its own faults, and compares what
+//! clients read there with what clients were told before.
+
+mod agents;
+mod checker;
+mod generate;
+mod transcript;
+
+use super::Defect;
+use chatroom_agents::Composition;
+use chatroom_agents::flaws::{Flawed, Options};
+use chatroom_core::{Config, Node};
+use chatroom_sim::engine::{Spawn, World};
+use chatroom_sim::generate::Profile;
+use chatroom_sim::observer::Violation;
+use chatroom_sim::plan::{Plan, PlanError};
+use chatroom_sim::random::Choice;
+use chatroom_sim::sometimes::Sometimes;
+use chatroom_sim::subject::{AnySubject, Judged, Subject};
+use chatroom_sim::sweep::Verdict;
+use chatroom_sim::trace::{Record, Recorder};
+use checker::Checker;
+
+/// The key and value of the plan note that selects this scenario.
+const NOTE: (&str, &str) = ("scenario", "backup");
+/// The wall clock of the grid that is backed up, in nanoseconds since 1970.
+const WALL_CLOCK: u64 = 1_800_000_000_000_000_000;
+const MINUTE: u64 = 60_000_000_000;
+
+struct Grid {
+    composition: Composition,
+    wall_clock: u64,
+    defect: Option<Defect>,
+}
+
+impl World for Grid {
+    type Machine = Node<Flawed>;
+
+    fn spawn(&self, args: &Spawn) -> Node<Flawed> {
+        let mut config = Config::new(args.host.0.into(), args.hosts.into());
+        config.incarnation =
+            self.wall_clock + u64::from(args.incarnation) * MINUTE + u64::from(args.host.0);
+        config.seed = args.seed;
+        // Small, so that a backup has many parts, and a restore spans checkpoints.
+        config.limits.high_water = 4_000;
+        config.protocol = Options {
+            composition: self.composition.clone(),
+            flaw: None,
+        };
+        let node = Node::<Flawed>::new(config).expect("the values are within their bounds");
+        match self.defect {
+            Some(defect) => node.with_injected_bug(|server| server.inject(defect)),
+            None => node,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Backups(Option<Defect>);
+
+impl Subject for Backups {
+    type World = Grid;
+    type Judge = Checker;
+
+    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+        generate::backups(seed, profile)
+    }
+
+    fn prepare(&self, plan: &Plan) -> Result<(Grid, Checker), PlanError> {
+        let grid = Grid {
+            composition: agents::composition(generate::variant(plan), plan.hosts, 0),
+            wall_clock: WALL_CLOCK,
+            defect: self.0,
+        };
+        Ok((grid, Checker::new(plan)))
+    }
+
+    fn sometimes(checker: Checker) -> Sometimes {
+        checker.sometimes
+    }
+}
+
+/// Adds the scenario `backup` to the other plans for agents. It has a checker of its own, because
+/// its clients send binary frames, and its history spans several grids.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct WithBackups<S> {
+    others: S,
+    backups: Backups,
+}
+
+impl<S: AnySubject> WithBackups<S> {
+    /// `defect` is the bug that `others` have too.
+    pub const fn new(others: S, defect: Option<Defect>) -> Self {
+        Self {
+            others,
+            backups: Backups(defect),
+        }
+    }
+
+    fn of(&self, plan: &Plan) -> &dyn AnySubject {
+        if plan.notes.get(NOTE.0).is_some_and(|name| name == NOTE.1) {
+            &self.backups
+        } else {
+            &self.others
+        }
+    }
+}
+
+impl<S: AnySubject> AnySubject for WithBackups<S> {
+    fn plan(&self, seed: u64, profile: Profile) -> Plan {
+        if profile != Profile::Bytes && Choice::seed(seed).on(NOTE.0).below(16) == 11 {
+            Subject::plan(&self.backups, seed, profile)
+        } else {
+            self.others.plan(seed, profile)
+        }
+    }
+
+    fn judge(&self, plan: &Plan) -> Result<Judged, PlanError> {
+        self.of(plan).judge(plan)
+    }
+
+    fn verdict(&self, plan: &Plan) -> Result<Verdict, PlanError> {
+        self.of(plan).verdict(plan)
+    }
+
+    fn record(&self, plan: &Plan) -> Result<(Recorder, Option<Violation>), PlanError> {
+        self.of(plan).record(plan)
+    }
+
+    fn options(&self) -> String {
+        self.others.options()
+    }
+
+    fn advice(&self, plan: &Plan) -> Vec<String> {
+        self.of(plan).advice(plan)
+    }
+
+    fn log(&self, record: &Record) -> Option<String> {
+        self.others.log(record)
+    }
+}

@@ -1,0 +1,236 @@
+//! The plans that take backups, and those that restore one. Times are in milliseconds.
+
+use super::agents::composition;
+use super::{Grid, MINUTE, NOTE, WALL_CLOCK};
+use crate::agents::VARIANT;
+use chatroom_core::MASTERS;
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::generate::Profile;
+use chatroom_sim::names::{Client, Host};
+use chatroom_sim::plan::{Change, CrashMode, Direction, DiskFault, Plan};
+use chatroom_sim::random::Choice;
+
+/// Client 0 of each host uses the agents, client 1 changes them, and the others back up or restore.
+pub(super) const OPERATOR: u8 = 2;
+/// How many keys the counting agents and the locks have.
+pub(super) const KEYS: u64 = 5;
+const WARM_UP: u64 = 2_500;
+const HEAL: u64 = 6_500;
+/// More than any backup has. A plan can't react to replies, so it asks for this many.
+const PARTS: usize = 80;
+
+const fn at(millis: u64) -> Instant {
+    Instant::from_micros(millis * 1_000)
+}
+
+pub(super) fn variant(plan: &Plan) -> u64 {
+    plan.notes
+        .get(VARIANT)
+        .and_then(|note| note.parse().ok())
+        .unwrap_or_default()
+}
+
+fn frame(head: &str, rest: &[u8]) -> Vec<u8> {
+    [
+        format!("{}-{head}", head.len() + rest.len()).as_bytes(),
+        rest,
+    ]
+    .concat()
+}
+
+fn new_plan(seed: u64, choice: Choice, end: u64) -> Plan {
+    let hosts = *choice
+        .on("hosts")
+        .pick(&[1, 2, 3, 3, 3, 4, 5])
+        .expect("not empty");
+    let mut plan = Plan::new(seed, hosts, at(end));
+    (plan.phases.warm_up, plan.phases.trouble, plan.phases.heal) =
+        (at(WARM_UP), at(HEAL), at(HEAL));
+    for host in 0..hosts {
+        start(&mut plan, Host(host), 0);
+    }
+    plan
+}
+
+fn start(plan: &mut Plan, host: Host, time: u64) {
+    plan.push(at(time), Change::Start(host));
+    plan.push(
+        at(time + 30),
+        Change::Open(Client { host, number: 0 }, MASTERS),
+    );
+}
+
+fn client(plan: &Plan, choice: Choice, number: u8) -> Client {
+    Client {
+        host: Host(choice.on("host").below(plan.hosts.into()) as u16),
+        number,
+    }
+}
+
+fn connect(plan: &mut Plan, choice: Choice, number: u8, time: u64, bytes: Vec<u8>) -> Client {
+    let client = client(plan, choice, number);
+    plan.push(at(time), Change::Open(client, MASTERS));
+    plan.push(at(time), Change::Say(client, bytes));
+    client
+}
+
+fn add_fault(plan: &mut Plan, choice: Choice, time: u64) {
+    let [from, to] = ["from", "to"].map(|end| client(plan, choice.on(end), 0).host);
+    let link = Direction {
+        from,
+        to,
+        both: choice.on("both").chance(500),
+    };
+    let until = HEAL.min(time + choice.on("lasts").between(5, 1_500));
+    let lag = Duration::from_millis(choice.on("lag").between(20, 200));
+    let (fault, repair) = match choice.on("kind").below(if from == to { 4 } else { 8 }) {
+        0 => (Change::Kill(from, CrashMode::Rst), None),
+        1 => (Change::Disk(from, DiskFault::PowerCut), None),
+        2 | 3 => (Change::Pause(from), Some(Change::Resume(from))),
+        4 => (Change::Cut(link), Some(Change::Mend(link))),
+        5 => (Change::Clog(link), Some(Change::Reset(link))),
+        _ => (
+            Change::Lag(link, lag),
+            Some(Change::Lag(link, Duration::ZERO)),
+        ),
+    };
+    plan.push(at(time), fault);
+    match repair {
+        Some(repair) => plan.push(at(until), repair),
+        None => start(plan, from, until),
+    }
+}
+
+fn add_request(plan: &mut Plan, choice: Choice, time: u64) {
+    let (key, unique) = (choice.on("key").below(KEYS), plan.events.len());
+    let request = match choice.on("kind").below(10) {
+        0 => format!("agent locks\nlock k{key} 1\n"),
+        1 => format!("agent store\nttl 1500 t{unique} x\n"),
+        2..=4 => format!("agent store\ncommit put k{unique} {unique:0200}\n"),
+        _ => format!("agent source\nsend k{key}\n"),
+    };
+    plan.push(
+        at(time),
+        Change::Say(client(plan, choice, 0), request.into()),
+    );
+}
+
+pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
+    let choice = Choice::seed(seed).on(NOTE.1);
+    let mut plan = new_plan(seed, choice, 20_000);
+    let variant = choice.on("variant").below(1_000_000);
+    for (key, value) in [
+        NOTE,
+        ("protocol", "agents"),
+        ("profile", &profile.to_string()),
+        (VARIANT, &variant.to_string()),
+    ] {
+        plan.notes.insert(key.into(), value.into());
+    }
+    let script = |command| {
+        [
+            frame("codes", b""),
+            frame(command, b""),
+            frame("@grid backup more", b"").repeat(PARTS),
+        ]
+        .concat()
+    };
+    for round in 0..3 {
+        let (choice, time) = (choice.at(round), WARM_UP + 500 + round * 1_200);
+        let command = if choice.on("alone").chance(200) {
+            "@grid backup alone"
+        } else {
+            "@grid backup"
+        };
+        connect(
+            &mut plan,
+            choice,
+            OPERATOR + round as u8,
+            time,
+            script(command),
+        );
+        for index in 0..40 {
+            let choice = choice.on("request").at(index);
+            add_request(&mut plan, choice, choice.between(time - 200, time + 400));
+        }
+        for index in 0..choice.on("faults").below(3) {
+            let choice = choice.on("fault").at(index);
+            add_fault(&mut plan, choice, choice.between(time - 100, time + 100));
+        }
+        if choice.on("changes").chance(250) {
+            let orders = composition(variant, plan.hosts, round + 1).to_orders() + "@grid apply\n";
+            connect(
+                &mut plan,
+                choice.on("change"),
+                1,
+                time - choice.on("before").below(500),
+                orders.into(),
+            );
+        }
+    }
+    connect(&mut plan, choice, OPERATOR, 17_000, script("@grid backup"));
+    plan
+}
+
+/// Returns a new grid, and a plan in which two restores meet faults and the third must complete.
+/// Then a client sends each of `probes`, with time in between for messages and timers.
+pub(super) fn restore(
+    variant: u64,
+    choice: Choice,
+    backup: &[&[u8]],
+    probes: [String; 3],
+) -> (Grid, Plan) {
+    let mut plan = new_plan(choice.bits(), choice, 28_000);
+    let mut composition = composition(variant, plan.hosts, choice.on("layout").bits());
+    if choice.on("has other ids").chance(400) {
+        connect(
+            &mut plan,
+            choice,
+            1,
+            1_500,
+            (composition.to_orders() + "@grid apply\n").into(),
+        );
+        composition.agents.truncate(1);
+    }
+    let mut script = frame("codes", b"");
+    for (index, part) in backup.iter().enumerate() {
+        script.extend(frame(
+            if index == 0 {
+                "@grid restore begin "
+            } else {
+                "@grid restore part "
+            },
+            part,
+        ));
+    }
+    script.extend(frame("@grid restore end", b""));
+    for round in 0..2 {
+        let (choice, time) = (choice.at(round), WARM_UP + 500 + round * 1_500);
+        let operator = connect(&mut plan, choice, OPERATOR, time, script.clone());
+        plan.push(
+            at(time + choice.on("leaves").below(25 * backup.len() as u64)),
+            Change::Leave(operator),
+        );
+        for index in 0..choice.on("faults").below(4) {
+            let choice = choice.on("fault").at(index);
+            add_fault(&mut plan, choice, time + choice.below(200));
+        }
+    }
+    connect(&mut plan, choice, OPERATOR + 1, 13_000, script);
+    for (time, probe) in [21_000, 25_000, 26_500].into_iter().zip(probes) {
+        connect(&mut plan, choice, 0, time, probe.into());
+    }
+    let wall_clock = if choice.on("is behind").chance(300) {
+        WALL_CLOCK - 60 * MINUTE
+    } else {
+        WALL_CLOCK + 60 * MINUTE
+    };
+    (
+        Grid {
+            composition,
+            wall_clock,
+            defect: None,
+        },
+        plan,
+    )
+}

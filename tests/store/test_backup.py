@@ -1,0 +1,90 @@
+"""`chatroom backup` and `chatroom restore` with real servers of agents."""
+
+import json
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
+
+from kit import ENVIRONMENT, ROOT, Servers, until
+
+STORE = '[agent.store]\ntype = "kv"\n'
+SHARDED = STORE + 'shards = 3\nwithout = ["scan"]\n'
+RELEASED = Path(ROOT) / "tests/released/502d186/backup"
+
+
+class Backups(unittest.TestCase):
+    def grid(self, agents: str = "", count: int = 1) -> Servers:
+        grid = Servers(count)
+        self.addCleanup(grid.close)
+        grid.write("" if agents else 'protocol = "kv"', agents)
+        grid.start_all("--state", "state", "--log", "off")
+        until(lambda: grid.ask(0, "get absent") == "none", "the store")
+        return grid
+
+    def expect(self, grid: Servers, status: int, text: str, *words: object) -> None:
+        command = [str(word) for word in (grid.program, *words, "--grid", grid.file)]
+        done = subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, check=False)
+        self.assertIn(text, done.stdout + done.stderr)
+        self.assertEqual(done.returncode, status)
+
+    def test_a_released_backup_moves_into_an_agent(self) -> None:
+        steps = json.loads((RELEASED / "expect.json").read_text(encoding="utf-8"))["steps"]
+        for agents in STORE, SHARDED:
+            grid = self.grid(agents)
+            self.expect(grid, 0, "58 keys", "restore", "--agent", "store", RELEASED / "kv.backup")
+            for *_, request, reply in steps[1:6]:
+                self.assertEqual(grid.ask(0, request), reply)
+
+    def test_leases_expire_and_revisions_rise_after_a_move(self) -> None:
+        old = self.grid()
+        file = old.folder / "backup"
+        old.ask(0, "put a 1")
+        old.ask(0, f"hold {old.ask(0, 'lease 1000').split()[1]} leased 1")
+        self.expect(old, 0, " key", "backup", file)
+        revision = int(old.ask(0, "commit put b 1").split()[1])
+        grids = [self.grid(STORE), self.grid(SHARDED)]
+        for new in grids:
+            self.expect(new, 0, "restored", "restore", "--agent", "store", file)
+            for key in "ab":
+                self.assertGreater(int(new.ask(0, f"commit put {key} 2").split()[1]), revision)
+        until(lambda: all(new.ask(0, "get leased") == "none" for new in grids), "the expiry")
+
+    def test_a_refused_restore_changes_nothing(self) -> None:
+        old = self.grid(STORE + "voters = 3\n", 3)
+        file, damaged = old.folder / "backup", old.folder / "damaged"
+        for key in range(30):
+            self.assertEqual(old.ask(0, f"put k{key} {key:040000}"), "ok")
+        self.expect(old, 0, "1 agent", "backup", file)
+        for grid, text in (
+            (old, "it has data"),
+            (self.grid(STORE + 'attrs.quota = "1MiB"\n'), "quota of 1048576 bytes"),
+            (self.grid(SHARDED), "store has shards"),
+            (self.grid(STORE.replace("store", "other")), 'no agent "store"'),
+        ):
+            self.expect(grid, 1, text, "restore", file)
+            self.assertEqual(grid.ask(0, "put a 1"), "ok")
+
+        new, whole = self.grid(STORE), file.read_bytes()
+        for contents in whole[:-8], whole[:600_000] + b"x" + whole[600_001:]:
+            damaged.write_bytes(contents)
+            self.expect(new, 1, "damaged", "restore", damaged)
+        self.assertEqual(new.ask(0, "get k0"), "none")
+        self.expect(new, 0, "restored 1 agent", "restore", "--agent", "store", file)
+        self.assertEqual(new.ask(0, "get k29"), f"value {29:040000}")
+        self.expect(new, 1, "already been restored", "restore", "--agent", "store", file)
+
+    def test_an_empty_backup_replaces_a_good_one_only_by_force(self) -> None:
+        for grid in self.grid(), self.grid(STORE), self.grid(STORE + '[agent.room]\ntype = "fifo"\n'):
+            file = grid.folder / "backup"
+            grid.ask(0, "put a 1")
+            self.expect(grid, 0, ": 1 ", "backup", file)
+            good = file.read_bytes()
+            grid.ask(0, "delete a")
+            self.expect(grid, 1, "--force", "backup", file)
+            self.assertEqual(file.read_bytes(), good)
+            self.expect(grid, 0, "backup: ", "backup", "--force", file)
+            self.assertNotEqual(file.read_bytes(), good)
+            self.expect(grid, 0, "backup: ", "backup", file)
