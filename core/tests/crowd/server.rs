@@ -139,7 +139,14 @@ impl Server {
                 Action::Pause(conn) => assert!(self.paused.insert(conn)),
                 Action::Resume(conn) => assert!(self.paused.remove(&conn)),
                 Action::Close(conn) => assert!(self.closed.insert(conn)),
-                _ => {}
+                Action::Dial { .. }
+                | Action::Send(_)
+                | Action::PauseAccept(_)
+                | Action::ResumeAccept(_)
+                | Action::Store(_)
+                | Action::Discard { .. }
+                | Action::Event(_)
+                | Action::Halt(_) => {}
             }
         }
     }
