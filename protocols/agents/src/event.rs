@@ -141,6 +141,19 @@ pub enum AgentsEvent {
         /// The number of the request in the session.
         number: u64,
     },
+    /// A replica on this server is receiving a large snapshot. Emitted at its start, at its end,
+    /// and every few seconds in between.
+    #[non_exhaustive]
+    Receiving {
+        /// The name of the agent.
+        agent: Arc<str>,
+        /// The number of the shard.
+        shard: u32,
+        /// How many bytes have arrived.
+        received: u64,
+        /// The estimated size in bytes. It equals `received` only at the end.
+        expected: u64,
+    },
 }
 
 impl Event for AgentsEvent {
@@ -153,7 +166,7 @@ impl Event for AgentsEvent {
             | Self::Answered { .. }
             | Self::Read { .. }
             | Self::Handled { .. } => Level::Debug,
-            Self::Table(_) => Level::Info,
+            Self::Table(_) | Self::Receiving { .. } => Level::Info,
             Self::Lost { .. }
             | Self::Outdated
             | Self::EarlierRelease { .. }
@@ -179,6 +192,7 @@ impl Event for AgentsEvent {
             Self::Panicked { .. } => ("panicked", None),
             Self::Differs { peer } => ("differs", Some(*peer)),
             Self::Disagreement { .. } => ("disagreement", None),
+            Self::Receiving { .. } => ("receiving", None),
             Self::Restored { .. } => ("restored", None),
             Self::Asked { .. } => ("asked", None),
             Self::InSession { .. } => ("in_session", None),
@@ -230,6 +244,12 @@ impl fmt::Display for AgentsEvent {
             Self::Disagreement { agent, slot } => write!(
                 f,
                 "a replica of {agent} has a different decision for slot {slot}: the first one is kept"
+            ),
+            Self::Receiving { agent, shard, received, expected } => write!(
+                f,
+                "{agent}, shard {shard}, has received {} of about {} KiB of a peer's snapshot",
+                received >> 10,
+                expected >> 10
             ),
             Self::Restored { agent, shard } => {
                 write!(f, "{agent}, shard {shard}, goes on with a peer's state")

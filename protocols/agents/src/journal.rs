@@ -8,9 +8,15 @@ use crate::codec::{Read, Write};
 use crate::format::Format;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
+use chatroom_replica::compaction::{Compaction, is_slow_to_replay};
 
 /// The maximum number of snapshot bytes in one record.
-const CHUNK_SIZE: usize = 1 << 20;
+pub(crate) const CHUNK_SIZE: usize = 64 << 10;
+/// How many bytes of records may follow each byte of the checkpoints. So checkpoints add half to
+/// the bytes written, and the log reaches four times the states while the last one is rewritten.
+const LOG_RATIO: usize = 2;
+/// The tag of a record with a chunk of a snapshot.
+const CHUNK: u8 = 2;
 /// The minimum cost in bytes of a checkpoint when several are batched. Even a tiny one takes time.
 const MIN_CHECKPOINT_COST: usize = 2 << 10;
 
@@ -47,24 +53,35 @@ struct Needed {
     size: usize,
 }
 
+/// What a record costs in space, and in time at a restart.
+#[derive(Clone, Copy, Debug)]
+struct Cost {
+    bytes: u32,
+    /// How many messages were handled while this was the last record.
+    messages: u32,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     /// The format version of the records. Every checkpoint begins with it, so that an earlier
     /// release refuses the log.
     pub(crate) format: Format,
-    /// Checkpoints are requested once the log exceeds twice `needed_size` by this many bytes.
+    /// Checkpoints are requested only once this many bytes of records follow them.
     slack: usize,
-    /// The lengths of all records, from the position `first` on.
-    lengths: VecDeque<usize>,
+    /// The costs of all records, from the position `first` on. `size` and `messages` are the sums.
+    costs: VecDeque<Cost>,
     first: u64,
     size: usize,
+    messages: usize,
+    /// How many bytes of consensus records were appended since the server started.
+    pub(crate) logged: u64,
     /// The position below which all records are durable.
     pub(crate) durable: u64,
     /// The positions of records of which a group must be told when they are durable.
     awaited: VecDeque<(u64, Owner)>,
     needed: BTreeMap<Owner, Needed>,
     /// The total size in bytes of all groups' latest checkpoints.
-    pub(crate) needed_size: usize,
+    needed_size: usize,
     /// The unfinished checkpoints, each with the size of the uncommitted records that it copies.
     /// These count as live data, or a group that can't commit would write checkpoints without end.
     open: BTreeMap<Owner, Needed>,
@@ -82,12 +99,95 @@ pub(crate) struct Journal {
 pub(crate) struct Recovered {
     /// Whether a complete checkpoint was recovered. Without one the records are unusable.
     pub(crate) is_whole: bool,
-    pub(crate) snapshot: Vec<u8>,
-    /// The position of each record, and its contents.
-    pub(crate) records: Vec<(u64, Vec<u8>)>,
+    /// The checkpoint's snapshot, and its size in bytes.
+    pub(crate) chunks: Vec<Vec<u8>>,
+    pub(crate) size: usize,
+    /// The records after the checkpoint's start that were not consumed.
+    pub(crate) records: Vec<Vec<u8>>,
     from: u64,
-    /// A checkpoint whose end has not been read yet: its start position, and its snapshot so far.
-    open: Option<(u64, Vec<u8>)>,
+    open: Option<Unfinished>,
+}
+
+/// A checkpoint whose end has not been read yet.
+#[derive(Debug, Default)]
+struct Unfinished {
+    from: u64,
+    size: usize,
+    chunks: Vec<Vec<u8>>,
+    /// The records since its start, which follow whichever checkpoint turns out to be the last.
+    records: Vec<Vec<u8>>,
+    /// Whether only its position and size matter.
+    is_skipped: bool,
+}
+
+/// What a record has added to its owner's [`Recovered`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Progress {
+    None,
+    Record,
+    FirstChunk,
+    /// A complete checkpoint, which replaces all that came before.
+    Checkpoint,
+}
+
+impl Recovered {
+    /// Keeps nothing of the unfinished checkpoint if `is_known` holds for its first chunk.
+    pub(crate) fn skip_checkpoint_if(&mut self, is_known: impl FnOnce(&[u8]) -> bool) {
+        if let Some(open) = &mut self.open
+            && open.chunks.first().is_some_and(|chunk| is_known(chunk))
+        {
+            (open.is_skipped, open.chunks, open.records) = (true, Vec::new(), Vec::new());
+        }
+    }
+
+    /// Frees the unfinished checkpoint, if there is one.
+    pub(crate) fn abandon_checkpoint(&mut self) {
+        self.open = None;
+    }
+
+    fn add_record(&mut self, record: &[u8]) -> Progress {
+        if let Some(open) = self.open.as_mut().filter(|open| !open.is_skipped) {
+            open.records.push(record.to_vec());
+        }
+        if !self.is_whole {
+            return Progress::None;
+        }
+        self.records.push(record.to_vec());
+        Progress::Record
+    }
+
+    fn add_chunk(&mut self, chunk: &[u8]) -> Progress {
+        let Some(open) = &mut self.open else {
+            return Progress::None;
+        };
+        open.size += chunk.len();
+        if !open.is_skipped {
+            open.chunks.push(chunk.to_vec());
+        }
+        if open.chunks.len() == 1 {
+            Progress::FirstChunk
+        } else {
+            Progress::None
+        }
+    }
+
+    fn end_checkpoint(&mut self) -> Progress {
+        // Truncation may have removed the start of an obsolete checkpoint and left its end.
+        let Some(open) = self.open.take() else {
+            return Progress::None;
+        };
+        (self.is_whole, self.from, self.size) = (true, open.from, open.size);
+        if open.is_skipped {
+            return Progress::None;
+        }
+        (self.chunks, self.records) = (open.chunks, open.records);
+        Progress::Checkpoint
+    }
+}
+
+/// Returns whether a record has a snapshot chunk of the maximum size.
+pub(crate) const fn is_full_chunk(record: &[u8]) -> bool {
+    record.len() > CHUNK_SIZE && record[0] == CHUNK
 }
 
 /// The records read from the journal at startup, by owner.
@@ -99,33 +199,32 @@ pub(crate) struct Recovery {
 
 impl Recovery {
     /// Adds a recovered record to its owner's data. Returns `None` if the record is invalid.
-    fn read(&mut self, position: u64, mut record: &[u8]) -> Option<()> {
+    fn read(&mut self, position: u64, mut record: &[u8]) -> Option<(Owner, Progress)> {
         let from = &mut record;
         let tag = from.byte()?;
         let id = from.number()?;
         let group = self.groups.entry(id).or_default();
-        match tag {
-            0 => group.records.push((position, from.to_vec())),
-            1 => group.open = Some((position, Vec::new())),
-            2 => {
-                if let Some((_, parts)) = &mut group.open {
-                    parts.extend_from_slice(from);
+        let progress = match tag {
+            0 => group.add_record(from),
+            1 | 4 => {
+                if tag == 4 {
+                    self.format = self.format.max(Format::read(from)?);
                 }
+                group.open = Some(Unfinished {
+                    from: position,
+                    ..Unfinished::default()
+                });
+                Progress::None
             }
-            3 => {
-                // Truncation may have removed the start of an obsolete checkpoint and left its end.
-                if let Some((begin, snapshot)) = group.open.take() {
-                    (group.is_whole, group.snapshot, group.from) = (true, snapshot, begin);
-                    group.records.retain(|(at, _)| *at > begin);
-                }
-            }
-            4 => {
-                self.format = self.format.max(Format::read(from)?);
-                group.open = Some((position, Vec::new()));
+            CHUNK => group.add_chunk(from),
+            3 => group.end_checkpoint(),
+            5 => {
+                group.abandon_checkpoint();
+                Progress::None
             }
             _ => return None,
-        }
-        Some(())
+        };
+        Some((id, progress))
     }
 }
 
@@ -138,23 +237,42 @@ impl Journal {
     }
 
     fn push(&mut self, position: u64, length: usize) {
-        if self.lengths.is_empty() {
+        if self.costs.is_empty() {
             self.first = position;
         }
-        self.lengths.push_back(length);
+        self.costs.push_back(Cost {
+            bytes: length as u32,
+            messages: 0,
+        });
         self.size += length;
     }
 
-    /// Handles a record that is read from disk at startup. Returns whether it is valid.
-    pub(crate) fn recover(&mut self, to: &mut Recovery, position: u64, record: &[u8]) -> bool {
+    /// Notes that a restart would replay `count` more messages.
+    pub(crate) fn count_messages(&mut self, count: usize) {
+        if let Some(last) = self.costs.back_mut() {
+            let count = u32::try_from(count)
+                .unwrap_or(u32::MAX)
+                .min(u32::MAX - last.messages);
+            last.messages += count;
+            self.messages += count as usize;
+        }
+    }
+
+    /// Handles a record that is read from disk at startup. Returns `None` if it is invalid.
+    pub(crate) fn recover(
+        &mut self,
+        to: &mut Recovery,
+        position: u64,
+        record: &[u8],
+    ) -> Option<(Owner, Progress)> {
         self.push(position, record.len());
         self.durable = position + 1;
-        to.read(position, record).is_some()
+        to.read(position, record)
     }
 
     /// Marks a recovered group's records as live, so that truncation keeps them.
     pub(crate) fn keep(&mut self, group: Owner, recovered: &Recovered) {
-        let (from, size) = (recovered.from, recovered.snapshot.len());
+        let (from, size) = (recovered.from, recovered.size);
         self.needed.insert(group, Needed { from, size });
         self.needed_size += size;
     }
@@ -181,11 +299,12 @@ impl Journal {
             ToStore::Record(record) => {
                 let position = write(0, &record);
                 self.awaited.push_back((position, group));
+                self.logged += record.len() as u64;
             }
             ToStore::Note(record) => {
                 write(0, &record);
-                if let Some((open, length)) = self.open.get_mut(&group).zip(self.lengths.back()) {
-                    open.size += length;
+                if let Some((open, cost)) = self.open.get_mut(&group).zip(self.costs.back()) {
+                    open.size += cost.bytes as usize;
                 }
             }
             ToStore::Begin => {
@@ -204,10 +323,16 @@ impl Journal {
             }
             ToStore::Chunk(bytes) => {
                 for chunk in bytes.chunks(CHUNK_SIZE) {
-                    write(2, chunk);
+                    write(CHUNK, chunk);
                 }
             }
-            ToStore::Abandon => drop(self.open.remove(&group)),
+            ToStore::Abandon => {
+                // Without this record, a restart would hold the chunks until the end of the log.
+                if format >= Format::V2 {
+                    write(5, &[]);
+                }
+                self.open.remove(&group);
+            }
             ToStore::Postpone => drop(self.postponed.insert(group, self.size)),
             ToStore::End(size) => {
                 let last = write(3, &[]);
@@ -227,7 +352,7 @@ impl Journal {
 
     /// Returns the position of the next record.
     pub(crate) fn end(&self) -> u64 {
-        self.first + self.lengths.len() as u64
+        self.first + self.costs.len() as u64
     }
 
     /// Notes that the last record deletes a replica.
@@ -268,9 +393,10 @@ impl Journal {
         };
         let from = from.filter(|from| *from > self.first);
         while from.is_some_and(|from| self.first < from)
-            && let Some(length) = self.lengths.pop_front()
+            && let Some(cost) = self.costs.pop_front()
         {
-            self.size -= length;
+            self.size -= cost.bytes as usize;
+            self.messages -= cost.messages as usize;
             self.first += 1;
         }
         (counts, from.map(|from| from - 1))
@@ -281,7 +407,14 @@ impl Journal {
     /// share its sync. Returns none while that group is being deleted, or has a checkpoint that is
     /// postponed or not yet durable.
     pub(crate) fn oldest(&self) -> Vec<Owner> {
-        if self.size <= 2 * self.needed_size + self.slack {
+        let compaction = Compaction {
+            min_log: self.slack + self.needed_size,
+            ratio: LOG_RATIO,
+        };
+        let log = self.size.saturating_sub(self.needed_size);
+        if !compaction.is_due(self.needed_size, log)
+            && !is_slow_to_replay(self.needed_size, self.messages)
+        {
             return Vec::new();
         }
         let is_free = |group: &Owner| {
@@ -333,6 +466,20 @@ mod tests {
         ] {
             store(&mut journal, 0, what);
         }
+        journal.stored(journal.end());
+        assert_eq!(journal.oldest(), []);
+    }
+
+    #[test]
+    fn many_messages_cause_a_checkpoint_however_short_they_are() {
+        let mut journal = Journal::new(1 << 20);
+        checkpoint(&mut journal, 0, 1 << 30);
+        journal.stored(journal.end());
+        journal.count_messages(2_000_000);
+        assert_eq!(journal.oldest(), []);
+        journal.count_messages(1_000_000);
+        assert_eq!(journal.oldest(), [0]);
+        checkpoint(&mut journal, 0, 1 << 30);
         journal.stored(journal.end());
         assert_eq!(journal.oldest(), []);
     }

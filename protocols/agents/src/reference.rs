@@ -474,7 +474,8 @@ impl Reference {
             | AgentsEvent::EarlierRelease { .. }
             | AgentsEvent::Warning { .. }
             | AgentsEvent::Panicked { .. }
-            | AgentsEvent::Restored { .. }
+            | AgentsEvent::Receiving { .. }
+| AgentsEvent::Restored { .. }
             | AgentsEvent::Lost { .. }
             | AgentsEvent::Differs { .. } => {}
         }

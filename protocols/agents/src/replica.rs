@@ -5,6 +5,7 @@ mod apply;
 mod backup;
 mod changes;
 mod comparison;
+mod download;
 mod message;
 mod queries;
 mod quorum;
@@ -12,12 +13,16 @@ mod read_index;
 mod readiness;
 mod rehash;
 mod repair;
+mod restoring;
 mod send_window;
 mod snapshots;
 #[cfg(test)]
 mod type_tests;
+mod upload;
 
 pub(crate) use message::ToReplica;
+pub(crate) use restoring::slot_of_snapshot;
+pub(crate) use snapshots::TransferLimits;
 
 use crate::agent::{Address, Origin};
 use crate::codec::Write;
@@ -30,9 +35,7 @@ use crate::keys::GroupId;
 use crate::message::{AgentMessage, Endpoint, Entry, OutboxEntry, Position, RESEND_TIMEOUT};
 use crate::proposals::Proposals;
 use crate::reply::Reply;
-use crate::state::{
-    ALL_RECEIVED, Backpressure, Bounds, Scope, State, Stop, bucket_address, new_epoch,
-};
+use crate::state::{ALL_RECEIVED, Backpressure, Bounds, Scope, State, bucket_address, new_epoch};
 use crate::table::Chain;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -45,6 +48,7 @@ use chatroom_consensus::{
     Bytes, Change, Config, Consensus, Disk, Members, Message, Output, Record, Value,
 };
 use chatroom_machine::{Duration, Instant};
+use chatroom_replica::transfer::Cursor;
 use core::ops::Range;
 use queries::Queries;
 use quorum::QuorumRule;
@@ -57,7 +61,7 @@ use snapshots::Snapshots;
 const RECORD_HEADER: usize = 24;
 /// The [reason](Replica::unready_reason) that a replica reports if its group has no quorum.
 pub(crate) const NO_QUORUM: &str = "too few of its replicas are up";
-/// The reason that a replica reports if it has [stopped](Stop) applying its log.
+/// The reason that a replica reports if it has [stopped](crate::state::Stop) applying its log.
 pub(crate) const STOPPED: &str = "it has stopped on this server, whose log says why";
 /// The reason that a replica reports if it is healthy, but its handler differs from the leader's.
 /// Its server still counts as ready, or a rolling deploy could never continue.
@@ -101,6 +105,8 @@ pub(crate) struct Replica {
     /// The commit index last written to the journal: all slots below it are recorded as committed.
     recorded: u64,
     snapshots: Snapshots,
+    /// How many handled messages the journal has not been told of.
+    uncounted_messages: usize,
     /// With chain replication, the table version in which the chain's members last changed.
     chain: Option<u64>,
     /// Set while the replica has stopped applying its log and waits for a repair.
@@ -188,8 +194,7 @@ pub(crate) struct ReplicaEnv<'a> {
     /// How many times the group is known to have restarted empty. Replicas ignore messages from
     /// older generations. Always 0 for a durable group.
     pub(crate) generation: u64,
-    /// How many bytes of committed values stay in memory for replicas that are slightly behind. The
-    /// log is trimmed to this size when it reaches twice as much.
+    /// How many bytes of committed values stay in memory for lagging replicas, at least.
     pub(crate) kept: usize,
     /// The bounds of the group's backlog, by this server's options.
     pub(crate) bounds: Bounds,
@@ -244,6 +249,7 @@ impl Replica {
             disk_is_full: false,
             recorded: 0,
             snapshots: Snapshots::default(),
+            uncounted_messages: 0,
             chain: env.chain.map(|chain| chain.version),
             repair: None,
             stops: Stops::default(),
@@ -286,24 +292,23 @@ impl Replica {
             && matches!(&self.log, Log::Decided(consensus) if !consensus.knows_leader() && consensus.has_quorum())
     }
 
-    /// Restores the last checkpoint and the consensus records that follow it. Returns whether they
-    /// were all valid.
-    pub(crate) fn recover(
-        &mut self,
-        env: ReplicaEnv<'_>,
-        checkpoint: &[u8],
-        records: &[&[u8]],
-        outputs: &mut Outputs,
-    ) -> Result<bool, Stop> {
-        if !checkpoint.is_empty() && !self.restore(env, checkpoint, outputs)? {
-            return Ok(false);
-        }
-        Ok(records.iter().copied().all(|mut record| {
-            let record = read_record(&mut record, env.servers);
-            record
-                .zip(self.consensus())
-                .is_some_and(|(record, log)| log.recover(record))
-        }))
+    /// Recovers a consensus record that follows the checkpoint. Returns whether it is valid.
+    pub(crate) fn recover(&mut self, env: ReplicaEnv<'_>, mut record: &[u8]) -> bool {
+        read_record(&mut record, env.servers)
+            .zip(self.consensus())
+            .is_some_and(|(record, log)| log.recover(record))
+    }
+
+    /// Applies the committed values that were recovered so far, before the replica starts.
+    pub(crate) fn replay(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
+        self.recovered_end = self.consensus().map_or(0, |consensus| consensus.frontier());
+        self.drain(env, outputs);
+    }
+
+    /// Returns how many more messages a restart would replay than at the last call.
+    pub(crate) fn take_message_count(&mut self) -> usize {
+        let count = core::mem::take(&mut self.uncounted_messages);
+        if self.is_stored { count } else { 0 }
     }
 
     /// Starts the replica. `disk` identifies its storage, so that peers notice if that is replaced.
@@ -388,8 +393,9 @@ impl Replica {
         match message {
             ToReplica::Consensus(message) => {
                 let mut from = from;
-                if let Message::Tip(_) = message {
-                    self.handle_tip(env, from, outputs);
+                let is_tip = matches!(message, Message::Tip(_));
+                if let Message::Learn(first) = message {
+                    self.note_request(env.now, from, first);
                 } else if let Message::P2a(ballot, ..) = message
                     && self.chain.is_some()
                     && ballot.server != env.own_id()
@@ -400,21 +406,25 @@ impl Replica {
                 if let Some(consensus) = self.consensus() {
                     consensus.handle_message(env.now, from, message);
                 }
+                if is_tip {
+                    self.handle_tip(env, from, outputs);
+                }
             }
             ToReplica::Repair { from_slot } => self.handle_repair(from, from_slot),
             ToReplica::ReadIndex(message) => self.handle_index_message(env, from, message, outputs),
             ToReplica::Stopped => self.handle_stopped(env, from),
             ToReplica::Resumed => self.retry_repair(from),
             ToReplica::FetchSnapshot { slot, offset } => {
-                self.send_snapshot(env, from, (slot, offset), outputs)
+                self.handle_fetch(env, from, Cursor { slot, offset }, outputs);
             }
+            ToReplica::DeclineSnapshot { slot } => self.snapshots.handle_decline(from, slot),
             ToReplica::SnapshotChunk {
                 slot,
                 length,
                 offset,
                 bytes,
             } => {
-                self.handle_chunk(env, from, (slot, length, offset), &bytes, outputs);
+                self.handle_chunk(env, from, Cursor { slot, offset }, length, &bytes, outputs);
             }
         }
     }
@@ -568,6 +578,8 @@ impl Replica {
                 consensus.needs_ticks()
                     || self.repair.is_some()
                     || self.proposals.is_draining
+                    || self.snapshots.uploads.are_unfinished()
+                    || self.snapshots.downloads.are_unfinished()
                     || self.disk_is_full
                     || self.is_stored && self.recorded < self.next
                     || consensus.leads().is_some()
@@ -621,13 +633,9 @@ impl Replica {
         self.run(env, outputs);
     }
 
-    /// Writes the commit index to the journal, if it has advanced, the replica is durable, and no
-    /// snapshot for a repair is arriving.
+    /// Writes the commit index to the journal, if it has advanced and the replica is durable.
     pub(crate) fn record(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
-        // A repair installs a snapshot of an earlier slot. The values after that slot are stored
-        // again only at the end of its checkpoint, so the commit index must wait.
-        let goes_back = self.repair.is_some() && self.snapshots.is_arriving();
-        if self.is_stored && self.recorded < self.next && !goes_back {
+        if self.is_stored && self.recorded < self.next {
             self.recorded = self.next;
             let note = ToStore::Note(encode(&Record::Decided(self.next)));
             outputs.records.push((env.group, note));
@@ -674,6 +682,7 @@ impl Replica {
         };
         (self.proposals.format, self.proposals.bounds) = (env.format, Some(env.bounds));
         self.proposals.expire_pause(now);
+        self.schedule_download(env, outputs);
         // A new leader must know that it is one, and have applied all decisions, before it makes a
         // value.
         self.drain(env, outputs);
@@ -712,6 +721,7 @@ impl Replica {
         if self.has_stopped_peer(scope.group) {
             self.record(env, outputs);
         }
+        self.schedule_uploads(env);
         if self.checkpoint_due > self.snapshots.last_begun.max(self.checkpointed) {
             self.checkpoint(env, outputs);
         }
@@ -756,7 +766,12 @@ impl Replica {
             Output::Send(to, Message::Learn(first)) => self.learn(env, to, first, outputs),
             // `Tip` ends a catch-up response, so it is sent after the snapshot instead.
             Output::Send(to, Message::Tip(_)) if self.snapshots.are_awaited_by(to) => {}
-            Output::Send(to, message) => send(env, to, &ToReplica::Consensus(message), outputs),
+            Output::Send(to, message) => {
+                if let Message::Chosen(slot, _) = message {
+                    self.note_slot_sent(to, slot);
+                }
+                send(env, to, &ToReplica::Consensus(message), outputs);
+            }
             Output::Broadcast(proposal @ Message::P2a(..)) if self.chain.is_some() => {
                 self.pass_on(env, own, proposal, outputs);
             }
@@ -771,14 +786,14 @@ impl Replica {
                 outputs.records.push((env.group, record));
             }
             Output::Store(_) => self.handle_stored(1),
-            Output::SendSnapshot(to) => self.await_snapshot(to),
+            Output::SendSnapshot(to) => self.snapshots.queue_upload(to),
             Output::Decided(slot, value) => {
                 self.next = slot + 1;
                 if let Bytes::Data(value) = value {
                     self.apply(env, slot, &value, outputs);
                 }
                 if self.repair.is_none() {
-                    self.shorten(env.kept);
+                    self.shorten(env);
                 }
             }
             Output::Leading(_) => {

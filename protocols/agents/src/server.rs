@@ -15,6 +15,7 @@ mod membership;
 mod operator;
 mod progress;
 mod queries;
+mod preload;
 mod reads;
 mod rehash;
 mod replicas;
@@ -45,9 +46,10 @@ use crate::gateway::Gateway;
 use crate::journal::{Journal, Owner, Recovery};
 use crate::keys::GroupId;
 use crate::message::Endpoint;
-use crate::replica::{DIVERGED, NO_QUORUM, Outputs, Replica};
+use crate::replica::{DIVERGED, NO_QUORUM, Outputs, Replica, TransferLimits};
 use crate::reply::Reply;
 use crate::request::is_session_command;
+use crate::state::Garbage;
 use crate::table::Table;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -63,7 +65,9 @@ use chatroom_core::{
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
 use isolation::Parked;
 use membership::Membership;
+use preload::Preload;
 use shutdown::Shutdown;
+use storage::Pacing;
 use versions::{Versions, owner};
 
 /// The server's only storage volume, which holds the journal.
@@ -132,6 +136,10 @@ pub struct Agents {
     answer_warnings: BTreeMap<(u64, &'static str), Instant>,
     journal: Journal,
     recovery: Recovery,
+    preload: Preload,
+    pacing: Pacing,
+    transfers: TransferLimits,
+    garbage: Garbage,
     /// The id of this server's disk. `disk_storing` is its record's journal position until that is
     /// durable.
     disk: u64,
@@ -253,6 +261,10 @@ impl Protocol for Agents {
             answer_warnings: BTreeMap::new(),
             journal: Journal::new(config.limits.high_water),
             recovery: Recovery::default(),
+            preload: Preload::default(),
+            pacing: Pacing::default(),
+            transfers: TransferLimits::default(),
+            garbage: Garbage::default(),
             disk: 0,
             disk_storing: None,
             disk_is_full: false,
@@ -365,7 +377,9 @@ impl Protocol for Agents {
     }
 
     fn recovered(&mut self, _: VolumeId, number: u64, record: &[u8]) {
-        if !self.journal.recover(&mut self.recovery, number, record) {
+        if let Some((owner, progress)) = self.journal.recover(&mut self.recovery, number, record) {
+            self.preload(owner, progress);
+        } else {
             let servers = self.peers.len() as u32;
             self.refusal.refuse_record(record, servers, |_| false);
         }

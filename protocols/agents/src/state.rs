@@ -6,6 +6,7 @@ mod backlog;
 mod epoch;
 mod expiry;
 mod export;
+mod garbage;
 mod mailbox;
 mod moves;
 mod queries;
@@ -14,6 +15,7 @@ mod rehash;
 mod restoration;
 mod sessions;
 mod stop;
+mod stream;
 mod turn;
 mod usage;
 mod writer;
@@ -22,6 +24,7 @@ pub(crate) use audit::Audit;
 pub(crate) use backlog::{Backpressure, Bounds};
 pub(crate) use epoch::{first_id, id_after, id_at, new_epoch};
 pub(crate) use export::{BucketExport, Export, Holding, Inventory};
+pub(crate) use garbage::Garbage;
 pub(crate) use moves::{ALL_RECEIVED, Moves, Packed};
 pub(crate) use queries::Trials;
 pub(crate) use reader::Reader;
@@ -29,6 +32,7 @@ pub(crate) use rehash::Rehash;
 pub(crate) use restoration::{Action, RESTORING, Step};
 pub(crate) use sessions::{ISSUING_BUCKET, Sessions, issued_ids};
 pub(crate) use stop::Stop;
+pub(crate) use stream::{MAGIC, StreamReader, StreamWriter};
 pub(crate) use turn::{read, unroutable};
 pub(crate) use writer::Writer;
 
@@ -199,6 +203,8 @@ pub(crate) struct Effects {
     pub(crate) unreadable: bool,
     /// Whether the agent's handler panicked.
     pub(crate) panicked: bool,
+    /// How many messages and timers the agent has handled.
+    pub(crate) turns: usize,
     /// A reusable buffer for a turn's outputs. It is empty between turns.
     pub(crate) outputs: Vec<Output>,
     /// Collects each handled message for checkers and traces. `None` if nobody observes them.
@@ -596,6 +602,10 @@ impl State {
             let count = count.min(stream.waiting.len());
             for outgoing in stream.waiting.drain(..count) {
                 self.backlog.remove(to, &outgoing);
+            }
+            if stream.waiting.is_empty() {
+                // Two sharded agents have a million streams, of which few are in use at a time.
+                stream.waiting = VecDeque::new();
             }
             self.waiting -= count;
         }

@@ -194,7 +194,8 @@ impl AgentsEvent {
             | Self::Panicked { .. }
             | Self::Differs { .. }
             | Self::Read { .. }
-            | Self::Restored { .. } => return None,
+            | Self::Receiving { .. }
+| Self::Restored { .. } => return None,
         }
         Some(out)
     }

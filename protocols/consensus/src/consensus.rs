@@ -714,11 +714,11 @@ impl<V: Value, Q: Quorums> Consensus<V, Q> {
     fn handle_decide(&mut self, now: Instant, peer: u32, ballot: Ballot, slot: u64) {
         self.group.peers[peer as usize].status.frontier = slot.saturating_add(1);
         match self.acceptor.accepted().get(&slot) {
-            Some((accepted, value)) if *accepted == ballot => {
+            Some((accepted, value)) if *accepted == ballot && self.log.has_room_for(slot) => {
                 let value = value.clone();
                 self.learn(now, peer, slot, value);
             }
-            // This server missed the proposal, or was too far behind to accept it.
+            // This server missed the proposal, or is too far behind to use it.
             Some(_) | None if slot >= self.log.frontier() => self.request_slots(now, peer),
             Some(_) | None => {}
         }

@@ -6,6 +6,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 /// The maximum number of decided slots buffered beyond a gap. Further ones are dropped, and fetched
 /// later by catch-up.
 const MAX_AHEAD: usize = 4_096;
+/// How many bytes a follower buffers beyond a gap. They are all applied at once when it closes.
+const MAX_BYTES_AHEAD: usize = 512 << 10;
 
 /// Decided slots, except those that are only in a snapshot.
 #[derive(Clone, Debug, Default, Hash)]
@@ -68,6 +70,11 @@ impl<V: Value> Log<V> {
         let skip = skip.min(self.decided.len());
         let whole = (self.first + skip as u64..).zip(self.decided.range(skip..));
         whole.chain(self.ahead.range(slot..).map(|(slot, value)| (*slot, value)))
+    }
+
+    /// Returns whether a follower should take the decision of `slot` now, and not by catch-up.
+    pub(crate) fn has_room_for(&self, slot: u64) -> bool {
+        slot <= self.frontier() || self.ahead.values().map(V::size).sum::<usize>() < MAX_BYTES_AHEAD
     }
 
     pub(crate) fn learn(&mut self, slot: u64, value: V) -> Learned {

@@ -19,10 +19,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_consensus::MAX_ANSWER;
 use chatroom_machine::{Duration, Instant, RECORD_MAX, VolumeId};
+use chatroom_replica::compaction::Compaction;
 use chatroom_replica::escape::to_text;
 use chatroom_replica::state_machine::StateMachine;
+use chatroom_replica::transfer::Cursor;
+use core::ops::Range;
 
 /// The delay between serialising two chunks of a snapshot.
 const CHUNK_DELAY: Duration = Duration::from_millis(1);
@@ -99,7 +101,8 @@ struct Saving {
 /// A snapshot that is being received from a peer.
 #[derive(Clone, Debug, Hash)]
 struct Incoming {
-    slot: u64,
+    /// The position of the next chunk.
+    cursor: Cursor,
     length: u64,
     bytes: Vec<u8>,
 }
@@ -152,7 +155,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// Returns the request for the next chunks of the incoming snapshot.
     pub(crate) fn next_fetch(&self) -> Option<Message<'static>> {
         let incoming = self.snapshots.incoming.as_ref()?;
-        let (slot, offset) = (incoming.slot, incoming.bytes.len() as u64);
+        let Cursor { slot, offset } = incoming.cursor;
         Some(Message::FetchSnapshot { slot, offset })
     }
 
@@ -174,7 +177,12 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             }
             return;
         }
-        let due = self.snapshots.since >= self.snapshots.size().max(self.interval);
+        // The log since the previous snapshot stays in memory, so a higher ratio would cost that.
+        let compaction = Compaction {
+            min_log: self.interval,
+            ratio: 1,
+        };
+        let due = compaction.is_due(self.snapshots.size(), self.snapshots.since);
         if !due || self.snapshots.saving.is_some() {
             return;
         }
@@ -391,12 +399,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
             return;
         };
         let slot = newest.slot;
-        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
         let prefix = past_index::prefix(&self.snapshots.past_index, cx.version_of(peer));
         let length = prefix.len() + bytes.len();
-        let known = wanted_slot == slot && offset < length;
-        let mut offset = if known { offset } else { 0 };
-        let end = length.min(offset + MAX_ANSWER);
+        let wanted = Cursor {
+            slot: wanted_slot,
+            offset,
+        };
+        let Range {
+            start: mut offset,
+            end,
+        } = wanted.answer(slot, length);
         while offset < end {
             let rest = match offset.checked_sub(prefix.len()) {
                 Some(offset) => &bytes[offset..],
@@ -437,14 +449,13 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
         // Peers may have different history indexes for one slot, and their chunks must not be
         // mixed.
-        let differs = |known: &mut Incoming| known.slot == slot && known.length != length;
+        let differs = |known: &mut Incoming| known.cursor.slot == slot && known.length != length;
         self.snapshots.incoming.take_if(differs);
-        // A repeated answer must not discard what has arrived of the same snapshot.
-        let is_new = (self.snapshots.incoming.as_ref()).is_none_or(|known| known.slot != slot);
-        if offset == 0 && is_new {
+        let cursor = Cursor { slot, offset };
+        if cursor.begins_other(self.snapshots.incoming.as_ref().map(|known| known.cursor)) {
             let bytes = Vec::new();
             self.snapshots.incoming = Some(Incoming {
-                slot,
+                cursor,
                 length,
                 bytes,
             });
@@ -452,7 +463,7 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         let Some(incoming) = &mut self.snapshots.incoming else {
             return;
         };
-        if (incoming.slot, incoming.bytes.len() as u64) != (slot, offset) {
+        if !incoming.cursor.accept(cursor, bytes.len()) {
             return;
         }
         incoming.bytes.extend_from_slice(bytes);

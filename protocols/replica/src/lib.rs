@@ -12,6 +12,8 @@ extern crate alloc;
 extern crate std;
 
 #[doc(hidden)]
+pub mod compaction;
+#[doc(hidden)]
 pub mod escape;
 #[doc(hidden)]
 pub mod framing;
@@ -23,6 +25,8 @@ pub mod read_index;
 pub mod sessions;
 #[doc(hidden)]
 pub mod state_machine;
+#[doc(hidden)]
+pub mod transfer;
 #[doc(hidden)]
 pub mod usage;
 #[doc(hidden)]

@@ -103,7 +103,7 @@ impl Node {
     /// Calls `write` with the leaf to which a key belongs.
     fn write(&mut self, key: &[u8], write: impl FnOnce(&mut Leaf) -> Growth) -> Growth {
         let children = match self {
-            Self::Leaf(leaf) => return write(Arc::make_mut(leaf)),
+            Self::Leaf(leaf) => return write(Leaf::make_mut(leaf)),
             Self::Inner(children) => Arc::make_mut(children),
         };
         let at = child_of(children, key);
@@ -125,12 +125,27 @@ impl Node {
         Growth { added, sibling }
     }
 
+    /// Drops the last node above the leaves. Returns `false` if that is this node, or if a clone
+    /// shares this node, which is then cheap to drop.
+    fn free_part(&mut self) -> bool {
+        let Self::Inner(children) = self else {
+            return false;
+        };
+        let Some(children) =
+            Arc::get_mut(children).filter(|children| matches!(children[0].node, Self::Inner(_)))
+        else {
+            return false;
+        };
+        children.pop_if(|child| !child.node.free_part());
+        !children.is_empty()
+    }
+
     /// Removes a key, which must exist.
     fn remove(&mut self, key: &[u8]) {
         match self {
             Self::Leaf(leaf) => {
                 let at = leaf.find(key).expect("the caller has found the key");
-                Arc::make_mut(leaf).remove(at);
+                Leaf::make_mut(leaf).remove(at);
             }
             Self::Inner(children) => {
                 let children = Arc::make_mut(children);
@@ -158,7 +173,9 @@ fn merge(children: &mut Vec<Child>, at: usize) {
     let second = children.remove(at + 1);
     children[at].count += second.count;
     match (&mut children[at].node, second.node) {
-        (Node::Leaf(leaf), Node::Leaf(more)) => Arc::make_mut(leaf).copy_from(&more, 0..more.len()),
+        (Node::Leaf(leaf), Node::Leaf(more)) => {
+            Leaf::make_mut(leaf).copy_from(&more, 0..more.len())
+        }
         (Node::Inner(nodes), Node::Inner(more)) => {
             let mut more = Arc::unwrap_or_clone(more);
             more[0].from = second.from;
@@ -272,6 +289,13 @@ impl Pairs {
             self.root = None;
         }
         Some(before)
+    }
+
+    /// Frees some thousand pairs, and returns whether more are left. The tree is then only fit to
+    /// be dropped.
+    pub(crate) fn free_part(&mut self) -> bool {
+        self.root.take_if(|root| !root.free_part());
+        self.root.is_some()
     }
 
     /// Returns the number of keys that are less than `key`.

@@ -48,6 +48,7 @@ impl Replica {
             self.proposals.reset();
             self.reconfiguration = Reconfiguration::default();
         }
+        self.uncounted_messages += effects.turns;
         match applied {
             Ok(true) => self.proposals.follow_log(env.now, self.state.now),
             Ok(false) => {}

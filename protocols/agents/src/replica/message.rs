@@ -11,7 +11,7 @@ pub(crate) enum ToReplica {
     Consensus(Message<Bytes>),
     ReadIndex(IndexMessage),
     /// A chunk of the snapshot that covers all slots below `slot`. `length` is the whole snapshot's
-    /// size in bytes.
+    /// size in bytes. Until the last answer of a stream it is an estimate, beyond the chunk's end.
     SnapshotChunk {
         slot: u64,
         length: u64,
@@ -23,6 +23,10 @@ pub(crate) enum ToReplica {
     FetchSnapshot {
         slot: u64,
         offset: u64,
+    },
+    /// The sender will fetch no more of the snapshot of `slot`. Needs format 2.
+    DeclineSnapshot {
+        slot: u64,
     },
     /// The sender has stopped applying its log, and requests a snapshot at `from_slot` or later.
     Repair {
@@ -62,6 +66,10 @@ impl ToReplica {
                 out.push(32);
                 message.write(out);
             }
+            Self::DeclineSnapshot { slot } => {
+                out.push(24);
+                out.number(*slot);
+            }
             Self::Stopped => out.push(17),
             Self::Resumed => out.push(18),
             Self::FetchSnapshot { slot, offset } => {
@@ -91,6 +99,9 @@ impl ToReplica {
             17 => Self::Stopped,
             18 => Self::Resumed,
             32 => Self::ReadIndex(IndexMessage::read(from, replicas)?),
+            24 => Self::DeclineSnapshot {
+                slot: from.number()?,
+            },
             _ => return None,
         })
     }

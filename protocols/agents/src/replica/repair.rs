@@ -38,6 +38,12 @@ pub(super) struct Stops {
     backoff: Option<(u32, Attempt)>,
 }
 
+impl Stops {
+    pub(super) fn contains(&self, peer: u32) -> bool {
+        self.peers.contains(&peer)
+    }
+}
+
 /// Why a replica has stopped, and the progress of its request for a snapshot.
 #[derive(Debug)]
 pub(super) struct Repair {
@@ -173,13 +179,9 @@ impl Replica {
             && self.stops.backoff.is_some_and(|(leader, repairs)| {
                 self.leader() == Some(leader) && !repairs.is_late(env.now, BACKOFF)
             });
-        if is_arriving {
-            if repair.begin_request(env.now) {
-                self.fetch_more(env, outputs);
-            }
-        } else if backs_off || repair.begin_request(env.now) {
+        if !is_arriving && (backs_off || repair.begin_request(env.now)) {
             repair.from_slot = self.next;
-            self.shorten(env.kept);
+            self.shorten(env);
             let running = self.running_peers(env.scope.group);
             let next_peer =
                 running.min_by_key(|replica_id| (*replica_id <= repair.last_asked, *replica_id));
@@ -199,9 +201,8 @@ impl Replica {
     }
 
     pub(super) fn handle_repair(&mut self, peer: u32, from_slot: u64) {
-        if self.repair.is_none() && from_slot <= self.next && !self.snapshots.are_awaited_by(peer) {
-            self.snapshots.discard_below(from_slot);
-            self.await_snapshot(peer);
+        if self.repair.is_none() && from_slot <= self.next {
+            self.snapshots.queue_upload(peer);
         }
     }
 

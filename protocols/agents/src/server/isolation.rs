@@ -60,15 +60,17 @@ impl Agents {
         else {
             return;
         };
-        let records = stored.records.iter().map(|(_, record)| record);
-        let head = [ToStore::Begin, ToStore::Chunk(stored.snapshot.clone())];
-        for part in head
+        let chunks = stored.chunks.iter().cloned().map(ToStore::Chunk);
+        let records = stored.records.iter().cloned().map(ToStore::Note);
+        for part in [ToStore::Begin]
             .into_iter()
-            .chain(records.cloned().map(ToStore::Note))
-            .chain([ToStore::End(stored.snapshot.len())])
+            .chain(chunks)
+            .chain(records)
+            .chain([ToStore::End(stored.size)])
         {
+            // No client waits for the copy, and it must not count as a backlog of the disk.
             self.journal
-                .store(owner, part, |record| cx.store(LOG, record));
+                .store(owner, part, |record| cx.store_aside(LOG, Arc::new(record)));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Starts and runs the local replicas, and carries out their outputs.
 
-use super::{Agents, Cx, FRAME, TICK, shutdown};
+use super::{Agents, Cx, FRAME, TICK, shutdown, storage};
 use crate::directory::Directory;
 use crate::event::AgentsEvent;
 use crate::format::Format;
@@ -12,10 +12,10 @@ use crate::state::{Bounds, Scope};
 use crate::trace;
 use alloc::sync::Arc;
 use chatroom_consensus::PAUSE;
-use chatroom_machine::Duration;
+use chatroom_machine::{Duration, Instant};
 
-/// If a sync takes at least this long, snapshots are stored in one go, because a sync per chunk
-/// would take too long.
+/// If a sync takes at least this long, checkpoints take the largest steps, because each step waits
+/// for a sync.
 pub(super) const SLOW_DISK: Duration = Duration::from_millis(100);
 /// A leader announces its state's size again when that has changed by a quarter plus this many
 /// bytes.
@@ -29,13 +29,6 @@ impl Agents {
         group: usize,
     ) -> ReplicaEnv<'a> {
         ReplicaEnv {
-            scope: Scope::new(directory, group),
-            group,
-            server: self.id,
-            servers: self.peers.len() as u32,
-            incarnation: self.incarnation,
-            now: cx.now(),
-            format: self.format,
             // A group without a disk or a placement table never moves, and needs all its replicas
             // to begin.
             replicas_are_current: self.format >= Format::V1
@@ -50,6 +43,36 @@ impl Agents {
             generation: self.replicas[group]
                 .as_ref()
                 .map_or(0, |replica| replica.generation),
+            chunk_size: if cx.storing_time() >= SLOW_DISK {
+                storage::MAX_STEP
+            } else if self.shutdown.is_some() {
+                shutdown::CHUNK_SIZE.max(self.high_water / 2)
+            } else {
+                self.high_water / 2
+            },
+            ..self.offline_env(cx.now(), directory, group)
+        }
+    }
+
+    /// Returns the environment of a replica that only replays its log, before the server starts.
+    pub(super) fn offline_env<'a>(
+        &self,
+        now: Instant,
+        directory: &'a Directory,
+        group: usize,
+    ) -> ReplicaEnv<'a> {
+        ReplicaEnv {
+            scope: Scope::new(directory, group),
+            group,
+            server: self.id,
+            servers: self.peers.len() as u32,
+            incarnation: self.incarnation,
+            now,
+            format: self.format,
+            replicas_are_current: false,
+            observes: false,
+            generation: 0,
+            chunk_size: usize::MAX,
             window: self.window(),
             kept: self.high_water / 4,
             bounds: Bounds {
@@ -59,19 +82,16 @@ impl Agents {
                 replies: 4 * self.window(),
                 request_timeout: self.longest_request_timeout(),
             },
-            chunk_size: if cx.storing_time() >= SLOW_DISK {
-                usize::MAX
-            } else if self.shutdown.is_some() {
-                shutdown::CHUNK_SIZE.max(self.high_water / 2)
-            } else {
-                self.high_water / 2
-            },
             chain: directory
                 .group(group)
                 .chain
                 .as_ref()
                 .filter(|_| !self.is_ephemeral),
         }
+    }
+
+    pub(super) fn new_replica(&self, env: ReplicaEnv<'_>, is_stored: bool) -> Replica {
+        Replica::new(env, is_stored, self.times.patience(PAUSE)).with_limits(&self.transfers)
     }
 
     /// Starts a group's local replica. A durable replica may start only once the disk id is
@@ -99,7 +119,7 @@ impl Agents {
             generation,
             ..self.env(cx, &directory, group)
         };
-        let replica = Replica::new(env, false, self.times.patience(PAUSE));
+        let replica = self.new_replica(env, false);
         let before = self.replicas[group].replace(replica);
         self.gateway.readers.version = None;
         for peer in directory.group(group).hosts() {
@@ -120,6 +140,8 @@ impl Agents {
             return;
         };
         replica.run(env, &mut self.outputs);
+        self.journal.count_messages(replica.take_message_count());
+        self.garbage.append(replica.garbage());
         if let Some(reason) = replica.refusal(env) {
             self.refusal.refuse(reason);
             return cx.crash();

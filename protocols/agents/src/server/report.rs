@@ -53,8 +53,9 @@ impl Agents {
         } else {
             format!(" lost=[{}]", lost.join(","))
         };
+        let receiving = self.describe_downloads();
         format!(
-            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{}",
+            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{receiving}{}",
             self.directory.names().count(),
             self.directory.table.version,
             names(true),
@@ -62,6 +63,26 @@ impl Agents {
             lacking.join(","),
             self.describe_usage(MAX_NAMES)
         )
+    }
+
+    /// Returns the status field with the progress of arriving snapshots, if there are any.
+    fn describe_downloads(&self) -> String {
+        let downloads = self
+            .replicas
+            .iter()
+            .enumerate()
+            .filter_map(|(group, replica)| {
+                let replica = replica.as_ref()?;
+                let percent =
+                    (100 * replica.snapshot_progress()?).checked_div(replica.snapshot_length()?)?;
+                Some(format!("{}:{percent}%", self.directory.name_of(group)))
+            });
+        let downloads = Vec::from_iter(downloads.take(MAX_NAMES));
+        if downloads.is_empty() {
+            String::new()
+        } else {
+            format!(" receiving=[{}]", downloads.join(","))
+        }
     }
 
     /// Returns the metrics that have a value for each replica.

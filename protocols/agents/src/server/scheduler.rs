@@ -8,8 +8,8 @@ use chatroom_consensus::Disk;
 /// The maximum number of envelopes and replica runs in one flush, so that network input is not
 /// starved.
 const MAX_STEPS: usize = 10_000;
-/// The limit on unsynced bytes, on top of twice the size of all checkpoints. Above it, replicas
-/// neither lead nor accept values until the backlog has fallen to half the limit.
+/// The limit on unsynced bytes. Above it, replicas neither lead nor accept values until the backlog
+/// has fallen to half the limit.
 const UNSAVED_MAX: usize = 32 << 20;
 
 impl Agents {
@@ -48,9 +48,7 @@ impl Agents {
         if self.table_needs_ticks() || self.gateway.needs_ticks() {
             self.ticks_at.get_or_insert(cx.now() + TICK);
         }
-        for id in self.journal.oldest() {
-            self.store_again(cx, id);
-        }
+        self.maintain_storage(cx);
         for peer in 0..self.peers.len() as u32 {
             self.send(cx, peer);
         }
@@ -69,8 +67,11 @@ impl Agents {
     pub(super) fn tick(&mut self, cx: &mut Cx<'_>) {
         self.ticks_at = None;
         let directory = Arc::clone(&self.directory);
-        let max = UNSAVED_MAX + 2 * self.journal.needed_size;
-        let max = if self.disk_is_full { max / 2 } else { max };
+        let max = if self.disk_is_full {
+            UNSAVED_MAX / 2
+        } else {
+            UNSAVED_MAX
+        };
         self.disk_is_full = cx.unsaved() > max;
         let disk = Disk {
             time: cx.storing_time(),

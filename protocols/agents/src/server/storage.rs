@@ -1,10 +1,41 @@
 //! Writes the replicas' records to the journal, and paces their checkpoints and snapshots.
 
 use super::{Agents, Cx, DISK, LOG, SNAPSHOT_PAUSE, TABLE_RECORD, owner};
-use crate::journal::{Owner, ToStore};
-use crate::replica::Replica;
+use crate::journal::{Owner, ToStore, is_full_chunk};
+use crate::replica::{Replica, ReplicaEnv};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+
+/// The most bytes of a checkpoint that one step serializes. That takes a few milliseconds, and fits
+/// into one sync together with the records that arrive meanwhile.
+pub(super) const MAX_STEP: usize = 3 << 20;
+/// How much faster than the log a checkpoint should grow. Until it is complete, each overwritten
+/// value stays in memory.
+const CHECKPOINT_PACE: u64 = 8;
+/// The table of agents is stored again after this many times its size in records, and at least as
+/// many times `high_water`. A restart must buffer the records that precede the first table.
+const TABLE_INTERVAL: u64 = 16;
+
+/// What the background work remembers from its last round.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    /// [`Journal::logged`](crate::journal::Journal::logged) at the last step of a checkpoint.
+    logged_at_step: u64,
+    /// The same count when the table was last repeated.
+    logged_at_table: u64,
+    /// The free permits for uploads and downloads.
+    permits: [usize; 2],
+}
+
+/// Appends a record to the journal's volume. Checkpoints pace themselves, so the bulk of their
+/// bytes must not pause clients.
+fn append(cx: &mut Cx<'_>, record: Vec<u8>) -> u64 {
+    if is_full_chunk(&record) {
+        cx.store_aside(LOG, Arc::new(record))
+    } else {
+        cx.store(LOG, record)
+    }
+}
 
 impl Agents {
     pub(super) fn is_stored(&self, group: usize) -> bool {
@@ -13,13 +44,47 @@ impl Agents {
 
     pub(super) fn store(&mut self, cx: &mut Cx<'_>, group: usize, what: ToStore) {
         if let Some(owner) = owner(&self.directory, group, self.id) {
-            self.journal
-                .store(owner, what, |record| cx.store(LOG, record));
+            let is_chunk = matches!(what, ToStore::Chunk(_));
+            self.journal.store(owner, what, |record| append(cx, record));
+            if is_chunk
+                && self.replicas[group].as_ref().is_some_and(|replica| {
+                    replica.has_work() || replica.snapshot_progress().is_some()
+                })
+            {
+                self.working.insert(owner, self.journal.end());
+            }
+        }
+    }
+
+    /// Starts the checkpoints that are due, and schedules the other background work.
+    pub(super) fn maintain_storage(&mut self, cx: &mut Cx<'_>) {
+        for owner in self.journal.oldest() {
+            self.store_again(cx, owner);
+        }
+        let (table, logged) = (self.versions.bytes.len(), self.journal.logged);
+        if table > 0
+            && logged - self.pacing.logged_at_table
+                > TABLE_INTERVAL * table.max(self.high_water) as u64
+        {
+            self.pacing.logged_at_table = logged;
+            self.store_own(cx, TABLE_RECORD);
+        }
+        let permits = [
+            self.transfers.uploads.available(),
+            self.transfers.downloads.available(),
+        ];
+        if core::mem::replace(&mut self.pacing.permits, permits) != permits {
+            // The replicas that wait for a permit are among those that need ticks.
+            self.dirty.extend(&self.ticking);
+        }
+        if !self.garbage.is_empty() {
+            self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
         }
     }
 
     /// Lets each replica write its next snapshot chunk, if its previous chunk is durable.
     pub(super) fn work(&mut self, cx: &mut Cx<'_>) {
+        self.garbage.step();
         let (directory, durable) = (Arc::clone(&self.directory), self.journal.durable);
         let ready = self.working.iter().filter(|(_, end)| **end <= durable);
         for owner in Vec::from_iter(ready.map(|(owner, _)| *owner)) {
@@ -29,7 +94,12 @@ impl Agents {
             };
             let (env, end) = (self.env(cx, &directory, group), self.journal.end());
             if let Some(replica) = &mut self.replicas[group] {
-                replica.work(env, &mut self.outputs);
+                let logged = self.journal.logged
+                    - core::mem::replace(&mut self.pacing.logged_at_step, self.journal.logged);
+                let paced =
+                    (CHECKPOINT_PACE * logged).min(MAX_STEP.min(3 * self.high_water) as u64);
+                let chunk_size = env.chunk_size.max(paced as usize);
+                replica.work(ReplicaEnv { chunk_size, ..env }, &mut self.outputs);
                 self.dirty.insert(group);
             }
             self.dispatch(cx);
@@ -40,7 +110,7 @@ impl Agents {
     }
 
     /// Writes a checkpoint for `owner`, so that the journal can discard its older records.
-    pub(super) fn store_again(&mut self, cx: &mut Cx<'_>, owner: Owner) {
+    fn store_again(&mut self, cx: &mut Cx<'_>, owner: Owner) {
         if [DISK, TABLE_RECORD].contains(&owner) {
             self.store_own(cx, owner);
         } else if let Some(&group) = self.owners.get(&owner) {

@@ -14,7 +14,7 @@ use crate::event::AgentsEvent;
 use crate::frame::{Hello, Item};
 use crate::journal::{Owner, Recovered, ToStore};
 use crate::keys::{GroupId, hash, mix};
-use crate::replica::{Outputs, Replica, ReplicaEnv};
+use crate::replica::{Outputs, ReplicaEnv};
 use crate::reply::Reply;
 use crate::state::Stop;
 use crate::table::{REPLACEMENT, Register, Table, put, register_disk};
@@ -23,7 +23,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use chatroom_consensus::PAUSE;
 use chatroom_machine::Conn;
 
 /// The maximum number of groups in one [`Item::Done`].
@@ -33,7 +32,7 @@ const MAX_GROUPS_PER_ITEM: usize = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct Versions {
     /// The encoded table, as it is stored and sent to peers.
-    bytes: Vec<u8>,
+    pub(super) bytes: Vec<u8>,
     checksum: u64,
     /// Whether this server has had the latest table at some time since its disk was empty. It runs
     /// no agents before that, because an old table could make it bootstrap a group that has since
@@ -81,8 +80,11 @@ impl Agents {
         (self.format, self.journal.format) = (self.recovery.format, self.recovery.format);
         let mut recovered = core::mem::take(&mut self.recovery).groups;
         recovered.retain(|_, stored| stored.is_whole);
+        recovered
+            .values_mut()
+            .for_each(Recovered::abandon_checkpoint);
         if let Some(disk) = recovered.remove(&DISK) {
-            let mut from = &*disk.snapshot;
+            let mut from = &*disk.chunks.concat();
             self.disk = from.number().unwrap_or_default();
             self.versions.is_confirmed = from.flag().unwrap_or_default();
             self.versions.disk = DiskHistory::read(&mut from).unwrap_or_default();
@@ -90,7 +92,7 @@ impl Agents {
         }
         if let Some(stored) = recovered.remove(&TABLE_RECORD) {
             self.journal.keep(TABLE_RECORD, &stored);
-            let Some(table) = Table::read(&stored.snapshot) else {
+            let Some(table) = Table::read(&stored.chunks.concat()) else {
                 let why =
                     "the stored table of agents can't be read: start the program that wrote it";
                 return self.refusal.refuse(why);
@@ -116,6 +118,7 @@ impl Agents {
         }
         self.negotiate_format(cx);
         self.create_replicas(cx, &mut recovered);
+        self.preload = super::Preload::default();
         // With a committed table, leftover records are harmless: they belong to deleted replicas.
         if !recovered.is_empty() && self.directory.table.version == 0 {
             let count = recovered.len();
@@ -157,7 +160,7 @@ impl Agents {
                 continue;
             };
             let (env, is_stored) = (self.env(cx, &directory, group), self.is_stored(group));
-            let found = recovered.remove(&owner).filter(|_| is_stored);
+            let mut found = recovered.remove(&owner).filter(|_| is_stored);
             // The metadata replica starts before the table is confirmed, since it is needed to
             // confirm it. The exception is an empty sole initial voter, which could bootstrap the
             // group a second time.
@@ -168,17 +171,13 @@ impl Agents {
             if !self.runs_agents() && !is_register {
                 continue;
             }
-            let mut replica = Replica::new(env, is_stored, self.times.patience(PAUSE));
+            let mut replica = self.new_replica(env, is_stored);
             if let Some(found) = &found {
                 self.journal.keep(owner, found);
             }
-            let is_valid = match &found {
+            let is_valid = match &mut found {
                 _ if env.scope.agent.is_suspended => Err(Stop::Suspended),
-                Some(found) => {
-                    let records: Vec<_> =
-                        found.records.iter().map(|(_, record)| &**record).collect();
-                    replica.recover(env, &found.snapshot, &records, &mut self.outputs)
-                }
+                Some(found) => self.recover_replica(env, owner, &mut replica, found),
                 None => Ok(true),
             };
             match is_valid {
@@ -248,6 +247,9 @@ impl Agents {
                 }
             }
             deleted.extend(known);
+            if let Some(replica) = replica {
+                replica.discard(&mut self.garbage);
+            }
         }
         self.dirty = self.owners.values().copied().collect();
         for &group in &self.dirty {

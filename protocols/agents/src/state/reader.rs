@@ -1,6 +1,6 @@
 //! Restores a group's state from a snapshot in chunks.
 
-use super::State;
+use super::{State, StreamReader};
 use alloc::collections::VecDeque;
 
 #[derive(Debug)]
@@ -20,6 +20,11 @@ impl Reader {
             agents,
             at: 0,
         }
+    }
+
+    /// Takes the snapshot as the outline of a stream, in which the buckets' states follow.
+    pub(crate) fn into_stream(self) -> StreamReader {
+        StreamReader::new(self.state)
     }
 
     /// Reads about `size` more bytes of the snapshot. Returns whether that was all, or `None` if it

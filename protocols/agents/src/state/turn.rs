@@ -109,6 +109,7 @@ impl State {
             });
         }
         bucket.handled += 1;
+        effects.turns += 1;
         self.used = Some(used_by_others + bucket.used());
         let answer = if effects.outputs.is_empty() {
             None

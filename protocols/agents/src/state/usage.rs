@@ -15,7 +15,7 @@ impl Bucket {
 }
 
 impl State {
-    pub(super) fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         self.used
             .unwrap_or_else(|| self.buckets.values().map(Bucket::used).sum())
     }

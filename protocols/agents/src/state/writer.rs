@@ -1,5 +1,6 @@
 //! Serializes a point-in-time snapshot of a group's state in chunks.
 
+use super::StreamWriter;
 use crate::agent::AnyAgent;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -7,7 +8,7 @@ use alloc::vec::Vec;
 
 /// The size in bytes of the padded varint that precedes an agent's state. It is filled in once the
 /// state's length is known.
-const LENGTH: usize = 5;
+pub(super) const LENGTH: usize = 5;
 
 #[derive(Debug, Default)]
 pub(crate) struct Writer {
@@ -23,13 +24,11 @@ pub(crate) struct Writer {
     bytes: Vec<u8>,
 }
 
-impl From<Vec<u8>> for Writer {
-    /// Wraps a snapshot that is already complete.
-    fn from(bytes: Vec<u8>) -> Self {
-        Self {
-            bytes,
-            ..Self::default()
-        }
+/// Writes the number of bytes from `begin` on into the [`LENGTH`] bytes before them.
+pub(super) fn fill_length(bytes: &mut [u8], begin: usize) {
+    let length = (bytes.len() - begin) as u64;
+    for (at, byte) in bytes[begin - LENGTH..begin].iter_mut().enumerate() {
+        *byte = (length >> (7 * at)) as u8 & 0x7f | u8::from(at + 1 < LENGTH) << 7;
     }
 }
 
@@ -45,6 +44,21 @@ impl Writer {
     /// Appends an agent's state, which is serialized later with a length prefix.
     pub(super) fn add(&mut self, agent: &Arc<dyn AnyAgent>) {
         self.agents.push_back((self.frame.len(), Arc::clone(agent)));
+    }
+
+    /// Serializes the snapshot as a stream instead. Nothing may have been written yet.
+    pub(crate) fn into_stream(self) -> StreamWriter {
+        let (mut outline, mut copied) = (Vec::new(), 0);
+        for (offset, _) in &self.agents {
+            outline.extend(&self.frame[copied..*offset]);
+            outline.push(0);
+            copied = *offset;
+        }
+        outline.extend(&self.frame[copied..]);
+        StreamWriter::new(
+            &outline,
+            self.agents.into_iter().map(|(_, agent)| agent).collect(),
+        )
     }
 
     /// Returns the snapshot, if all of it is written.
@@ -67,11 +81,7 @@ impl Writer {
             });
             let size = end.saturating_sub(self.bytes.len()).max(1);
             if agent.snapshot_part(bookmark, size, &mut self.bytes) {
-                let (begin, length) = (*begin, self.bytes.len() - *begin);
-                for (at, byte) in self.bytes[begin - LENGTH..begin].iter_mut().enumerate() {
-                    *byte =
-                        (length as u64 >> (7 * at)) as u8 & 0x7f | u8::from(at + 1 < LENGTH) << 7;
-                }
+                fill_length(&mut self.bytes, *begin);
                 self.open = None;
                 self.agents.pop_front();
             }

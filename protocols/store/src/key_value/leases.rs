@@ -95,6 +95,19 @@ impl Lease {
 }
 
 impl Leases {
+    /// See [`Pairs::free_part`].
+    pub(super) fn free_part(&mut self) -> bool {
+        [
+            &mut self.all,
+            &mut self.timers,
+            &mut self.deadlines,
+            &mut self.holders,
+            &mut self.held,
+        ]
+        .into_iter()
+        .any(Pairs::free_part)
+    }
+
     /// Issues a new id for a lease or a timer.
     pub(super) const fn next_number(&mut self) -> u64 {
         self.last += 1;

@@ -230,6 +230,13 @@ impl KeyValue {
         self.read_blocks(bytes, usize::MAX)
     }
 
+    /// Frees some thousand pairs of a store that a snapshot has replaced or no longer needs, and
+    /// returns whether more are left. The store is then only fit to be dropped.
+    #[doc(hidden)]
+    pub fn free_part(&mut self) -> bool {
+        self.pairs.free_part() || self.leases.free_part()
+    }
+
     pub(super) fn read_snapshot(snapshot: &[u8]) -> Option<Self> {
         let mut store = Self::default();
         (store.read_chunk(snapshot, 0, usize::MAX)? == snapshot.len()).then_some(store)

@@ -7,6 +7,8 @@ use alloc::vec::Vec;
 /// Longer values have an allocation of their own, so that a write does not move or copy its
 /// neighbours' values.
 const MAX_INLINE: usize = 256;
+/// Marks an offset into the bytes of a leaf's `base`.
+const IN_BASE: u32 = 1 << 31;
 
 #[derive(Clone, Debug)]
 pub(super) struct Leaf {
@@ -19,6 +21,10 @@ pub(super) struct Leaf {
     /// The offset of each pair in `bytes`, in key order. One more than `WIDTH` fits until the
     /// leaf is split.
     offsets: [u32; WIDTH + 1],
+    /// The version of this leaf that a snapshot was reading at a write, which still holds the
+    /// unchanged pairs. Scattered writes reach nearly all leaves during a large snapshot, so
+    /// copying each would double the store's memory. A base has no base itself.
+    base: Option<Arc<Self>>,
 }
 
 impl Default for Leaf {
@@ -28,6 +34,7 @@ impl Default for Leaf {
             large: Vec::new(),
             len: 0,
             offsets: [0; WIDTH + 1],
+            base: None,
         }
     }
 }
@@ -46,8 +53,52 @@ impl Leaf {
         self.len
     }
 
+    /// Returns a leaf for writing, like [`Arc::make_mut`].
+    pub(super) fn make_mut(this: &mut Arc<Self>) -> &mut Self {
+        // A base would keep overwritten large values alive, and a copy shares the others anyway.
+        if Arc::strong_count(this) > 1 && this.base.is_none() && this.large.is_empty() {
+            *this = Arc::new(Self {
+                len: this.len,
+                offsets: this.offsets.map(|offset| offset | IN_BASE),
+                base: Some(Arc::clone(this)),
+                ..Self::default()
+            });
+        }
+        if Arc::strong_count(this) == 1
+            && this
+                .base
+                .as_ref()
+                .is_some_and(|base| Arc::strong_count(base) == 1)
+        {
+            *this = Arc::make_mut(this).merge_with_base();
+        }
+        Arc::make_mut(this)
+    }
+
+    /// Returns the base with this leaf's pairs. Reusing its allocations keeps the heap compact.
+    #[cold]
+    fn merge_with_base(&mut self) -> Arc<Self> {
+        let mut merged = Self::default();
+        merged.copy_from(self, 0..self.len);
+        let mut base = self.base.take().unwrap_or_default();
+        let target = Arc::make_mut(&mut base);
+        let mut bytes = core::mem::take(&mut target.bytes);
+        bytes.clear();
+        bytes.reserve_exact(merged.bytes.len());
+        bytes.extend_from_slice(&merged.bytes);
+        *target = Self { bytes, ..merged };
+        base
+    }
+
+    fn bytes_at(&self, offset: u32) -> &[u8] {
+        match &self.base {
+            Some(base) if offset >= IN_BASE => &base.bytes[(offset - IN_BASE) as usize..],
+            Some(_) | None => &self.bytes[offset as usize..],
+        }
+    }
+
     fn inline(&self, at: usize) -> Pair<'_> {
-        Pair::decode(&mut &self.bytes[self.offsets[at] as usize..]).expect("the leaf encoded it")
+        Pair::decode(&mut self.bytes_at(self.offsets[at])).expect("the leaf encoded it")
     }
 
     pub(super) fn get(&self, at: usize) -> Pair<'_> {
@@ -62,7 +113,7 @@ impl Leaf {
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         count_step();
         self.offsets[..self.len].binary_search_by(|offset| {
-            let other = Pair::decode_key(&mut &self.bytes[*offset as usize..]);
+            let other = Pair::decode_key(&mut self.bytes_at(*offset));
             other.unwrap_or_default().cmp(key)
         })
     }
@@ -102,7 +153,10 @@ impl Leaf {
     pub(super) fn replace(&mut self, at: usize, pair: Pair<'_>) {
         let (inline, large) = split_large(pair);
         let was_large = matches!(self.large.get(at), Some(Some(_)));
-        if inline.encoded_len() != self.inline(at).encoded_len() || was_large != large.is_some() {
+        if self.offsets[at] >= IN_BASE
+            || inline.encoded_len() != self.inline(at).encoded_len()
+            || was_large != large.is_some()
+        {
             self.remove(at);
             return self.insert(at, pair);
         }
@@ -117,14 +171,20 @@ impl Leaf {
 
     pub(super) fn remove(&mut self, at: usize) {
         let (start, length) = (self.offsets[at], self.inline(at).encoded_len());
-        self.bytes.drain(start as usize..start as usize + length);
+        if start < IN_BASE {
+            self.bytes.drain(start as usize..start as usize + length);
+        }
         if self.bytes.len() < self.bytes.capacity() / 2 {
             self.bytes.shrink_to_fit();
         }
         self.offsets.copy_within(at + 1..self.len, at);
         self.len -= 1;
         for offset in &mut self.offsets[..self.len] {
-            *offset -= if *offset > start { length as u32 } else { 0 };
+            *offset -= if *offset > start && *offset < IN_BASE {
+                length as u32
+            } else {
+                0
+            };
         }
         if !self.large.is_empty() {
             self.large.remove(at);

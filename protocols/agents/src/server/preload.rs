@@ -1,0 +1,174 @@
+//! Restores stores while the journal is still being read at startup.
+//!
+//! The journal can be four times as large as the states. So a store's replica is created as soon as
+//! its checkpoint and a table of agents have been read, and applies each later record at once. A
+//! later checkpoint of a slot that it has reached adds nothing, and is skipped.
+//!
+//! Other types wait for the end of the journal. Their handlers may have changed, and must not run
+//! on a log that a later checkpoint replaces.
+
+use super::{Agents, TABLE_RECORD, owner};
+use crate::directory::Directory;
+use crate::event::AgentsEvent;
+use crate::journal::{Owner, Progress, Recovered};
+use crate::replica::{Outputs, Replica, ReplicaEnv, slot_of_snapshot};
+use crate::state::Stop;
+use crate::table::Table;
+use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use chatroom_machine::Instant;
+
+#[derive(Debug, Default)]
+pub(super) struct Preload {
+    /// The last table that was read.
+    directory: Arc<Directory>,
+    /// The group index of each local replica of a store in that table.
+    stores: BTreeMap<Owner, usize>,
+    replicas: BTreeMap<Owner, Preloaded>,
+}
+
+#[derive(Debug)]
+struct Preloaded {
+    replica: Replica,
+    /// Whether the checkpoint and all records so far were valid.
+    is_valid: bool,
+    /// Why the replica has stopped, if it has. A later checkpoint may still replace it.
+    events: Vec<AgentsEvent>,
+}
+
+impl Agents {
+    /// Acts on a record of `owner` that was just read from the journal.
+    pub(super) fn preload(&mut self, owner: Owner, progress: Progress) {
+        match progress {
+            Progress::Checkpoint if owner == TABLE_RECORD => {
+                self.preload_table();
+                for owner in Vec::from_iter(self.preload.stores.keys().copied()) {
+                    self.preload_store(owner);
+                }
+            }
+            Progress::Checkpoint => {
+                self.preload.replicas.remove(&owner);
+                self.preload_store(owner);
+            }
+            Progress::Record => self.preload_store(owner),
+            Progress::FirstChunk => {
+                if let Some(Preloaded {
+                    replica,
+                    is_valid: true,
+                    ..
+                }) = self.preload.replicas.get(&owner)
+                    && replica.stopped().is_none()
+                    && self.preload.stores.contains_key(&owner)
+                    && let Some(recovered) = self.recovery.groups.get_mut(&owner)
+                {
+                    recovered.skip_checkpoint_if(|chunk| {
+                        slot_of_snapshot(chunk).is_some_and(|slot| slot <= replica.next)
+                    });
+                }
+            }
+            Progress::None => {}
+        }
+    }
+
+    /// Brings a new `replica` to the end of the journal. Returns whether its records are valid.
+    pub(super) fn recover_replica(
+        &mut self,
+        env: ReplicaEnv<'_>,
+        owner: Owner,
+        replica: &mut Replica,
+        recovered: &mut Recovered,
+    ) -> Result<bool, Stop> {
+        let is_valid = if let Some(preloaded) = self.preload.replicas.remove(&owner) {
+            *replica = preloaded.replica;
+            replica.follow_chain(env);
+            self.outputs.events.extend(preloaded.events);
+            preloaded.is_valid
+        } else {
+            replica.restore(env, &mut recovered.chunks, &mut self.outputs)?
+        };
+        Ok(is_valid
+            && recovered
+                .records
+                .drain(..)
+                .all(|record| replica.recover(env, &record)))
+    }
+
+    fn preload_table(&mut self) {
+        self.preload.stores.clear();
+        // An unusable table is reported at the end of the journal, if it is the last.
+        let Some(directory) = Table::read(&self.recovery.groups[&TABLE_RECORD].chunks.concat())
+            .filter(|table| table.zones.len() <= self.peers.len())
+            .and_then(|table| Directory::new(table.into(), &self.file.types).ok())
+        else {
+            return;
+        };
+        let stores = (0..directory.groups.len()).filter(|group| {
+            let agent = directory.agent_of(*group);
+            agent.kind.is_store() && agent.durable && !agent.is_suspended
+        });
+        self.preload.stores = stores
+            .filter_map(|group| Some((owner(&directory, group, self.id)?, group)))
+            .collect();
+        self.preload.directory = Arc::new(directory);
+    }
+
+    /// Restores and applies what has been read of a replica, if it is a store's.
+    fn preload_store(&mut self, owner: Owner) {
+        let Some(&group) = self.preload.stores.get(&owner) else {
+            return;
+        };
+        let directory = Arc::clone(&self.preload.directory);
+        let env = ReplicaEnv {
+            format: self.recovery.format,
+            ..self.offline_env(Instant::ZERO, &directory, group)
+        };
+        let new =
+            (!self.preload.replicas.contains_key(&owner)).then(|| self.new_replica(env, true));
+        let Some(recovered) = self
+            .recovery
+            .groups
+            .get_mut(&owner)
+            .filter(|recovered| recovered.is_whole)
+        else {
+            return;
+        };
+        // There are no peers and no clients yet, so only events matter.
+        let mut outputs = Outputs::default();
+        if let Some(mut replica) = new {
+            let Ok(is_valid) = replica.restore(env, &mut recovered.chunks, &mut outputs) else {
+                self.preload.stores.remove(&owner);
+                return;
+            };
+            self.preload.replicas.insert(
+                owner,
+                Preloaded {
+                    replica,
+                    is_valid,
+                    events: Vec::new(),
+                },
+            );
+        }
+        let Some(Preloaded {
+            replica,
+            is_valid,
+            events,
+        }) = self.preload.replicas.get_mut(&owner)
+        else {
+            return;
+        };
+        replica.follow_chain(env);
+        for record in recovered.records.drain(..) {
+            *is_valid = *is_valid && replica.recover(env, &record);
+            replica.replay(env, &mut outputs);
+            outputs.answers.clear();
+        }
+        self.journal.count_messages(replica.take_message_count());
+        events.extend(
+            outputs
+                .events
+                .into_iter()
+                .filter(|event| matches!(event, AgentsEvent::Stopped { .. })),
+        );
+    }
+}
