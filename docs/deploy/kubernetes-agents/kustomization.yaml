@@ -16,9 +16,23 @@ patches:
         path: /spec/template/spec/containers/0/env
         value:
           - {name: CHATROOM_STATE, value: /state}
+          - {name: MALLOC_ARENA_MAX, value: "1"}
           - name: CHATROOM_ZONE
             valueFrom:
               fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+      # For a kv agent with the default quota: see docs/SIZING.md.
+      - op: replace
+        path: /spec/template/spec/containers/0/resources
+        value:
+          requests: {cpu: 100m, memory: 3Gi}
+          limits: {memory: 8Gi}
+      - op: replace
+        path: /spec/volumeClaimTemplates/0/spec/resources/requests/storage
+        value: 16Gi
+      # A server answers no probe until it has read its journal.
+      - op: add
+        path: /spec/template/spec/containers/0/livenessProbe/initialDelaySeconds
+        value: 300
       - op: add
         path: /spec/template/spec/topologySpreadConstraints
         value:

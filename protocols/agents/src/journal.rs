@@ -131,6 +131,11 @@ pub(crate) enum Progress {
 }
 
 impl Recovered {
+    /// Returns whether chunks of a checkpoint were read, but not its end.
+    pub(crate) fn is_amid_chunks(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.size > 0)
+    }
+
     /// Keeps nothing of the unfinished checkpoint if `is_known` holds for its first chunk.
     pub(crate) fn skip_checkpoint_if(&mut self, is_known: impl FnOnce(&[u8]) -> bool) {
         if let Some(open) = &mut self.open

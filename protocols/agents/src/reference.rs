@@ -475,7 +475,7 @@ impl Reference {
             | AgentsEvent::Warning { .. }
             | AgentsEvent::Panicked { .. }
             | AgentsEvent::Receiving { .. }
-| AgentsEvent::Restored { .. }
+            | AgentsEvent::Restored { .. }
             | AgentsEvent::Lost { .. }
             | AgentsEvent::Differs { .. } => {}
         }

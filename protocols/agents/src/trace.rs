@@ -195,7 +195,7 @@ impl AgentsEvent {
             | Self::Differs { .. }
             | Self::Read { .. }
             | Self::Receiving { .. }
-| Self::Restored { .. } => return None,
+            | Self::Restored { .. } => return None,
         }
         Some(out)
     }

@@ -3,8 +3,8 @@
 
 use chatroom_consensus::{Log, Value};
 
-/// Applying a command takes about as long as restoring this many bytes of a snapshot, and twice
-/// that if the state exceeds the processor's caches.
+/// A snapshot is due after one command for this many of its bytes. A gigabyte is then followed by
+/// at most 3 million commands, which take seconds to replay.
 const BYTES_PER_COMMAND: usize = 384;
 /// So few commands are replayed in a fraction of a second, and never make a snapshot due.
 const MIN_COMMANDS: usize = 100_000;

@@ -439,6 +439,33 @@ mod tests {
     }
 
     #[test]
+    fn small_writes_leave_clones_intact_and_survive_their_end() {
+        let (mut pairs, mut model, mut clones) = (Pairs::default(), BTreeMap::new(), Vec::new());
+        for round in 0..40_000_u64 {
+            let key = format!("{}", round * 7_919 % 9_001).into_bytes();
+            if round % 5 == 0 {
+                pairs.remove(&key);
+                model.remove(&key);
+            } else {
+                let value = [round as u8].repeat(round as usize % 7 / 4 + 1);
+                pairs.insert(Pair::new(&key, &value, round));
+                model.insert(key, (value, round));
+            }
+            if round % 1_000 == 0 {
+                clones.push((pairs.clone(), hash(&pairs)));
+            }
+            if round % 2_300 == 0 {
+                for (mut clone, before) in clones.drain(..) {
+                    assert_eq!(hash(&clone), before);
+                    while clone.free_part() {}
+                }
+                assert!(pairs.iter().eq(model.iter().map(as_pair)));
+            }
+        }
+        assert!(pairs.free_part(), "a large tree takes several steps");
+    }
+
+    #[test]
     fn small_pairs_take_a_quarter_more_than_their_bytes_at_most() {
         fn memory(node: &Node) -> usize {
             match node {

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use chatroom_consensus::{MAX_ANSWER, Memberships, Record};
 use chatroom_machine::Duration;
 use chatroom_replica::compaction::Retention;
-use chatroom_replica::transfer::Semaphore;
+use chatroom_replica::transfer::{MAX_TRANSFERS, Semaphore};
 
 /// A transfer is given up when the other side has been silent for this long. One that makes
 /// progress may take any time.
@@ -25,6 +25,13 @@ pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_millis(60_000);
 pub(crate) struct TransferLimits {
     pub(crate) uploads: Semaphore,
     pub(crate) downloads: Semaphore,
+}
+
+impl TransferLimits {
+    /// Returns how many uploads and how many downloads hold a permit.
+    pub(crate) fn in_use(&self) -> [usize; 2] {
+        [&self.uploads, &self.downloads].map(|permits| MAX_TRANSFERS - permits.available())
+    }
 }
 
 #[derive(Debug, Default)]

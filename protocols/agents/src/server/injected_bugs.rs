@@ -153,6 +153,8 @@ injected_bugs! {
     BackupUnpaused: "backup-unpaused",
     /// A backup leaves out the messages in flight.
     BackupWithoutOutbox: "backup-no-outbox",
+    /// A restart skips the records between the chunks of a streamed checkpoint.
+    InterleavedForgotten: "interleaved-forgotten",
     /// A change waits for a minority that is down.
     AbsentAwaited: "absent-awaited",
     /// A bucket moves to another shard without the sessions that have used it.
@@ -526,6 +528,17 @@ impl Protocol for Flawed {
 
     fn recovered(&mut self, volume: VolumeId, number: u64, record: &[u8]) {
         if self.has(Flaw::RecordsForgotten) && record.first() == Some(&0) {
+            return;
+        }
+        if self.defect == Some(Defect::InterleavedForgotten)
+            && let Some(owner) = record.strip_prefix(&[0]).and_then(|mut rest| rest.number())
+            && self
+                .agents
+                .recovery
+                .groups
+                .get(&owner)
+                .is_some_and(|group| group.is_amid_chunks())
+        {
             return;
         }
         self.agents.recovered(volume, number, record);

@@ -98,11 +98,14 @@ impl Agents {
         self.preload.stores.clear();
         // An unusable table is reported at the end of the journal, if it is the last.
         let Some(directory) = Table::read(&self.recovery.groups[&TABLE_RECORD].chunks.concat())
-            .filter(|table| table.zones.len() <= self.peers.len())
             .and_then(|table| Directory::new(table.into(), &self.file.types).ok())
         else {
             return;
         };
+        self.add_peers(directory.table.zones.len());
+        for preloaded in self.preload.replicas.values_mut() {
+            preloaded.replica.add_servers(self.peers.len() as u32);
+        }
         let stores = (0..directory.groups.len()).filter(|group| {
             let agent = directory.agent_of(*group);
             agent.kind.is_store() && agent.durable && !agent.is_suspended

@@ -23,7 +23,7 @@ pub(super) struct Pacing {
     logged_at_step: u64,
     /// The same count when the table was last repeated.
     logged_at_table: u64,
-    /// The free permits for uploads and downloads.
+    /// The permits in use for uploads and downloads.
     permits: [usize; 2],
 }
 
@@ -69,15 +69,7 @@ impl Agents {
             self.pacing.logged_at_table = logged;
             self.store_own(cx, TABLE_RECORD);
         }
-        let permits = [
-            self.transfers.uploads.available(),
-            self.transfers.downloads.available(),
-        ];
-        if core::mem::replace(&mut self.pacing.permits, permits) != permits {
-            // The replicas that wait for a permit are among those that need ticks.
-            self.dirty.extend(&self.ticking);
-        }
-        if !self.garbage.is_empty() {
+        if !self.garbage.is_empty() || self.pacing.permits != self.transfers.in_use() {
             self.works_at.get_or_insert(cx.now() + SNAPSHOT_PAUSE);
         }
     }
@@ -85,6 +77,11 @@ impl Agents {
     /// Lets each replica write its next snapshot chunk, if its previous chunk is durable.
     pub(super) fn work(&mut self, cx: &mut Cx<'_>) {
         self.garbage.step();
+        let permits = self.transfers.in_use();
+        if core::mem::replace(&mut self.pacing.permits, permits) != permits {
+            // The replicas that wait for a permit are among those that need ticks.
+            self.dirty.extend(&self.ticking);
+        }
         let (directory, durable) = (Arc::clone(&self.directory), self.journal.durable);
         let ready = self.working.iter().filter(|(_, end)| **end <= durable);
         for owner in Vec::from_iter(ready.map(|(owner, _)| *owner)) {

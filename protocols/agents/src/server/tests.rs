@@ -75,6 +75,8 @@ struct Grid {
     /// A server that reads at a sixteenth of the rate.
     slow: Option<u32>,
     warnings: Vec<String>,
+    /// How many snapshots of the agent `store` were installed.
+    restored: usize,
 }
 
 fn spec(name: &str, kind: &str, servers: &[u32]) -> AgentSpec {
@@ -163,6 +165,11 @@ impl Grid {
             })) = action
             {
                 self.warnings.push(text);
+            } else if let Action::Event(NodeEvent::Protocol(AgentsEvent::Restored {
+                agent, ..
+            })) = action
+            {
+                self.restored += usize::from(&*agent == "store");
             }
         }
     }
@@ -248,6 +255,38 @@ impl Grid {
         let client = self.connect(id, lines);
         self.read(client, millis)
     }
+}
+
+#[test]
+fn each_shard_needs_one_snapshot_under_constant_writes_and_two_arrive_at_a_time() {
+    let store = AgentSpec {
+        shards: Some(4),
+        without: ["scan".into()].into(),
+        ..spec("store", "kv", &[0, 1, 2])
+    };
+    let mut grid = Grid::new(3, &[store]);
+    let put = |key: usize| format!("put {key} {key:01000}\n");
+    grid.kill(2);
+    grid.run(2_000);
+    let writer = grid.connect(0, &String::from_iter((0..800).map(put)));
+    assert_eq!(grid.read(writer, 10_000), ["ok"; 800]);
+    grid.slow = Some(2);
+    grid.start(2);
+    let (observer, mut most) = (grid.connect(2, ""), 0);
+    for key in 0..800 {
+        grid.say(writer, &put(key));
+        grid.say(observer, "status\n");
+        grid.run(5 * STEP);
+        let status = core::mem::take(&mut grid.clients.get_mut(&observer).unwrap().read);
+        most = most.max(status.matches('%').count());
+        if grid.restored >= 4 && status.contains("lacking=[]") {
+            return assert_eq!((grid.restored, most), (4, 2));
+        }
+    }
+    panic!(
+        "the server is still behind after {} snapshots",
+        grid.restored
+    );
 }
 
 #[test]

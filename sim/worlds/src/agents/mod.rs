@@ -209,6 +209,11 @@ impl<P: Protocol<Event = AgentsEvent> + 'static> Subject for AgentServers<P> {
             None => {
                 let variant = choice.on("variant").below(1_000_000);
                 plan.notes.insert(VARIANT.into(), variant.to_string());
+                if choice.on("has other chunks").chance(500) {
+                    let bytes = choice.on(scenario::HIGH_WATER).between(300, 2_000);
+                    plan.notes
+                        .insert(scenario::HIGH_WATER.into(), bytes.to_string());
+                }
                 if choice.on("has local reads").chance(250) {
                     plan.notes.insert(READS.into(), "local".into());
                 }

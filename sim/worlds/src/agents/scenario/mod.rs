@@ -19,6 +19,8 @@ const SCENARIO: &str = "scenario";
 const DEPLOYS: &str = "deploys";
 /// The note with the number of bytes that a peer may lag before its link is closed.
 const LAG: &str = "peer-lag";
+/// The note with the limit that sets the size of the chunks of snapshots, among other bounds.
+pub(super) const HIGH_WATER: &str = "high-water";
 /// The note with the number of servers with which the grid begins, if other hosts join later.
 const INITIAL_SERVERS: &str = "initial-servers";
 /// The maximum request size in bytes, in plans that have the note [`LAG`].
@@ -236,7 +238,7 @@ pub(super) fn is_deployed(deploys: u64, incarnation: u32) -> bool {
 pub(super) fn limits(plan: &Plan) -> Result<Limits, PlanError> {
     // Small, so that logs are compacted often, and servers that were down need snapshots.
     let mut limits = Limits {
-        high_water: 1_000,
+        high_water: number(plan, HIGH_WATER, 100..=1 << 20)?.unwrap_or(1_000) as usize,
         ..Limits::default()
     };
     if let Some(lag) = number(plan, LAG, 16 << 10..=1 << 30)? {
