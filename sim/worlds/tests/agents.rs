@@ -109,6 +109,7 @@ const DEFECTS: &[(Defect, &str)] = &[
     (Defect::StaleRead, "linearizable"),
     (Defect::WatchNeverWoken, PROGRESS),
     (Defect::AbsentAwaited, PROGRESS),
+    (Defect::InterleavedForgotten, "refused"),
     (Defect::MovedWithoutSessions, "exactly-once"),
     (Defect::AbsentMisnamed, PROGRESS),
     (Defect::RemovalIgnored, "drained"),
