@@ -205,6 +205,8 @@ pub(crate) struct Effects {
     pub(crate) panicked: bool,
     /// How many messages and timers the agent has handled.
     pub(crate) turns: usize,
+    /// What an unfinished restore had loaded, if another attempt has begun.
+    pub(crate) garbage: Garbage,
     /// A reusable buffer for a turn's outputs. It is empty between turns.
     pub(crate) outputs: Vec<Output>,
     /// Collects each handled message for checkers and traces. `None` if nobody observes them.

@@ -2,7 +2,7 @@
 
 use super::{MAX_PART, Manifest, SavedAgent};
 use crate::agent::BucketAddress;
-use crate::state::{BucketExport, Packed};
+use crate::state::{BucketExport, Garbage, Packed};
 use crate::types::{Store, canonical_bucket};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -38,7 +38,7 @@ pub fn import(store: &KeyValue, name: &str, is_sharded: bool) -> (Manifest, Vec<
         let packed = Packed::new(KIND, Arc::new(store), Vec::from_iter(alarm));
         let address = BucketAddress { agent: 0, bucket };
         let mut export = BucketExport::new(address, packed, Arc::new(Store::default()));
-        while !export.write(MAX_PART, &mut part) {
+        while !export.write(MAX_PART, &mut part, &mut Garbage::default()) {
             parts.push(core::mem::take(&mut part));
         }
     }

@@ -1,7 +1,7 @@
 //! Turns a copy of a group's state into the records of a backup, a little at a time.
 
 use super::audit::Batch;
-use super::{Effects, Packed, Scope, State, Stop, bucket_address, first_id};
+use super::{Effects, Garbage, Packed, Scope, State, Stop, bucket_address, first_id};
 use crate::agent::{AnyAgent, BucketAddress};
 use crate::backup::{Record, Section};
 use crate::codec::{Read, Write};
@@ -132,6 +132,7 @@ impl Export {
         scope: Scope<'_>,
         wanted: &[u16],
         size: usize,
+        garbage: &mut Garbage,
     ) -> Result<Vec<u8>, Stop> {
         let mut part = Vec::new();
         for _ in 0..BUCKETS_PER_PART {
@@ -143,12 +144,21 @@ impl Export {
             let Some(current) = &mut self.current else {
                 break;
             };
-            if !scope.require("snapshot", || current.write(size, &mut part))? {
+            if !scope.require("snapshot", || current.write(size, &mut part, garbage))? {
                 break;
             }
             self.current = None;
         }
         Ok(part)
+    }
+
+    pub(crate) fn discard(self, garbage: &mut Garbage) {
+        garbage.extend(
+            self.current
+                .and_then(|current| current.agent)
+                .map(|(agent, _)| agent),
+        );
+        garbage.add_state(self.state);
     }
 
     fn open(&mut self, scope: Scope<'_>, id: u16) -> Result<Option<BucketExport>, Stop> {
@@ -225,7 +235,7 @@ impl BucketExport {
     }
 
     /// Appends records until `part` has `size` bytes. Returns whether the bucket is complete.
-    pub(crate) fn write(&mut self, size: usize, part: &mut Vec<u8>) -> bool {
+    pub(crate) fn write(&mut self, size: usize, part: &mut Vec<u8>, garbage: &mut Garbage) -> bool {
         let address = self.address;
         while let room @ 1.. = size.saturating_sub(part.len()) {
             if let Some(bytes) = self.buffer[self.written..].chunks(room).next() {
@@ -240,7 +250,7 @@ impl BucketExport {
                 self.buffer.clear();
                 (self.section, self.written) = (Section::Snapshot, 0);
                 if agent.snapshot_part(cursor, room, &mut self.buffer) {
-                    self.agent = None;
+                    garbage.extend(self.agent.take().map(|(agent, _)| agent));
                 }
             } else {
                 Record {

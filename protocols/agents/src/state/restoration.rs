@@ -233,7 +233,7 @@ impl State {
         };
         let outcome = scope.call("restore", || {
             match step.action {
-                Action::Begin => self.clear(scope, step),
+                Action::Begin => self.clear(scope, step, effects),
                 Action::Load(records) => {
                     self.load(scope, &mut restoration, step.is_isolated, records)?
                 }
@@ -251,11 +251,13 @@ impl State {
     }
 
     /// Discards what an earlier attempt has loaded. The streams with servers go on.
-    fn clear(&mut self, scope: Scope<'_>, step: Step<'_>) {
+    fn clear(&mut self, scope: Scope<'_>, step: Step<'_>, effects: &mut Effects) {
         self.epoch = epoch_from(step.first_id, scope.group.id);
         let kind = self.kind(scope);
         for bucket in self.buckets.values_mut() {
-            bucket.agent = (kind.new)().into();
+            effects
+                .garbage
+                .extend([core::mem::replace(&mut bucket.agent, (kind.new)().into())]);
             bucket.epoch = self.epoch;
             let keeps = |endpoint: Endpoint| step.is_isolated || !endpoint.is_agent();
             for (to, outgoing) in bucket.outbox_entries().filter(|(to, _)| !keeps(*to)) {

@@ -264,14 +264,22 @@ impl Agents {
             .ok_or(Declined::NotNow)?;
         let scope = Scope::new(&capture.directory, capture.group);
         Ok(match buckets {
-            Some(buckets) => capture.export.next_part(scope, buckets, size)?,
+            Some(buckets) => capture
+                .export
+                .next_part(scope, buckets, size, &mut self.garbage)?,
             None => capture.export.next_sent(scope, size),
         })
     }
 
     pub(super) fn forget_coordinator(&mut self, coordinator: u32) {
         let Participant { captures, waiting } = &mut self.backups.participant;
-        captures.retain(|(server, _), _| *server != coordinator);
+        for (key, capture) in core::mem::take(captures) {
+            if key.0 == coordinator {
+                capture.export.discard(&mut self.garbage);
+            } else {
+                captures.insert(key, capture);
+            }
+        }
         waiting.retain(|(server, _), _| *server != coordinator);
         for (group, replica) in self.replicas.iter_mut().enumerate() {
             if let Some(replica) = replica

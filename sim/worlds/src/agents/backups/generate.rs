@@ -17,7 +17,7 @@ pub(super) const KEYS: u64 = 5;
 const WARM_UP: u64 = 2_500;
 const HEAL: u64 = 6_500;
 /// More than any backup has. A plan can't react to replies, so it asks for this many.
-const PARTS: usize = 80;
+const PARTS: usize = 100;
 
 const fn at(millis: u64) -> Instant {
     Instant::from_micros(millis * 1_000)
@@ -149,9 +149,20 @@ pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
             time,
             script(command),
         );
-        for index in 0..40 {
+        // A slow link from the coordinator makes the leaders copy their states at different times.
+        let [from, to] = [choice, choice.on("far")].map(|choice| client(&plan, choice, 0).host);
+        if from != to && choice.on("is far").chance(600) {
+            let link = Direction {
+                from,
+                to,
+                both: false,
+            };
+            plan.push(at(time), Change::Lag(link, Duration::from_millis(180)));
+            plan.push(at(time + 400), Change::Lag(link, Duration::ZERO));
+        }
+        for index in 0..60 {
             let choice = choice.on("request").at(index);
-            add_request(&mut plan, choice, choice.between(time - 200, time + 400));
+            add_request(&mut plan, choice, choice.between(time - 100, time + 400));
         }
         for index in 0..choice.on("faults").below(3) {
             let choice = choice.on("fault").at(index);
