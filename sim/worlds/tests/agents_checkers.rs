@@ -279,7 +279,7 @@ fn an_overflow_and_a_false_refusal_are_caught() {
     // The request reaches its agent, and the reply is lost.
     let plan = plan(
         "keys",
-        &("at 2000000 cut 3>0\n".to_owned() + &say(2, "agent single\\nget a")),
+        &("at 2000000 cut 3>0\n".to_owned() + &say(2, "agent single\\nput a 1")),
     );
     assert_eq!(violated(&AgentServers::default(), &plan), None);
     for (bug, property) in [

@@ -278,7 +278,11 @@ fn each_shard_needs_one_snapshot_under_constant_writes_and_two_arrive_at_a_time(
         grid.say(observer, "status\n");
         grid.run(5 * STEP);
         let status = core::mem::take(&mut grid.clients.get_mut(&observer).unwrap().read);
-        most = most.max(status.matches('%').count());
+        most = status
+            .split_whitespace()
+            .filter(|field| field.starts_with("receiving="))
+            .map(|field| field.matches("store").count())
+            .fold(most, usize::max);
         if grid.restored >= 4 && status.contains("lacking=[]") {
             return assert_eq!((grid.restored, most), (4, 2));
         }
