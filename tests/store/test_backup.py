@@ -1,9 +1,11 @@
 """`chatroom backup` and `chatroom restore` with real servers of agents."""
 
 import json
+import re
 import subprocess
 import sys
 import unittest
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
@@ -13,6 +15,10 @@ from kit import ENVIRONMENT, ROOT, Servers, until
 STORE = '[agent.store]\ntype = "kv"\n'
 SHARDED = STORE + 'shards = 3\nwithout = ["scan"]\n'
 RELEASED = Path(ROOT) / "tests/released/502d186/backup"
+
+
+def says(grid: Servers, server: int, request: str, pattern: str) -> bool:
+    return bool(re.search(pattern, grid.ask(server, request)))
 
 
 class Backups(unittest.TestCase):
@@ -88,3 +94,19 @@ class Backups(unittest.TestCase):
             self.expect(grid, 0, "backup: ", "backup", "--force", file)
             self.assertNotEqual(file.read_bytes(), good)
             self.expect(grid, 0, "backup: ", "backup", file)
+
+    def test_survivors_are_saved_after_the_table_is_lost(self) -> None:
+        for placement, options in ("servers = [2]\n", []), ("voters = 3\n", ["--alone"]):
+            with Servers(3) as old:
+                old.write(tail=SHARDED + placement)
+                old.start_all("--state", "state", "--log", "off")
+                until(partial(says, old, 2, "put a 1", "^ok"), "a write")
+                for server in 0, 1:
+                    old.kill(server)
+                for server in 0, 1:
+                    old.start(server, "--state", "empty", "--log", "off")
+                until(partial(says, old, 0, "status", " lost="), "the report of the loss")
+                new = self.grid(SHARDED)
+                self.expect(old, 0, "1 agent", "backup", *options, new.folder / "backup")
+            self.expect(new, 0, "restored", "restore", new.folder / "backup")
+            self.assertEqual(new.ask(0, "get a"), "value 1")
