@@ -87,9 +87,8 @@ fn replies_that_would_differ_are_listed_with_reasons() {
     }
 }
 
-#[test]
-fn recorded_tokens_and_leases_are_valid_in_the_replay() {
-    let (folder, host) = (folder(), host());
+/// Starts one server that records, and waits until it is ready.
+fn record_doors_and_store(folder: &Path, host: Ipv4Addr) -> Server {
     let agents = "[agent.doors]\ntype = \"locks\"\n[agent.store]\ntype = \"kv\"\n";
     let port = master_port(0);
     let server =
@@ -100,25 +99,53 @@ fn recorded_tokens_and_leases_are_valid_in_the_replay() {
     )
     .unwrap();
     let serve = shop(
-        &folder,
+        folder,
         "serve 0 --grid ids.toml --state state --record 0.rec --log off",
     );
-    let mut server = Server::spawn(serve, host, port);
+    let server = Server::spawn(serve, host, port);
     let mut client = server.master();
     wait_for(
         || client.ask("status"),
         |status| !status.contains("unready"),
     );
+    server
+}
+
+fn replay(folder: &Path) -> String {
+    let output = shop(folder, "grid what-if ids.toml 0.rec --faults none").output();
+    String::from_utf8(output.unwrap().stdout).unwrap()
+}
+
+#[test]
+fn recorded_tokens_and_leases_are_valid_in_the_replay() {
+    let (folder, host) = (folder(), host());
+    let mut server = record_doors_and_store(&folder, host);
+    let mut client = server.master();
     let token = client.ask("lock front 600000");
     assert_eq!(client.ask(&token.replace("token", "unlock front")), "ok");
     let lease = client.ask("agent store\nlease 600000");
     assert_eq!(client.ask(&lease.replace("lease", "renew")), "ok");
     server.end(Signal::TERM);
-    let output = shop(&folder, "grid what-if ids.toml 0.rec --faults none")
-        .output()
-        .unwrap();
-    assert_eq!(
-        String::from_utf8_lossy(&output.stdout),
-        "without faults: 0 of 4 replies differ\n"
-    );
+    assert_eq!(replay(&folder), "without faults: 0 of 4 replies differ\n");
+}
+
+#[test]
+fn requests_in_sessions_and_frames_are_replayed_once() {
+    let (folder, host) = (folder(), host());
+    let mut server = record_doors_and_store(&folder, host);
+    let mut client = server.master();
+    let session = client.ask("@grid session").replace("session ", "");
+    let attempt = format!("@grid once {session} 1 lock front 600000");
+    assert_eq!(client.ask(&attempt), client.ask(&attempt));
+    for (command, status) in [
+        ("ask --grid ids.toml doors lock front 1000", 0),
+        ("ask --grid ids.toml store brew tea", 1),
+        ("kv put --grid ids.toml --agent store tea 100%", 0),
+        ("kv get --grid ids.toml --agent store tea", 0),
+    ] {
+        let output = shop(&folder, command).output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{output:?}");
+    }
+    server.end(Signal::TERM);
+    assert_eq!(replay(&folder), "without faults: 0 of 5 replies differ\n");
 }

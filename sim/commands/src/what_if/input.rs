@@ -1,11 +1,15 @@
 //! What clients sent and read, according to the recordings of their servers.
 
 use super::clocks::{Clocks, SAMPLES};
+use super::syntax::{self, Splitter};
+use chatroom_agents::Composition;
 use chatroom_cli::failure::Failure;
 use chatroom_cli::output::print_error;
 use chatroom_core::MASTERS;
 use chatroom_record::{Call, Output, Record, Records};
+use chatroom_replica::sessions::{NO_SESSION, RequestId};
 use chatroom_serve::settings;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
 use std::fs::File;
@@ -31,9 +35,15 @@ pub(super) struct Request {
     pub(super) connection: usize,
     /// Whether the client has asked for the codes of errors.
     pub(super) has_codes: bool,
+    /// Whether the request and its reply were frames.
+    pub(super) is_framed: bool,
     /// The agent that the client had selected, if any.
     pub(super) agent: Option<String>,
+    /// The session and the number that all attempts of this request had.
+    id: Option<RequestId>,
     pub(super) message: String,
+    /// Whether the server reported that the agent had handled the message without answering.
+    pub(super) is_one_way: bool,
     /// The time and the lines of the recorded reply, if there was one.
     pub(super) reply: Option<(u64, String)>,
 }
@@ -50,6 +60,12 @@ pub(super) struct Dialogue {
 }
 
 impl Dialogue {
+    /// Returns the index of the waiting request if `line` says that it gets no answer.
+    fn one_way(&self, line: &str) -> Option<usize> {
+        let next = self.waiting.front().copied().flatten();
+        next.filter(|_| self.lines_left == 0 && line == "@lines 0")
+    }
+
     /// Returns the index of the request that a reply line answers. If no request is waiting, the
     /// line continues the previous reply.
     pub(super) fn pair(&mut self, line: &str) -> Option<usize> {
@@ -84,9 +100,10 @@ pub(super) fn extend<T>(reply: &mut Option<(T, String)>, at: T, line: &str) {
 #[derive(Debug, Default)]
 struct Connection {
     number: usize,
-    /// The incomplete lines that the client has sent, and read.
-    sent: Vec<u8>,
-    read: Vec<u8>,
+    sent: Splitter,
+    read: Splitter,
+    /// `None` until the client has sent its first bytes.
+    is_framed: Option<bool>,
     has_codes: bool,
     agent: Option<String>,
     dialogue: Dialogue,
@@ -94,6 +111,8 @@ struct Connection {
 
 #[derive(Debug, Default)]
 struct Input<'a> {
+    /// The selections (`None` for the default) that lead to an agent of the type `kv`.
+    stores: Vec<Option<&'a str>>,
     requests: Vec<Request>,
     /// For each recording, the index in `requests` after its last request.
     ends: Vec<usize>,
@@ -106,23 +125,48 @@ struct Input<'a> {
     grid: Option<(String, u32)>,
 }
 
-/// Returns the lines that some bytes complete.
-fn lines(rest: &mut Vec<u8>, bytes: &[u8]) -> Vec<String> {
-    let mut lines = Vec::new();
-    for chunk in bytes.split_inclusive(|byte| *byte == b'\n') {
-        rest.extend_from_slice(chunk);
-        if rest.pop_if(|last| *last == b'\n').is_some() {
-            lines.push(String::from_utf8_lossy(&std::mem::take(rest)).into_owned());
+/// Keeps only the first attempt of each request in a session, with the reply to the last attempt.
+/// `requests` must be in chronological order.
+fn merge_retries(requests: Vec<Request>) -> Vec<Request> {
+    let (mut merged, mut first_attempts) = (Vec::<Request>::new(), BTreeMap::new());
+    for request in requests {
+        let Some(id) = request.id else {
+            merged.push(request);
+            continue;
+        };
+        // The client sends such a request again in a new session.
+        let is_expired = |(_, reply): &(u64, String)| {
+            reply.starts_with("error ") && reply.contains(&format!("{NO_SESSION}{}", id.session))
+        };
+        if request.reply.as_ref().is_some_and(is_expired) {
+            continue;
+        }
+        match first_attempts.entry((id.session, id.number, request.agent.clone())) {
+            Entry::Vacant(entry) => {
+                entry.insert(merged.len());
+                merged.push(request);
+            }
+            Entry::Occupied(entry) if request.reply.is_some() || request.is_one_way => {
+                let first = &mut merged[*entry.get()];
+                (first.reply, first.is_one_way) = (request.reply, request.is_one_way);
+            }
+            Entry::Occupied(_) => {}
         }
     }
-    lines
+    merged
 }
 
 /// Reads the requests of all recordings, in chronological order. Warns if a server has no
 /// recording, or started with stored state that the replay won't have.
-pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Request>, Failure> {
+pub(super) fn read(files: &[PathBuf], agents: &Composition) -> Result<Vec<Request>, Failure> {
     let hint = "`serve --grid FILE --record FOLDER` records a server with agents";
     let mut input = Input::default();
+    for (index, agent) in agents.agents.iter().enumerate() {
+        if agent.kind == "kv" {
+            input.stores.push(Some(&agent.name));
+            input.stores.extend((index == 0).then_some(None));
+        }
+    }
     for path in files {
         let read = input.read(path);
         read.map_err(|why| Failure::denied(format!("{}: {why}", path.display()), hint))?;
@@ -153,6 +197,7 @@ pub(super) fn read(files: &[PathBuf]) -> Result<Vec<Request>, Failure> {
         }
     }
     requests.sort_by_key(|request| request.at);
+    let mut requests = merge_retries(requests);
     requests
         .iter_mut()
         .zip(1..)
@@ -225,11 +270,18 @@ impl<'a> Input<'a> {
     }
 
     fn handle_sent(&mut self, client: &mut Connection, (at, server): (u64, u32), bytes: &[u8]) {
-        for line in lines(&mut client.sent, bytes) {
-            let line = line.trim_ascii();
+        let is_framed = *client
+            .is_framed
+            .get_or_insert_with(|| syntax::begins_frames(bytes, self.stores.contains(&None)));
+        for line in client.sent.split(bytes, is_framed) {
+            let is_store = self.stores.contains(&client.agent.as_deref());
+            let (id, line) = syntax::split_session(line.trim_ascii(), is_store);
+            let is_for_server = ["codes", "status"].contains(&line)
+                || line.starts_with("@grid ")
+                || is_store && (line == "session" || line.starts_with("backup"));
             if let Some(agent) = line.strip_prefix("agent ") {
                 client.agent = Some(agent.chars().take(MAX_LINE / 100).collect());
-            } else if line == "codes" || line == "status" || line.starts_with("@grid ") {
+            } else if is_for_server {
                 client.has_codes |= line == "codes";
                 // Recorded reconfigurations are skipped: the replay uses the agents of the given
                 // grid file.
@@ -245,8 +297,11 @@ impl<'a> Input<'a> {
                     server,
                     connection: client.number,
                     has_codes: client.has_codes,
+                    is_framed,
                     agent: client.agent.clone(),
+                    id,
                     message: start.map(|(_, character)| character).collect(),
+                    is_one_way: false,
                     reply: None,
                 });
             }
@@ -254,7 +309,10 @@ impl<'a> Input<'a> {
     }
 
     fn handle_read(&mut self, client: &mut Connection, at: u64, bytes: &[u8]) {
-        for line in lines(&mut client.read, bytes) {
+        for line in client.read.split(bytes, client.is_framed == Some(true)) {
+            if let Some(index) = client.dialogue.one_way(&line) {
+                self.requests[index].is_one_way = true;
+            }
             if let Some(index) = client.dialogue.pair(&line) {
                 extend(&mut self.requests[index].reply, at, &line);
             }

@@ -6,6 +6,7 @@ mod ids;
 mod input;
 mod reasons;
 mod run;
+mod syntax;
 
 use crate::composition::hosts;
 use chatroom_agents::Composition;
@@ -28,7 +29,7 @@ use std::process::ExitCode;
 /// printed.
 pub fn what_if(given: &WhatIf, (agents, size): (Composition, u32)) -> Result<ExitCode, Failure> {
     let hosts = hosts(&given.file, &agents, size)?;
-    let requests = input::read(&given.recordings)?;
+    let requests = input::read(&given.recordings, &agents)?;
     let mut replayed = agents.clone();
     for kind in &mut replayed.types {
         *kind = kind.counting_ids_from_zero();

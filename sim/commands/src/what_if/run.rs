@@ -5,9 +5,10 @@
 
 use super::ids::Ids;
 use super::input::{Dialogue, Request, extend};
+use super::syntax;
 use chatroom_agents::AgentsEvent;
 use chatroom_cli::failure::Failure;
-use chatroom_core::{MASTERS, NodeEvent};
+use chatroom_core::{ErrorCode, MASTERS, NodeEvent};
 use chatroom_machine::{Duration, Instant, Machine};
 use chatroom_sim::engine::Engine;
 use chatroom_sim::lines::{ByLine, LineObserver};
@@ -75,6 +76,11 @@ impl Fault {
     }
 }
 
+/// Returns the reason in a reply of the form `error CODE REASON`.
+fn coded_reason(reply: &str) -> Option<&str> {
+    Some(ErrorCode::split(reply.strip_prefix("error ")?)?.1)
+}
+
 /// What happened in a simulated grid.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
@@ -112,13 +118,20 @@ impl Replies {
         lost.map(|(_, agent)| &**agent)
     }
 
-    /// Stops waiting for a request, and gives its reply the ids of the recording.
+    /// Stops waiting for a request, and gives its reply the ids and the spelling of the recording.
     fn close(&mut self, index: usize, request: &Request) {
         self.open.remove(&index);
         if let (Some((_, replayed)), Some((_, recorded))) =
             (&mut self.replies[index], &request.reply)
         {
+            if request.is_framed {
+                *replayed = syntax::as_if_framed(replayed);
+            }
             *replayed = self.ids.learn(replayed, recorded);
+            // The code of a store's error depends on the release and on the session's header.
+            if coded_reason(replayed).is_some_and(|reason| Some(reason) == coded_reason(recorded)) {
+                replayed.clone_from(recorded);
+            }
         }
     }
 
@@ -335,7 +348,11 @@ pub(super) fn replay(
             .map(|agent| format!("agent {agent}\n"));
         let message = clients.with(|replies| replies.ids.to_replayed(&request.message));
         let lines = format!("{}{message}\n", choice.unwrap_or_default());
-        clients.say(client, Some(index), lines);
+        if request.is_one_way {
+            clients.engine.apply(&Change::Say(client, lines.into()));
+        } else {
+            clients.say(client, Some(index), lines);
+        }
         awaited.extend(request.reply.as_ref().map(|(at, _)| (*at, index)));
         last = (request.at, clients.engine.now());
     }
