@@ -24,7 +24,8 @@ pub(super) struct Checker {
     choice: Choice,
     variant: u64,
     phases: Phases,
-    hosts: u16,
+    /// Whether the servers that the plan leaves running are a majority of every group.
+    keeps_quorums: bool,
     pub(super) sometimes: Sometimes,
 }
 
@@ -70,12 +71,12 @@ impl Checker {
             choice: Choice::seed(plan.seed).on("restore"),
             variant: generate::variant(plan),
             phases: plan.phases,
-            hosts: plan.hosts,
+            keeps_quorums: generate::keeps_quorums(plan),
             sometimes: Sometimes::new(),
         }
     }
 
-    fn check_backups(&mut self, are_all_up: bool) -> Result<(), Violation> {
+    fn check_backups(&mut self) -> Result<(), Violation> {
         let transcript = std::mem::take(&mut self.transcript);
         let history = transcript.exchanges();
         for operator in transcript.operators() {
@@ -84,9 +85,9 @@ impl Checker {
             };
             let ending = ending(operator);
             if ending != "done" {
-                let is_excused = *asked_at < self.phases.heal + RECOVERY || !are_all_up;
+                let is_excused = *asked_at < self.phases.heal + RECOVERY || !self.keeps_quorums;
                 require(is_excused, PROGRESS, || {
-                    format!("a backup without faults ended with: {ending}")
+                    format!("a backup with a majority of each group ended with: {ending}")
                 })?;
                 self.sometimes.hit("a backup was interrupted");
             } else if *asked_at < self.phases.heal {
@@ -260,10 +261,7 @@ impl<M: Machine> Observer<M> for Checker {
         event: &Event<'_, M::Event>,
     ) -> Result<(), Violation> {
         if matches!(event, Event::Over) {
-            return self.check_backups(
-                (0..self.hosts)
-                    .all(|host| context.machine(chatroom_sim::names::Host(host)).is_some()),
-            );
+            return self.check_backups();
         }
         self.transcript.observe(context, event)
     }

@@ -9,6 +9,7 @@ use chatroom_sim::generate::Profile;
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::plan::{Change, CrashMode, Direction, DiskFault, Plan};
 use chatroom_sim::random::Choice;
+use std::collections::BTreeSet;
 
 /// Client 0 of each host uses the agents, client 1 changes them, and the others back up or restore.
 pub(super) const OPERATOR: u8 = 2;
@@ -16,6 +17,8 @@ pub(super) const OPERATOR: u8 = 2;
 pub(super) const KEYS: u64 = 5;
 const WARM_UP: u64 = 2_500;
 const HEAL: u64 = 6_500;
+/// How many backups are taken amid faults. Each may follow a change to a new layout.
+const ROUNDS: u64 = 3;
 /// More than any backup has. A plan can't react to replies, so it asks for this many.
 const PARTS: usize = 100;
 
@@ -28,6 +31,34 @@ pub(super) fn variant(plan: &Plan) -> u64 {
         .get(VARIANT)
         .and_then(|note| note.parse().ok())
         .unwrap_or_default()
+}
+
+/// Returns whether every agent has three voters, in each layout that the plan may have applied.
+fn survives_one_failure(plan: &Plan) -> bool {
+    let changes = plan
+        .events
+        .iter()
+        .any(|event| matches!(event.change, Change::Say(Client { number: 1, .. }, _)));
+    (0..=if changes { ROUNDS } else { 0 })
+        .flat_map(|layout| composition(variant(plan), plan.hosts, layout).agents)
+        .all(|agent| agent.voters == 3)
+}
+
+/// Returns whether the servers that are running at the end of the plan are a majority of every group.
+pub(super) fn keeps_quorums(plan: &Plan) -> bool {
+    let mut down = BTreeSet::from_iter((0..plan.hosts).map(Host));
+    let mut events = Vec::from_iter(&plan.events);
+    events.sort_by_key(|event| event.at);
+    for event in events {
+        if let Change::Start(host) | Change::Resume(host) = &event.change {
+            down.remove(host);
+        } else if let Change::Kill(host, _) | Change::Disk(host, _) | Change::Pause(host) =
+            &event.change
+        {
+            down.insert(*host);
+        }
+    }
+    down.len() <= survives_one_failure(plan).into()
 }
 
 fn frame(head: &str, rest: &[u8]) -> Vec<u8> {
@@ -135,7 +166,7 @@ pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
         ]
         .concat()
     };
-    for round in 0..3 {
+    for round in 0..ROUNDS {
         let (choice, time) = (choice.at(round), WARM_UP + 500 + round * 1_200);
         let command = if choice.on("alone").chance(200) {
             "@grid backup alone"
@@ -179,7 +210,11 @@ pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
             );
         }
     }
-    connect(&mut plan, choice, OPERATOR, 17_000, script("@grid backup"));
+    let operator = connect(&mut plan, choice, OPERATOR, 17_000, script("@grid backup"));
+    if survives_one_failure(&plan) {
+        let other = Host((operator.host.0 + 1) % plan.hosts);
+        plan.push(at(12_000), Change::Kill(other, CrashMode::Rst));
+    }
     plan
 }
 
