@@ -19,8 +19,9 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT / "tools/kit"), str(ROOT / "cli/python")]
 
-from chatroom.aio import Store
 from kit import MASTERS, PROGRAM, Servers
+
+from chatroom.aio import Store
 
 VALUE_BYTES = 4096
 # Requests that are sent together when the data is written or read.
