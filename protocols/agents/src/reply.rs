@@ -45,7 +45,9 @@ impl Reply {
 /// What the server must remember of a request to present its reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Style {
-    pub(crate) is_store: bool,
+    /// Whether errors get the store's codes. A request in the session syntax of all agents gets
+    /// `rejected` instead, which is what programs that use the client `Agent` handle.
+    pub(crate) has_store_codes: bool,
     /// Whether a frame was passed to a store as a line, for servers of an earlier release.
     pub(crate) is_escaped: bool,
     pub(crate) in_session: bool,
@@ -80,7 +82,7 @@ impl Style {
     fn error_code(self, reason: &str) -> Option<ErrorCode> {
         if self.in_session && reason.starts_with(NO_SESSION) {
             Some(ErrorCode::Expired)
-        } else if self.is_store {
+        } else if self.has_store_codes {
             Some(KeyValue::error_code(reason))
         } else {
             (ErrorCode::split(reason).is_none() && !reason.contains('\n'))

@@ -7,7 +7,7 @@ use crate::event::AgentsEvent;
 use crate::format::Format;
 use crate::message::Endpoint;
 use crate::reply::Style;
-use crate::request::{Header, Request};
+use crate::request::{Header, Request, is_session_command};
 use crate::state::ISSUING_BUCKET;
 use crate::trace;
 use crate::types::FRAMED;
@@ -113,7 +113,7 @@ impl Agents {
         self.gateway.set_style(
             client,
             Style {
-                is_store,
+                has_store_codes: is_store && !is_session_command(input),
                 is_escaped,
                 in_session,
             },
