@@ -334,9 +334,15 @@ fn shell_reports_a_change_without_an_answer_as_uncertain() {
     let address = listener.local_addr().unwrap();
     let server = std::thread::spawn(move || {
         let (mut socket, _) = listener.accept().unwrap();
-        socket
-            .write_all(b"5-codes11-status id=09-session 7")
-            .unwrap();
+        for (request, reply) in [
+            ("5-codes6-status", "5-codes11-status id=0"),
+            ("7-session", "9-session 7"),
+        ] {
+            let mut received = vec![0; request.len()];
+            std::io::Read::read_exact(&mut socket, &mut received).unwrap();
+            assert_eq!(text(&received), request);
+            socket.write_all(reply.as_bytes()).unwrap();
+        }
         std::io::copy(&mut socket, &mut std::io::sink())
     });
     let done = run(&format!("kv put a 1 --timeout 2s --server {address}"));

@@ -99,7 +99,7 @@ fn an_empty_variable_counts_as_unset() {
     let held = text(&run("serve --help").stdout).to_owned();
     let named = held.split("[env: ").skip(1);
     let mut names: Vec<_> = named.filter_map(|rest| rest.split('=').next()).collect();
-    assert_eq!(names.len(), 53, "{names:?}");
+    assert_eq!(names.len(), 54, "{names:?}");
     names.retain(|name| *name != "CHATROOM_HOST");
     command.envs(names.iter().map(|name| (name, "")));
     command.args(["--host", &host.to_string()]);

@@ -6,7 +6,7 @@
 use crate::disk::DriverDisk;
 use crate::kernel::{Descriptor, Kernel};
 use crate::observed::Shared;
-use chatroom_driver::{Accept, Addresses, Attempt, Driver, NoObserver, System};
+use chatroom_driver::{Accept, Addresses, Attempt, Driver, NoObserver, Progress, System};
 use chatroom_machine::{
     Action, ApiMisuse, Checked, Checks, Conn, Dialled, Disconnect, Duration, Event, Incoming,
     Instant, Level, ListenerId, Machine, Refused, Timeout,
@@ -239,7 +239,7 @@ fn with_each_pause(check: impl Fn(u32, &Probe)) {
         let mut driver = start(Probe::default(), pause_before);
         for _ in 0..3 {
             driver.system().pass_second();
-            let _ = driver.accept(LISTENER);
+            while driver.accept(LISTENER) == Progress::More {}
             driver.system().pass_second();
             let _ = driver.readable(Conn::new(0, 0));
             driver.expire();

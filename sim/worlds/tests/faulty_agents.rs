@@ -505,8 +505,11 @@ fn a_silent_change_to_a_large_state_is_noticed_after_a_crash() {
 
 #[test]
 fn the_last_server_with_the_old_handler_repairs_its_successor() {
-    with_grid("voters=3", STORE, |grid| {
+    // The other agent stays where it is, so that once leaders are balanced, the wallet's leader has
+    // no reason to hand it over during the deploy.
+    with_grid("voters=3", "type=kv voters=1", |grid| {
         grid.ask(0, "pad 3000000");
+        grid.wait(6_000);
         let leads = |host: &u16| grid.ask(*host, "status").contains("leads=[wallet");
         let old = SERVERS.into_iter().find(leads).unwrap();
         let new = [(old + 1) % 3, (old + 2) % 3];
