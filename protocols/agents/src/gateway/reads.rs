@@ -180,6 +180,15 @@ impl Gateway {
         number
     }
 
+    /// Gives a client's batch a later deadline.
+    pub(crate) fn extend_batch(&mut self, conn: Conn, deadline: Instant) {
+        if let Some(batch) = self.reads(conn).and_then(|reads| reads.batch.as_mut()) {
+            let before = core::mem::replace(&mut batch.deadline, deadline);
+            self.readers.by_deadline.remove(&(before, conn));
+            self.readers.by_deadline.insert((deadline, conn));
+        }
+    }
+
     /// Ends a client's batch. Reads have no effect, so its outstanding results can be ignored.
     pub(crate) fn end_batch(&mut self, conn: Conn) -> Option<Batch> {
         let batch = self.reads(conn)?.batch.take()?;

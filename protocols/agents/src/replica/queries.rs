@@ -75,6 +75,11 @@ impl Queries {
         !self.queue.is_empty()
     }
 
+    /// Returns whether the last pass used up its budget, and left queries unanswered.
+    pub(crate) fn have_backlog(&self) -> bool {
+        self.resumes_at.is_some() && self.are_queued()
+    }
+
     pub(super) fn await_index(&self) -> bool {
         self.queue
             .back()

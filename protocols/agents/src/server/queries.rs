@@ -36,6 +36,8 @@ use chatroom_machine::{Conn, Duration, Instant};
 const BATCH_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// The size in bytes at which a batch takes no more messages.
 const MAX_BATCH_BYTES: usize = 16 << 10;
+/// A result of up to this many bytes is sent even while replies are held back.
+const SMALL_RESULT: usize = 4 << 10;
 
 impl Agents {
     /// Queues a message if it can bypass the log, and returns whether it can.
@@ -201,6 +203,12 @@ impl Agents {
         let Some(&client) = client.filter(|_| id.incarnation == self.incarnation) else {
             return;
         };
+        // Many clients may have asked before the first replies used up their memory budget. A read
+        // has no effect, so it starts over once there is room.
+        if result.size() > SMALL_RESULT && cx.is_backpressured(client) {
+            self.cancel_batch(client);
+            return;
+        }
         match self.gateway.first_read(client) {
             Some(ReadKind::Message { .. }) => self.handle_replies(cx, client, group, result),
             Some(ReadKind::Watch { .. }) => self.handle_watch_result(cx, client, result),
@@ -441,10 +449,24 @@ impl Agents {
         while let Some(&(deadline, client)) = self.gateway.readers.by_deadline.first()
             && deadline <= cx.now()
         {
-            if self.cancel_batch(client) {
+            if self.waits_behind_results(client) {
+                let deadline = self.batch_deadline(cx.now(), None);
+                self.gateway.extend_batch(client, deadline);
+            } else if self.cancel_batch(client) {
                 self.retry_read(cx, client);
             }
         }
+    }
+
+    /// Returns whether a client's batch waits for a local replica that is busy answering earlier
+    /// queries. The log would be no quicker, and would produce replies regardless of the clients'
+    /// memory budget.
+    fn waits_behind_results(&self, client: Conn) -> bool {
+        let batch = self.gateway.clients[&client].reads.batch.as_ref();
+        batch
+            .and_then(|batch| self.directory.find_group(*batch.awaited.front()?))
+            .and_then(|group| self.replicas[group].as_ref())
+            .is_some_and(|replica| replica.queries.have_backlog())
     }
 }
 
