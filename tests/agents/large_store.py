@@ -100,8 +100,9 @@ class Trial:
         async with Store(addresses, timeout=PATIENCE) as store:
             while True:
                 count, begin = self.acknowledged[number], time.monotonic()
-                swapped = await store.cas(f"counter/{number}", str(count) if count else None, str(count + 1))
-                assert swapped, f"counter/{number} is not {count}"
+                key = f"counter/{number}"
+                swapped = await (store.cas(key, str(count), str(count + 1)) if count else store.create(key, "1"))
+                assert swapped, f"{key} is not {count}"
                 self.acknowledged[number] += 1
                 self.slowest = max(self.slowest, time.monotonic() - begin)
                 await asyncio.sleep(THINK_TIME)
