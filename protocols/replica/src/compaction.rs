@@ -3,10 +3,12 @@
 
 use chatroom_consensus::{Log, Value};
 
-/// A snapshot is due after one command for this many of its bytes. A gigabyte is then followed by
-/// at most 3 million commands, which take seconds to replay.
+/// A snapshot is due once the log has one command for every this many bytes of the last snapshot. A
+/// snapshot of a gigabyte is then followed by at most 3 million commands, which take seconds to
+/// replay.
 const BYTES_PER_COMMAND: usize = 384;
-/// So few commands are replayed in a fraction of a second, and never make a snapshot due.
+/// Up to this many commands never make a snapshot due, since they are replayed in a fraction of a
+/// second.
 const MIN_COMMANDS: usize = 100_000;
 /// The log that is kept in memory is the state's size divided by this number.
 const RETAINED_DIVISOR: usize = 16;
@@ -16,7 +18,7 @@ const MAX_TRIMMED: usize = 1_024;
 /// Decides when a snapshot is due.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Compaction {
-    /// How many bytes of log never make a snapshot due.
+    /// A log of fewer bytes than this never makes a snapshot due by its size.
     pub min_log: usize,
     /// How many bytes of log may follow each byte of a snapshot. A higher ratio writes less, but
     /// needs more space and lengthens a restart.
@@ -44,7 +46,8 @@ pub struct Retention {
     pub min_log: usize,
     /// The size of the state in bytes.
     pub state: usize,
-    /// The first slot that a peer needs after the snapshot that it is getting, if there is one.
+    /// The first slot that a peer needs after the snapshot that it is receiving, or `None` if no
+    /// peer receives one.
     pub needed_from: Option<u64>,
 }
 
@@ -63,7 +66,8 @@ impl Retention {
         if bytes < kept + self.min_log {
             return None;
         }
-        // Once the log is much larger than the state, a second snapshot is the cheaper way.
+        // Once the log is much larger than the state, sending that peer a second snapshot is
+        // cheaper than keeping the log.
         let most = self.state + 64 * self.min_log;
         let dropped = sizes.take(MAX_TRIMMED).take_while(|(slot, size)| {
             bytes -= size;

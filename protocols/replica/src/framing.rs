@@ -1,4 +1,6 @@
-//! Decodes the frames of clients, in which any word may be written `LENGTH-BYTES`.
+//! Decodes the *frames* of clients: length-prefixed requests, the binary alternative to lines. Any
+//! word in a frame may be written `LENGTH-BYTES`: its length in decimal, a hyphen, and its raw
+//! bytes.
 
 use crate::escape::{HYPHEN, push_word};
 use crate::numbers::push_number;
@@ -6,7 +8,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// A decoded word may be one byte longer, so this much spare capacity usually avoids a copy.
+/// The spare capacity in bytes of a buffer for a decoded frame. Decoding may lengthen a word by one
+/// byte, so this much usually avoids a reallocation.
 pub const SPARE: usize = 8;
 
 /// Appends `LENGTH-BODY`.

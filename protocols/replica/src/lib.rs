@@ -1,9 +1,9 @@
 //! The rules that a replica follows on top of a consensus log. Two protocols host replicas:
-//! `chatroom-paxos` runs one group, and `chatroom-agents` runs many. Each has its own messages and
-//! files, and both take their rules from this crate, which does no I/O.
+//! `chatroom-paxos` runs one replica group, and `chatroom-agents` runs many. Each has its own
+//! messages and files, and both take their rules from this crate, which does no I/O.
 //!
-//! A service implements [`StateMachine`]. The hidden modules serve only the hosts and the store,
-//! which depend on this crate's exact version.
+//! A service implements [`StateMachine`]. The hidden modules serve only those two *hosts* and the
+//! key-value store, which depend on this crate's exact version.
 #![no_std]
 #![deny(clippy::float_arithmetic)]
 

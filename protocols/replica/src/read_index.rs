@@ -4,7 +4,8 @@
 //! A replica asks the leader how far it must apply the log before it answers ([`Requests`]). The
 //! leader notes its first undecided slot, and replies with it once a quorum has confirmed that they
 //! promised no higher ballot ([`Rounds`]). Both sides have one exchange in flight, and whatever
-//! arrives meanwhile shares the next one. The host sends the messages.
+//! arrives meanwhile shares the next one. The protocol that hosts the replica sends the messages. A
+//! *ballot* corresponds to Raft's term, and a *slot* to a log index.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -16,7 +17,8 @@ use chatroom_machine::Instant;
 pub struct ReadId {
     /// The requesting replica.
     pub server: u32,
-    /// The epoch of `server`, so that it ignores replies from before a restart.
+    /// A number that changes when `server` restarts, so that it ignores replies to its requests
+    /// from before the restart.
     pub epoch: u64,
     /// The request's sequence number within the epoch.
     pub number: u64,

@@ -1,4 +1,9 @@
 //! The interface of a service on the replicated log.
+//!
+//! *Watchers* are the clients that have sent `watch` to follow the log. A *frame* is a
+//! length-prefixed request or reply, the binary alternative to a line. A service's *rules* are the
+//! meaning of its commands. They have versions, so that a stored log keeps its meaning when a later
+//! release changes them.
 
 use crate::escape::to_text;
 use crate::usage::Usage;
@@ -84,8 +89,8 @@ pub trait StateMachine: Clone + fmt::Debug + Default + Hash {
     /// another server misses the acknowledged command.
     const REPLIES_FIRST: bool = false;
 
-    /// Whether clients may let a server crash at a certain step of the
-    /// protocol, as the lab does.
+    /// Whether clients may let a server crash at a certain step of the protocol, as the course lab
+    /// on Paxos does.
     const CRASH_POINTS: bool = false;
 
     /// Whether clients may send frames: see [`Protocol::FRAMES`](chatroom_core::Protocol::FRAMES).

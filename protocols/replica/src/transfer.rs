@@ -20,8 +20,8 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// Returns which bytes of the sender's snapshot answer a request for this position. A request
-    /// for another snapshot starts over.
+    /// Returns which bytes answer a request for this position, if the sender's snapshot is at
+    /// `slot` and has `length` bytes. A request for another snapshot starts over.
     #[must_use]
     pub fn answer(self, slot: u64, length: usize) -> Range<usize> {
         let offset = usize::try_from(self.offset).unwrap_or(usize::MAX);
@@ -40,7 +40,7 @@ impl Cursor {
         self.offset == 0 && current.is_none_or(|current| current.slot != self.slot)
     }
 
-    /// Moves past a chunk of `length` bytes and returns `true`, if the chunk is at this position.
+    /// If `chunk` starts at this position, moves past its `length` bytes and returns `true`.
     pub fn accept(&mut self, chunk: Self, length: usize) -> bool {
         let is_next = *self == chunk;
         if is_next {

@@ -10,7 +10,8 @@ pub const QUOTA_METRIC: (&str, &str) = ("quota_bytes", "Bytes beyond which write
 pub const EXPECTED_SIZE: &str = "expected a size such as 4096, 64KiB, 512MiB or 2GiB";
 
 const WARN_PERCENT: u64 = 80;
-/// Writes are refused before the last byte is used, so a service counts as full from here.
+/// Writes are refused before the last byte is used, so a service counts as full from this
+/// percentage of its quota on.
 const FULL_PERCENT: u64 = 99;
 
 /// How much of its quota a service uses.
@@ -29,7 +30,7 @@ impl Usage {
             .unwrap_or(100)
     }
 
-    /// Returns the word by which `status` warns, if there is a reason to.
+    /// Returns the word with which `status` warns of high usage, or `None` below `WARN_PERCENT`.
     #[must_use]
     pub fn level(self) -> Option<&'static str> {
         match self.percent() {
@@ -39,7 +40,7 @@ impl Usage {
         }
     }
 
-    /// Returns the warning for the log of a server, if there is a reason for one.
+    /// Returns the warning for the server's log, or `None` below `WARN_PERCENT`.
     #[must_use]
     pub fn warning(self, name: &str) -> Option<Warning> {
         self.level().map(|_| Warning::NearlyFull {

@@ -2,7 +2,8 @@
 //!
 //! A watch starts to wait and is woken without a read index: a replica applies only decided
 //! changes, in order, so one that lags delivers them late but leaves no gap. Only the reply that
-//! nothing has changed needs a read index, which the host gets when the watch expires.
+//! nothing has changed needs a read index, which the *host*, the protocol that runs the replica,
+//! gets when the watch expires.
 
 use crate::escape::{escape, unescape};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -12,7 +13,8 @@ use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
 use core::ops::Bound::{Included, Unbounded};
 
-/// How long a watch waits without `wait MS`, or while it holds up later requests of its client.
+/// How long a watch waits if its request has no prefix `wait MS`, or while it holds up later
+/// requests of its client.
 pub const DEFAULT_WAIT: Duration = Duration::from_millis(1_000);
 /// The largest `MS` of `wait MS`.
 pub const MAX_WAIT_MILLIS: u64 = 600_000;
@@ -76,9 +78,9 @@ pub trait ChangeLog {
     fn visit_keys(&self, after: u64, visit: &mut dyn FnMut(&[u8])) -> bool;
 }
 
-/// The waiting watches of one replica, each with the host's `Id` and data `T`. The host bounds their
-/// number. A watch leaves with its revision advanced past the changes to other keys, which may have
-/// been compacted away meanwhile.
+/// The waiting watches of one replica, each with the host's `Id` and data `T`. The host bounds
+/// their number. When a watch is removed, its revision is advanced past the changes to other keys,
+/// because those may have been compacted away meanwhile.
 #[derive(Clone, Debug, Hash)]
 pub struct Watches<Id, T> {
     /// No change up to this revision concerns a waiting watch.

@@ -1,4 +1,8 @@
 //! A key-value store: its state, the commands for single keys, and its `StateMachine` interface.
+//!
+//! The store's *rules* are the versioned meaning of its commands: a log that began under
+//! `Rules::V0` switches to `Rules::V1` at one position. A *frame* is a length-prefixed request or
+//! reply, the binary alternative to a line.
 
 mod apply;
 mod history;
@@ -36,7 +40,8 @@ use query::{Query, ReplyBuffer};
 use rules::Rules;
 use update::Update;
 
-/// The quota of a `StateMachine` in bytes, whose snapshot must fit into one storage record.
+/// The quota in bytes when the store runs as a `StateMachine`, since its snapshot must then fit
+/// into one storage record.
 const MAX_SIZE: usize = 40 << 20;
 /// The part of an error that lists the valid commands.
 const EXPECTED: &str = "expected put K V, get K, cas K OLD NEW, delete K, scan PREFIX, cad K OLD, txn STEPS, \
@@ -343,7 +348,8 @@ impl StateMachine for KeyValue {
             .into()
     }
 
-    /// Also switches shortly before the old rules would refuse a command that the new ones allow.
+    /// Asks for the new rules if the command requires them, and also shortly before the old rules
+    /// would refuse a command that the new ones allow.
     fn wanted_rules_version(&self, command: &[u8]) -> u32 {
         let is_near = |used: usize, limit: usize| used > limit / 10 * 9;
         let is_tight = is_near(self.used() + "%XX".len() * command.len(), MAX_SIZE)

@@ -317,7 +317,8 @@ impl Pairs {
         }
     }
 
-    /// Returns the leaf that has the pair of a rank, and the pair's index in it.
+    /// Returns the leaf that has the pair at index `rank` in key order, and the pair's index in
+    /// that leaf.
     fn locate(&self, mut rank: usize) -> Option<(&Leaf, usize)> {
         count_step();
         let mut node = self.root.as_ref().filter(|_| rank < self.count)?;

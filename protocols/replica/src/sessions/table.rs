@@ -1,4 +1,5 @@
-//! The table of sessions: the last request of each, its reply, and the order of eviction.
+//! The table of client sessions, with which a retried request takes effect only once. It has the
+//! last request of each session, the reply to that request, and the order of eviction.
 
 use crate::numbers::number;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -44,11 +45,12 @@ pub fn no_session(id: u64) -> String {
 pub struct Capacity {
     /// The maximum number of sessions.
     pub sessions: usize,
-    /// The maximum total size of the long replies, in bytes.
+    /// The maximum total size of the replies in bytes, not counting the first `SHORT_REPLY` bytes
+    /// of each.
     pub reply_bytes: usize,
 }
 
-/// The state of one session. `R` is the host's form of a reply.
+/// The state of one session. `R` is the type in which the table's owner keeps a reply.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Session<R> {
     /// The number of the last request, or 0 before the first.

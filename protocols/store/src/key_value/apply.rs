@@ -59,8 +59,8 @@ impl KeyValue {
             + held
     }
 
-    /// Checks that the quota allows a command. One that frees as much as it adds always passes, so
-    /// that a store above a lowered quota can shrink.
+    /// Checks that the quota allows a command. A command that frees as much as it adds always
+    /// passes, so that a store above a lowered quota can shrink.
     fn check_quota(
         &self,
         host: &Host,
@@ -102,7 +102,7 @@ impl KeyValue {
     /// Writes a pair without a lease. The caller must have checked the quota.
     fn set(&mut self, key: &[u8], value: &[u8]) {
         let rules = self.rules;
-        // The end of a restore gives all keys their revision at once, by raising the base.
+        // The end of a restore gives all keys their revision at once, by raising `base_revision`.
         let tag = if rules == Rules::V0 || self.restoration.is_some() {
             0
         } else {

@@ -23,7 +23,7 @@ pub(super) struct History {
     /// The current revision, which each command that changes keys increases by one.
     pub(super) revision: u64,
     /// All changes after this revision are kept. `None` until a client asks for a revision: a store
-    /// that nobody watches does not pay for it.
+    /// that nobody watches does not pay for retaining changes.
     pub(super) kept_after: Option<u64>,
     /// The retained changes, ordered by revision and key.
     changes: VecDeque<Change>,
@@ -72,7 +72,8 @@ impl History {
         self.revision + u64::from(self.is_open)
     }
 
-    /// Records a put, or a delete for `None`, in the next revision, whose keys must ascend.
+    /// Records a put, or a delete for `None`, in the next revision. The keys of one revision must
+    /// be recorded in ascending order.
     pub(super) fn record(&mut self, rules: Rules, key: &[u8], value: Option<&[u8]>) {
         self.is_open = true;
         if self.kept_after.is_some() {
@@ -127,8 +128,8 @@ impl History {
         self.changes.len()
     }
 
-    /// Returns the changes without the first `count`, as snapshots store them: the tag is the
-    /// revision, and the value is empty for a delete and has the prefix `=` for a put.
+    /// Returns the changes without the first `count`, as the pairs that snapshots store: a pair's
+    /// `tag` is the revision, and the value is empty for a delete and has the prefix `=` for a put.
     pub(super) fn skip(&self, count: usize) -> impl Iterator<Item = Pair<'_>> {
         self.changes.iter().skip(count).map(Change::as_pair)
     }

@@ -1,5 +1,8 @@
-//! The interface for a host that logs clients' requests as they are and has a clock in its log, as
-//! agents do. A request is parsed once, when it is executed.
+//! The interface for a *host*, the protocol that replicates the store, if that host logs clients'
+//! requests unparsed and timestamps its log entries, as agents do. A request is parsed once, when
+//! it is executed.
+//!
+//! An *alarm* is a timer that the store asks the host for, in order to end leases.
 
 use super::apply::Outcome;
 use super::query::Query;
@@ -21,7 +24,7 @@ const MAX_EXPIRIES: usize = 2_048;
 pub struct Host {
     /// The position of the command in the log.
     pub index: u64,
-    /// The time of the log, if it has a clock.
+    /// The command's time on the log's clock, or `None` if the host does not timestamp its entries.
     pub now: Option<Duration>,
     /// The maximum size of the store in bytes.
     pub quota: usize,
@@ -34,7 +37,8 @@ pub struct Host {
 }
 
 impl Host {
-    /// Describes a host of the `StateMachine` trait, which limits commands rather than values.
+    /// Describes a host that runs the store through the `StateMachine` trait. Such a host limits
+    /// the length of commands rather than of values.
     pub(super) const fn of_state_machine(index: u64) -> Self {
         Self {
             index,
@@ -56,8 +60,8 @@ impl KeyValue {
         matches!(name, b"get" | b"stat" | b"scan" | b"watch" | b"wait")
     }
 
-    /// Returns the only key that a request reads or writes, or `None` if it may concern several.
-    /// An invalid request has the empty key, since any store can report the mistake.
+    /// Returns the only key that a request reads or writes, or `None` if it may concern several. An
+    /// invalid request has the empty key, since any shard can report the mistake.
     #[must_use]
     pub fn only_key(request: &[u8]) -> Option<Cow<'_, [u8]>> {
         let (name, mut rest) = split_word(request).unwrap_or((request, b""));

@@ -1,12 +1,14 @@
 //! Leases, and the keys that are deleted when they expire.
 //!
-//! If the host's log has a clock, each lease has a deadline on it. Otherwise the host goes by the
-//! lease's timer id, which every renewal replaces: when the leader has seen a timer id for the
-//! lease's TTL, it proposes an `expire` command with that id. The command has no effect if the lease
-//! was renewed in the meantime.
+//! The *host* is the protocol that replicates the store. If the host timestamps its log entries,
+//! each lease has a deadline on that clock. Otherwise the host goes by the lease's timer id, which
+//! every renewal replaces: when the leader has seen a timer id for the lease's TTL, it proposes an
+//! `expire` command with that id. The command has no effect if the lease was renewed in the
+//! meantime.
 //!
-//! There can be millions of leases, so all tables are trees that clones share. Numbers in their keys
-//! are big-endian, to sort by value.
+//! There can be millions of leases, so all tables are trees that clones share. Numbers in their
+//! keys are big-endian, to sort by value. Besides its key and value, each entry of a tree holds one
+//! number, its *tag*.
 
 use super::rules::Rules;
 use crate::pairs::{Pair, Pairs};
@@ -29,7 +31,8 @@ pub(super) struct Leases {
     pub(super) all: Pairs,
     /// The timer ids, each tagged with its lease's id.
     timers: Pairs,
-    /// The deadlines, each followed by and tagged with its lease's id.
+    /// The deadlines. Each key is a deadline followed by its lease's id, and is tagged with that
+    /// id.
     deadlines: Pairs,
     /// The leased keys, each tagged with its lease's id.
     pub(super) holders: Pairs,
@@ -48,8 +51,8 @@ pub(super) struct Lease {
     pub(super) timer: u64,
     /// The time of expiry in microseconds, or 0 if the host goes by `timer`.
     pub(super) deadline: u64,
-    /// Whether `ttl` has made the lease for one key. It ends when that key changes, and clients
-    /// cannot name it.
+    /// Whether the command `ttl` has created the lease for a single key. Such a lease ends when
+    /// that key changes, and clients cannot name it.
     pub(super) is_private: bool,
     /// The total [size](Rules::held_size) of the keys attached to this lease, in bytes.
     pub(super) size: usize,

@@ -36,8 +36,9 @@ impl Scan {
     }
 }
 
-/// The first of the pairs that were added, as many as fill a page. Merging pages leaves no gap: a
-/// page that has dropped pairs is full, so the merged one ends at its last key or before.
+/// One page of a scan: of all pairs that were added, those with the lowest keys, as many as fill a
+/// page. Merging pages leaves no gap: a page that has dropped pairs is full, so the merged page
+/// ends at or before that page's last key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanPage {
     pairs: BTreeMap<Vec<u8>, Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Parses and answers queries, as lines or as frames.
+//! Parses and answers queries, as lines of text or as length-prefixed frames.
 
 use super::apply::RESTORING;
 use super::{KeyValue, last_key};
@@ -158,7 +158,8 @@ impl KeyValue {
         }
     }
 
-    /// Returns the ranks of the keys that start with `prefix` and sort after `after`.
+    /// Returns the ranks, or indexes in key order, of the keys that start with `prefix` and sort
+    /// after `after`.
     fn ranks(&self, prefix: &[u8], after: &[u8]) -> Range<usize> {
         // A zero byte makes the next possible key.
         let start = self.pairs.rank(prefix.max(&[after, &[0]].concat()));
@@ -199,7 +200,8 @@ impl ChangeLog for KeyValue {
     }
 }
 
-/// Access for hosts, which index watches and merge the scans of shards.
+/// Access for the protocols that replicate the store, which index watches and merge the scans of
+/// shards.
 #[doc(hidden)]
 impl KeyValue {
     /// Returns the revision of the latest change.

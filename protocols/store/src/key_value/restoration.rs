@@ -81,7 +81,8 @@ impl KeyValue {
     }
 }
 
-/// Prepares a store for a host whose log has a clock, which is at 0.
+/// Methods that prepare a store to run as an agent, whose log has a clock for leases. That clock
+/// starts at 0.
 #[doc(hidden)]
 impl KeyValue {
     pub const RESTORING: &'static str = super::apply::RESTORING;
@@ -102,8 +103,8 @@ impl KeyValue {
         copy
     }
 
-    /// Divides the keys among buckets. A lease can't span buckets, so each of its keys gets a time to
-    /// live instead.
+    /// Divides the keys among the buckets of a sharded agent, each of which is a separate store. A
+    /// lease can't span buckets, so each of its keys gets a time to live instead.
     pub fn split(&self, bucket_of: impl Fn(&[u8]) -> u16) -> BTreeMap<u16, Self> {
         let host = Host {
             now: Some(Duration::ZERO),

@@ -1,10 +1,12 @@
-//! The versions of the store's rules, and how each counts bytes. Stored logs are replayed, so an
-//! entry keeps the meaning that it had when it was written.
+//! The versions of the store's *rules*, which say what its commands do and how bytes count against
+//! the quota. Stored logs are replayed, so an entry keeps the meaning that it had when it was
+//! written.
 
 use super::KeyValue;
 use chatroom_replica::escape::escaped_len;
 
-/// The least that a pair counts, which bounds the memory and snapshot size of tiny pairs.
+/// The minimum number of bytes that a pair counts against the quota, which bounds the memory and
+/// snapshot size of tiny pairs.
 const MIN_PAIR_SIZE: usize = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

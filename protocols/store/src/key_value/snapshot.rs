@@ -1,6 +1,6 @@
-//! The store's snapshot format: `v1`, then blocks. Each is a length-prefixed word whose first byte
-//! names its section, so a reader needs only one block at a time. The counters are decimal numbers,
-//! and the tables are [encoded pairs](Pair::encode).
+//! The store's snapshot format: `v1`, then blocks. Each block is a length-prefixed byte string
+//! whose first byte names its section, so a reader needs only one block at a time. The counters are
+//! decimal numbers, and the tables are [encoded pairs](Pair::encode).
 //!
 //! Equal stores have equal snapshots, whatever their trees look like and however the snapshot is
 //! cut into chunks. Replicas rely on that to compare their states.
@@ -142,7 +142,7 @@ impl KeyValue {
         Some(())
     }
 
-    /// Appends the counters that both formats have.
+    /// Appends the counters that this format shares with the format of `Rules::V0`.
     pub(super) fn write_counters(&self, out: &mut Vec<u8>) {
         let optional = |number: Option<u64>| number.map_or(0, |number| number + 1);
         push_number(out, self.history.revision);

@@ -1,6 +1,6 @@
-//! The snapshot format under `Rules::V0`, which earlier releases share. It starts with the pairs. If
-//! the store has used transactions, leases, revisions or a restore, then its counters, leases,
-//! leased keys and recent changes follow.
+//! The snapshot format under `Rules::V0`, which earlier releases also read and write. It starts
+//! with the pairs. If the store has used transactions, leases, revisions or a restore, then its
+//! counters, leases, leased keys and recent changes follow.
 
 use super::KeyValue;
 use super::leases::Lease;

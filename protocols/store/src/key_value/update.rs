@@ -31,7 +31,8 @@ pub(super) enum Update<'a> {
     /// Expires the lease with this timer id, unless it was renewed. Only servers send this command.
     Expire(u64),
     Revision,
-    /// The query `stat`, which a server sends through the log to switch the rules.
+    /// The query `stat`, which a server sends through the log so that the store switches to
+    /// `Rules::V1`, under which keys have revisions.
     Stat(&'a [u8]),
     BeginRestoration,
     /// A step of the restore from backup that has this id.

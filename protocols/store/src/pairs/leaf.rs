@@ -21,8 +21,8 @@ pub(super) struct Leaf {
     /// The offset of each pair in `bytes`, in key order. One more than `WIDTH` fits until the
     /// leaf is split.
     offsets: [u32; WIDTH + 1],
-    /// The version of this leaf that a snapshot was reading at a write, which still holds the
-    /// unchanged pairs. Scattered writes reach nearly all leaves during a large snapshot, so
+    /// If this leaf was written while a snapshot shared it, the shared version, which still holds
+    /// the unchanged pairs. Scattered writes reach nearly all leaves during a large snapshot, so
     /// copying each would double the store's memory. A base has no base itself.
     base: Option<Arc<Self>>,
 }
@@ -191,7 +191,7 @@ impl Leaf {
         }
     }
 
-    /// Appends some pairs of a leaf with greater keys.
+    /// Appends the pairs of `other` in `range`. Their keys must be greater than this leaf's.
     pub(super) fn copy_from(&mut self, other: &Self, range: core::ops::Range<usize>) {
         self.bytes
             .reserve_exact(range.clone().map(|at| other.inline(at).encoded_len()).sum());
