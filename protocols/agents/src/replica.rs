@@ -1,5 +1,14 @@
 //! One replica of a group. It drives consensus, applies committed values and, as leader, sends the
 //! agent's outgoing messages.
+//!
+//! A *group* is the replicas of one shard of an agent, which share a log. A *value* is the contents
+//! of one log slot. The group holds key *buckets*, each an instance of the agent's state with an
+//! outbox. A *stream* is the numbered messages from one bucket to one receiver, and an *endpoint*
+//! is a sender or receiver: a bucket, a server or a group. An *envelope* is a message with the
+//! endpoint to which the server must route it.
+//!
+//! The *table* is the versioned cluster metadata that places replicas and buckets. The *journal* is
+//! the write-ahead log that all replicas of a server share, and a *checkpoint* is a snapshot in it.
 
 mod apply;
 mod backup;
@@ -82,9 +91,9 @@ pub(crate) struct Replica {
     /// How many times this non-durable group has restarted empty. See [`ReplicaEnv::generation`].
     pub(crate) generation: u64,
     pub(crate) state: State,
-    /// The servers whose replicas have a session with this one. Each maps to the placement table
-    /// version that created its replica or last changed the chain; the session restarts if that
-    /// changes.
+    /// The servers whose replicas have a session with this one: both are connected, and know of
+    /// each other from the table. Each server maps to the table version that created its replica or
+    /// last changed the chain; the session restarts if that changes.
     pub(crate) paired: BTreeMap<u32, u64>,
     reconfiguration: Reconfiguration,
     /// An estimate of the state's size in bytes: the last snapshot plus all values applied since.
@@ -185,10 +194,11 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) servers: u32,
     pub(crate) incarnation: u64,
     pub(crate) now: Instant,
-    /// The format that all servers of the grid support.
+    /// The version of the format of records and messages that all servers of the grid support.
     pub(crate) format: Format,
-    /// Whether all replicas of the group support format 1. Older releases ignore the first id that
-    /// an epoch encodes, and would hand out different ids.
+    /// Whether all replicas of the group support format 1. From that format on, a group's epoch,
+    /// which identifies its history, encodes the number from which lock tokens, lease ids and
+    /// revisions count. Older releases ignore that number, and would hand out different ids.
     pub(crate) replicas_are_current: bool,
     pub(crate) observes: bool,
     /// How many times the group is known to have restarted empty. Replicas ignore messages from
@@ -196,7 +206,8 @@ pub(crate) struct ReplicaEnv<'a> {
     pub(crate) generation: u64,
     /// How many bytes of committed values stay in memory for lagging replicas, at least.
     pub(crate) kept: usize,
-    /// The bounds of the group's backlog, by this server's options.
+    /// The limits on the group's pending timers and unacknowledged messages and replies, from this
+    /// server's options.
     pub(crate) bounds: Bounds,
     /// How many bytes of a snapshot are written or stored at a time.
     pub(crate) chunk_size: usize,
@@ -429,7 +440,8 @@ impl Replica {
         }
     }
 
-    /// Sends a proposal to the next replica of a chain that is up, unless this one is its tail.
+    /// With chain replication, passes a proposal on to the next replica that is up, unless this
+    /// replica is the chain's tail.
     fn pass_on(
         &mut self,
         env: ReplicaEnv<'_>,
@@ -729,8 +741,8 @@ impl Replica {
         self.serve_queries(env, outputs);
     }
 
-    /// Updates the backpressure level. Pauses log time while the group has no quorum, is too full
-    /// to fire timers, or is shutting down.
+    /// Updates the backpressure level. Pauses log time, the clock with which the leader timestamps
+    /// values, while the group has no quorum, is too full to fire timers, or is shutting down.
     fn throttle(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         let pressure = self.state.backlog.pressure(env.bounds.high_water);
         if core::mem::replace(&mut self.pressure, pressure) < pressure {

@@ -1,5 +1,10 @@
 //! The replicated state of a group: the agent's key buckets, with their timers, outboxes and
 //! deduplication records. It depends only on the log, so it is the same on all replicas.
+//!
+//! A *group* is the replicas of one shard of an agent, as the *table of agents*, the cluster
+//! metadata, places them. A *value* is the contents of one log slot, and a *turn* is the handling
+//! of one message by the agent. A *stream* is the numbered messages from one sender to one
+//! receiver. A *position* in a stream is the sender's epoch and a sequence number.
 
 mod audit;
 mod backlog;
@@ -134,9 +139,10 @@ pub(crate) struct State {
     pub(crate) buckets: BTreeMap<u16, Bucket>,
     pub(crate) moves: Moves,
     pub(crate) rehash: Rehash,
-    /// No lock expires before this time of the log. Not stored.
+    /// No lock of a lock agent expires before this log time. Not stored in snapshots.
     next_expiry: Option<u64>,
-    /// The cached total size of a store's buckets, which each turn updates. Not stored.
+    /// The cached total size of a key-value store's buckets, which each turn updates. Not stored in
+    /// snapshots.
     used: Option<usize>,
     /// The pending timers: (due time, creation order) maps to (bucket, payload).
     pub(crate) timers: BTreeMap<(u64, u64), (u16, Vec<u8>)>,
@@ -195,7 +201,8 @@ pub(crate) struct Effects {
     pub(crate) acquired: Vec<u16>,
     /// Whether a migration of keys or a restore has ended, during which messages had no effect.
     pub(crate) resumed: bool,
-    /// A log line for each value that the migration has put under another key.
+    /// A log line for each value that a store's key migration has put under another key, because
+    /// its own key already had a different value.
     pub(crate) conflicts: Vec<String>,
     /// Acknowledgements of bucket chunks, as (source group, (bucket, move number), bytes received).
     pub(crate) arrived: Vec<(GroupId, (u16, u64), u64)>,
@@ -205,7 +212,8 @@ pub(crate) struct Effects {
     pub(crate) panicked: bool,
     /// How many messages and timers the agent has handled.
     pub(crate) turns: usize,
-    /// What an unfinished restore had loaded, if another attempt has begun.
+    /// The data of an unfinished restore from backup that a new attempt has discarded, for the
+    /// server to free gradually.
     pub(crate) garbage: Garbage,
     /// A reusable buffer for a turn's outputs. It is empty between turns.
     pub(crate) outputs: Vec<Output>,

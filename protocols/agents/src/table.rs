@@ -1,6 +1,9 @@
 //! The table of agents: a grid's versioned metadata, which lists its agents and their replica
 //! groups, and places replicas on servers and key buckets on shards.
 //!
+//! A *bucket* is one instance of an agent's state. A sharded agent hashes its keys to buckets, and
+//! any other agent has one.
+//!
 //! A reconfiguration takes three versions of the table. Each is committed once enough replicas have
 //! durably completed the previous one. A version describes a desired state rather than an action,
 //! so a new leader can resume after a crash, and a new reconfiguration can replace an unfinished
@@ -52,7 +55,8 @@ pub struct Table {
     pub(crate) settled: u64,
     /// The desired agents during [`Stage::Preparing`]; empty otherwise.
     goal: Vec<AgentSpec>,
-    /// The zone of every server that the grid has ever had, or [`REMOVED`](crate::composition::REMOVED).
+    /// The zone (failure domain) of every server that the grid has ever had, or
+    /// [`REMOVED`](crate::composition::REMOVED).
     pub(crate) zones: Vec<String>,
     pub(crate) agents: Vec<TableEntry>,
     /// The ids of the removed agents. Messages to them are acknowledged and dropped.

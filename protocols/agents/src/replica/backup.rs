@@ -1,4 +1,7 @@
 //! A replica's part in a backup or restore.
+//!
+//! For a backup, the leader *pauses*: it stops proposing while the leaders of all replica groups
+//! copy their states. The *coordinator* is the server whose client asked for the backup or restore.
 
 use super::{Log, Replica, ReplicaEnv};
 use crate::message::Entry;
@@ -20,8 +23,8 @@ impl Replica {
             }
     }
 
-    /// Stops proposing for the backup that `server` coordinates, at most `until` then. This aborts
-    /// the pause of any other backup.
+    /// Stops proposing for the backup that `server` coordinates. The pause is aborted if it has not
+    /// ended by `until`. This aborts the pause of any other backup.
     pub(crate) const fn pause(&mut self, server: u32, until: Instant) {
         self.proposals.pause = Some((server, Pause::Holding { until }));
     }
@@ -39,8 +42,9 @@ impl Replica {
         }
     }
 
-    /// Returns a copy of the state, and how many undecided values were applied to it. A lost leader
-    /// may have acknowledged the values that this replica has only accepted.
+    /// For a backup without a quorum, returns a copy of the state, and how many undecided values
+    /// were applied to the copy. Values that this replica has only accepted are included, because a
+    /// leader that is now lost may have acknowledged them to clients.
     pub(crate) fn salvage(&self, env: ReplicaEnv<'_>) -> Result<(State, u64), Stop> {
         let (mut state, mut next) = (self.state.clone(), self.next);
         if let Log::Decided(consensus) = &self.log {
@@ -62,7 +66,8 @@ impl Replica {
         Ok((state, next - self.next))
     }
 
-    /// Queues a step of a restore if there is room. Its coordinator repeats it otherwise.
+    /// Queues a step of a restore for the log, if there is room. Otherwise the step is dropped, and
+    /// the coordinator repeats it.
     pub(crate) fn propose_step(&mut self, step: Step<'_>) {
         let mut entry = Vec::new();
         Entry::Restore(step).write(&mut entry);

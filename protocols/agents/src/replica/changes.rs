@@ -1,5 +1,8 @@
 //! Reconfiguration of one group: its leader changes the voters and sends key buckets to other
 //! groups, until the group matches its [assignment](crate::settings::Assignment).
+//!
+//! The assignment is the group's part of the *table*, the versioned cluster metadata. A *bucket* is
+//! the unit in which a sharded agent's state moves, and its *move number* grows with each move.
 
 use super::{Log, Outputs, RESEND_TIMEOUT, Replica, ReplicaEnv, ToReplica, send};
 use crate::codec::CHUNK_SIZE;
@@ -14,7 +17,7 @@ use chatroom_consensus::{ALPHA, Attempt, Change, Members, Message};
 use chatroom_machine::Instant;
 
 /// Retransmissions to a group pause while this many chunks are in flight to it. Every new leader or
-/// placement table triggers a retransmission of all chunks, which would otherwise fill a slow link.
+/// table version triggers a retransmission of all chunks, which would otherwise fill a slow link.
 const MAX_REPEATED: usize = 64;
 
 /// A leader's progress in reconfiguring its group. It is not replicated, so a new leader starts
@@ -51,8 +54,9 @@ impl Reconfiguration {
 }
 
 impl ReplicaEnv<'_> {
-    /// Returns the disk id with which a replica will vote, if the reconfiguration goes on without
-    /// its server.
+    /// If the reconfiguration goes on without a replica's server, returns the disk id with which
+    /// that replica will vote. A vote belongs to a disk, so that an empty replacement can't cast
+    /// it.
     fn absent_disk(&self, replica_id: u32) -> Option<u64> {
         let host = self.scope.group.replicas.get(replica_id as usize)?;
         let disk = self.scope.directory.table.absent.get(&host.server)?;
@@ -75,8 +79,9 @@ impl Replica {
         }
     }
 
-    /// Returns whether the voters in force are those that the group's assignment asks for. If it
-    /// drops replicas, a voter change must also have been committed after it.
+    /// Returns whether the voters in force are those that the group's assignment asks for. If the
+    /// assignment drops replicas, a voter change must also have been committed after the
+    /// assignment.
     pub(super) fn has_its_voters(&self) -> bool {
         let (Log::Decided(consensus), assignment) = (&self.log, &self.state.assignment) else {
             return true;
@@ -229,7 +234,7 @@ impl Replica {
     }
 
     /// Sends the next chunk of each outgoing bucket, unless one is already in flight. Sends nothing
-    /// while the start of a move awaits the leader's checksum.
+    /// until the leader's checksum has confirmed the outputs of the value that started a move.
     pub(super) fn send_buckets(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         self.claim_orphans(env, outputs);
         if self

@@ -1,5 +1,10 @@
-//! Receives a peer's snapshot. Each chunk goes into a checkpoint and into the new state as it
-//! arrives. The old state stays in use until the last one, since the transfer may fail.
+//! Receives a peer's snapshot. As each chunk arrives, it is restored into the new state and written
+//! to a *checkpoint*: a snapshot in the server's write-ahead log, the *journal*. The old state
+//! stays in use until the last chunk, since the transfer may fail.
+//!
+//! The peer sends an *answer* to each request: some chunks, then a `Tip`, the message that ends a
+//! catch-up response. A large download needs a *permit*, which limits how many a server runs at a
+//! time. A download has a *backlog* while bytes have arrived that are not restored yet.
 
 use super::restoring::Restoring;
 use super::snapshots::{Snapshots, TRANSFER_TIMEOUT};
@@ -28,7 +33,8 @@ pub(super) struct Downloads {
     is_queued: bool,
     /// The peer that got the last catch-up request.
     asked: Option<u32>,
-    /// The sender of the last snapshot, while it is ahead. Only it keeps the log that follows.
+    /// The sender of the last snapshot, while that peer is ahead of this replica. No other peer is
+    /// sure to keep the log that follows the snapshot.
     source: Option<u32>,
     /// The peer from which consensus expects a catch-up response, when the request went to another
     /// peer or was suppressed.
@@ -169,7 +175,8 @@ impl Replica {
         }
     }
 
-    /// Stops waiting for a snapshot from a peer that has stopped, and so sends none.
+    /// Stops waiting for a snapshot from a peer that has stopped applying its log, and so sends
+    /// none.
     pub(super) fn give_up_on(&mut self, env: ReplicaEnv<'_>, peer: u32) {
         self.snapshots.forget_source(peer);
         if !self.snapshots.is_arriving() {
@@ -231,7 +238,8 @@ impl Replica {
             return false;
         }
         let (is_large, mut permit) = (length > env.answer_size() as u64, None);
-        // A repair has requests and a backoff of its own.
+        // A replica that has stopped applying its log needs no permit: its repair has requests and
+        // a backoff of its own.
         if is_large && env.streams() && self.stopped().is_none() {
             let Snapshots {
                 downloads, limits, ..
@@ -287,7 +295,8 @@ impl Replica {
             // No peer promises anything to a replica that lacks a snapshot: let another one lead.
             consensus.step_down(env.now);
         }
-        // No chunk of a stream is repeated, so a first one begins a new stream even for this slot.
+        // A streamed snapshot starts with `MAGIC`, and none of its chunks is repeated. So a first
+        // chunk begins a new snapshot, even one of the same slot.
         let current = downloads
             .expecting(from)
             .filter(|_| !bytes.starts_with(MAGIC));
@@ -316,7 +325,8 @@ impl Replica {
         self.restore_download(env, outputs);
     }
 
-    /// Works off the backlog, and resumes a download that has waited for that or for the disk.
+    /// Works off the backlog, and resumes a download that has waited for the backlog or for the
+    /// disk.
     pub(super) fn continue_download(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if !self.snapshots.downloads.have_work() {
             return;

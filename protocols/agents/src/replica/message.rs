@@ -11,7 +11,8 @@ pub(crate) enum ToReplica {
     Consensus(Message<Bytes>),
     ReadIndex(IndexMessage),
     /// A chunk of the snapshot that covers all slots below `slot`. `length` is the whole snapshot's
-    /// size in bytes. Until the last answer of a stream it is an estimate, beyond the chunk's end.
+    /// size in bytes. If the snapshot is serialized while it is sent, `length` is an estimate that
+    /// lies beyond the chunk's end, until the response that completes the snapshot.
     SnapshotChunk {
         slot: u64,
         length: u64,

@@ -1,4 +1,7 @@
 //! Answers queries from a replica's state, once the log is applied up to their read index.
+//!
+//! A *query* is a read that bypasses the log. If the replica *declines* one, the client's server
+//! retries it or submits it to the log. A *pass* is one run over the queue of queries.
 
 use super::send_window::MAX_REPLY;
 use super::{Outputs, Replica, ReplicaEnv};
@@ -26,12 +29,14 @@ pub(crate) struct Queries {
     /// The queries in order of arrival, except that woken watches go first.
     queue: VecDeque<Queued>,
     watches: Watches<QueryId, Watcher>,
-    /// Results from a user's agent, each with the last slot that it shows. Like replies from the
-    /// log, they wait until the leader's checksum has confirmed that slot.
+    /// Results from a user-defined agent, each with the last slot whose effects it shows. Like
+    /// replies from the log, they wait until the leader's checksum of that slot's outputs is
+    /// committed and matches, since this replica may have diverged.
     held: VecDeque<(u64, QueryId, QueryResult)>,
     /// The bytes in `queue` and `held`.
     size: usize,
-    /// The leader's log time at the latest read index.
+    /// The leader's log time, the clock with which it timestamps log entries, at the latest read
+    /// index.
     leader_time: u64,
     /// When to go on, if the last pass used up its budget.
     resumes_at: Option<Instant>,

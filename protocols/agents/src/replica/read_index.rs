@@ -1,4 +1,8 @@
 //! Runs the [read index protocol](chatroom_replica::read_index) between the replicas of a group.
+//!
+//! A replica sends `Request` to the leader. The leader checks that it still leads in a *round*: it
+//! sends `Confirm` to all replicas, and waits for a quorum of `Confirmed`. It then replies with
+//! `Index`. A *ballot* corresponds to Raft's term.
 
 use super::{Log, Outputs, Replica, ReplicaEnv, ToReplica, send};
 use crate::codec::{Read, Write};
@@ -15,7 +19,7 @@ pub(crate) enum IndexMessage {
         number: u64,
     },
     /// The requester may read once it has applied all slots below `slot`. `time` is the leader's
-    /// log time.
+    /// log time, the clock with which it timestamps log entries.
     Index {
         epoch: u64,
         number: u64,
@@ -87,7 +91,7 @@ impl Replica {
         }
     }
 
-    /// As leader, begins to confirm the leadership if requests wait for that.
+    /// As leader, begins to confirm the leadership if read index requests wait for a round.
     pub(super) fn begin_round(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if let Log::Decided(consensus) = &self.log
             && self.read_index.rounds.begin(consensus).is_some()
@@ -97,7 +101,8 @@ impl Replica {
     }
 
     /// Asks all replicas to confirm the round in progress. Each tick repeats this, since a
-    /// confirmation is lost with its session, and does not count before its sender's disk is known.
+    /// confirmation is lost if its connection breaks, and does not count until the leader knows the
+    /// id of its sender's disk.
     pub(super) fn request_confirmations(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if let Some(round) = self.read_index.rounds.in_progress()
             && let Some(ballot) = self.consensus().and_then(|consensus| consensus.leads())

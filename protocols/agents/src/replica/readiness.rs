@@ -1,4 +1,6 @@
-//! Which replicas may bootstrap a group's log, and when a replica counts as ready.
+//! Which replicas may bootstrap a replica group's log, and when a replica counts as ready. A vote
+//! belongs to a disk: the voter set names each voter's disk id, so a voter that has lost its disk
+//! no longer counts towards a quorum.
 
 use super::{Log, NO_QUORUM, Replica, ReplicaEnv};
 use crate::keys::mix;
@@ -6,7 +8,7 @@ use crate::state::Scope;
 use chatroom_consensus::Members;
 use chatroom_machine::Instant;
 
-/// An identity that no disk has.
+/// A disk id that no disk has.
 const NO_DISK: u64 = u64::MAX;
 
 /// Returns a voter set that can never form a quorum.

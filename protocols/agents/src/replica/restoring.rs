@@ -1,4 +1,9 @@
-//! Restores a replica's state from the chunks of a snapshot, which a peer or the journal supplies.
+//! Restores a replica's state from the chunks of a snapshot, which a peer or the server's
+//! write-ahead log supplies.
+//!
+//! A snapshot is either a *stream*, which can be restored while it arrives, or must be read as a
+//! whole. A stream starts with `MAGIC` and an *outline*: everything except the agent's own data in
+//! each key bucket.
 
 use super::ReplicaEnv;
 use crate::codec::Read;
@@ -13,7 +18,7 @@ pub(super) struct Header {
     /// The first slot that the snapshot does not cover, and the voters at that slot.
     pub(super) next: u64,
     pub(super) memberships: Memberships,
-    /// The name of the agent's type, unless the group has not begun.
+    /// The name of the agent's type, or `None` if the replica group is not bootstrapped yet.
     pub(super) kind: Option<Arc<str>>,
 }
 

@@ -14,8 +14,8 @@ use chatroom_machine::Instant;
 
 /// The bytes that a message counts towards the window, in addition to its payload.
 const OVERHEAD: usize = 64;
-/// The size in bytes of the largest reply that fits into a frame. Several replies of one turn add
-/// up.
+/// The size in bytes of the largest reply that fits into a frame between servers. Several replies
+/// of a handler to one request are joined, and count together.
 pub(super) const MAX_REPLY: usize = PEER_TEXT - (1 << 20);
 
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(super) struct SendWindow {
     /// The size of each unacknowledged message up to `last`, oldest first. `bytes` is their total.
     sizes: VecDeque<usize>,
     bytes: usize,
-    /// The highest acknowledgement.
+    /// The stream position of the highest acknowledgement.
     acknowledged: Position,
     attempt: Attempt,
     is_repeating: bool,

@@ -1,5 +1,10 @@
-//! A replica's checkpoints: writes them to the journal in chunks, so that the server stays
-//! responsive, and restores them at startup. Also has what uploads and downloads share with them.
+//! A replica's *checkpoints*: its snapshots in the *journal*, the server's write-ahead log. They
+//! are written in chunks, so that the server stays responsive, and restored at startup. This file
+//! also has the code that checkpoints share with snapshots sent to peers (*uploads*) and received
+//! from them (*downloads*).
+//!
+//! A snapshot is a *stream* if it is serialized only as far as it is consumed. A large transfer
+//! needs a *permit*, which limits how many a server runs at a time.
 
 use super::download::Downloads;
 use super::restoring::{Header, Restoring};
@@ -50,7 +55,7 @@ pub(super) struct Snapshots {
 /// A snapshot that is being written to the journal or sent to a peer.
 #[derive(Debug)]
 pub(super) struct Snapshot {
-    /// The first slot that it does not cover.
+    /// The first slot that the snapshot does not cover.
     pub(super) slot: u64,
     /// How many bytes were handed out.
     pub(super) offset: usize,
@@ -59,7 +64,8 @@ pub(super) struct Snapshot {
 
 #[derive(Debug)]
 pub(super) enum Source {
-    /// For grids in which some server can't read a stream.
+    /// Serializes all of the snapshot into memory first, for clusters in which some server can't
+    /// read a stream.
     Whole(Writer),
     Stream(StreamWriter),
 }
@@ -91,7 +97,8 @@ impl Snapshot {
 }
 
 impl Snapshots {
-    /// Cancels the transfers from and to a peer. Called when a session with it starts or ends.
+    /// Cancels the transfers from and to a peer. Called when the peer's replica connects or
+    /// disconnects.
     pub(super) fn forget(&mut self, peer: u32) {
         self.forget_source(peer);
         self.cancel_upload(peer);
@@ -203,8 +210,9 @@ impl Replica {
         }
     }
 
-    /// Restores the state from the chunks of a checkpoint, and returns whether they are valid. A
-    /// store frees them on the way. Other types may panic, and the server then needs them again.
+    /// Restores the state from the chunks of a checkpoint, and returns whether they are valid. For
+    /// a key-value store, each chunk is freed once it is read. Other agent types may panic in
+    /// `restore`, and the server then needs the chunks to keep the replica's data.
     pub(crate) fn restore(
         &mut self,
         env: ReplicaEnv<'_>,
@@ -220,8 +228,9 @@ impl Replica {
                 && let Some(name) = header.kind.clone()
             {
                 let Some(kind) = scope.directory.kind(&name) else {
-                    // An upgrade is done once a majority has stored it, and any of those can repair
-                    // this replica.
+                    // This program lacks the checkpoint's agent type. An upgrade to another type is
+                    // done once a majority has stored it, and any of those replicas can repair this
+                    // one.
                     self.skip_to(env, header.next, header.memberships.clone());
                     self.recovered_end = header.next;
                     self.stop(env, 0, Stop::MissingType { name }, outputs);
@@ -275,8 +284,9 @@ impl Replica {
     }
 
     /// Starts a checkpoint: a snapshot and the consensus records after it, which let the journal
-    /// discard this replica's earlier records. Starts none while the replica is stopped, receives a
-    /// peer's snapshot, or has yet to verify its replay.
+    /// discard this replica's earlier records. Starts none while the replica has stopped applying
+    /// its log, receives a peer's snapshot, or has yet to check the log that it replayed at startup
+    /// against the logged checksums.
     pub(crate) fn checkpoint(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         if self.snapshots.is_arriving() {
             return;

@@ -1,9 +1,12 @@
 //! Sends snapshots to peers that need slots which the log no longer has.
 //!
-//! Each request of the peer is answered with some chunks and a `Tip`, and a stream is serialized
-//! only as far as it is sent. Within a session no chunk is lost, so none is kept or repeated. The
-//! log after the snapshot is kept until the peer has fetched that too; otherwise a group under
-//! constant writes would send one snapshot after the other.
+//! Each request of the peer gets an *answer*: some chunks, then a `Tip`, the message that ends a
+//! catch-up response. A snapshot in the *stream* format is serialized only as far as it is sent. No
+//! chunk is lost while the replicas stay connected, so a stream's chunks are neither kept nor
+//! repeated. The log after the snapshot is kept until the peer has fetched that too; otherwise a
+//! group under constant writes would send one snapshot after the other.
+//!
+//! A large upload needs a *permit*, which limits how many a server runs at a time.
 
 use super::snapshots::{Snapshot, Snapshots, Source, TRANSFER_TIMEOUT};
 use super::{Outputs, Replica, ReplicaEnv, ToReplica, ToStore, encode, send};
@@ -15,7 +18,8 @@ use chatroom_consensus::{Message, Record};
 use chatroom_machine::Instant;
 use chatroom_replica::transfer::{Cursor, Permit};
 
-/// The size in bytes of the first answer of a large stream, which the peer may have to decline.
+/// The size in bytes of the first answer of a large stream. It is small because the peer may have
+/// to decline the snapshot.
 const OFFER_SIZE: usize = 32;
 
 /// The uploads by the receiver's replica id.
@@ -202,8 +206,9 @@ impl Replica {
                 continue;
             };
             if core::mem::take(&mut active.needs_record) {
-                // The peer will drop the log below the snapshot, and may stop again. So no crash
-                // may take this replica back below it: the next step waits for this record.
+                // The peer will drop the log below the snapshot, and may again stop applying its
+                // log. So no crash may take this replica back below the snapshot: the next step
+                // waits for this record.
                 let note = ToStore::Note(encode(&Record::Decided(self.next)));
                 outputs.records.push((env.group, note));
                 continue;

@@ -1,7 +1,8 @@
 //! Checksums in the log, by which a replica notices that it has diverged.
 //!
-//! Every value carries the checksum of the preceding log, as its leader expected it. That is enough
-//! for the built-in types, whose behaviour changes only with the [`Format`].
+//! Every *value*, the contents of one log slot, carries the checksum of the preceding log, as its
+//! leader expected it. That is enough for the built-in types, whose behaviour changes only with the
+//! [`Format`].
 //!
 //! A user's handler may be nondeterministic, or may have changed in a deploy. So the replies and
 //! messages that a value causes are held back as a [`Batch`], until the leader's checksum of them,
@@ -187,8 +188,8 @@ impl Audit {
 }
 
 impl State {
-    /// Returns whether all outputs up to the slot of the current assignment are confirmed and
-    /// released.
+    /// Returns whether all outputs up to the slot that logged the group's current configuration are
+    /// confirmed and released.
     pub(crate) fn has_confirmed_assignment(&self) -> bool {
         let oldest = self.audit.unconfirmed.front();
         oldest.is_none_or(|batch| batch.expected.slot > self.assigned_at)
@@ -228,7 +229,7 @@ impl State {
     }
 
     /// Gives the newest batch the checksum of the agent's state, and returns the size of that state
-    /// in bytes. Returns `None` instead if it exceeds `max_size`, and a warning if the agent
+    /// in bytes. Returns `None` instead if the size exceeds `max_size`, and a warning if the agent
     /// panics.
     pub(crate) fn add_checksum(
         &mut self,

@@ -29,8 +29,8 @@ pub(crate) struct Bounds {
     /// The leader's [`Limits::high_water`](chatroom_core::Limits::high_water) in bytes, of which
     /// the limits on outboxes and timers are multiples.
     pub(crate) high_water: usize,
-    /// How many bytes of replies to one server may be unacknowledged, and how many one value may
-    /// cause.
+    /// How many bytes of replies to one server may be unacknowledged, and how many the entries of
+    /// one log slot may cause.
     pub(crate) replies: usize,
     /// How long a server waits at most for the reply to a client's request.
     pub(crate) request_timeout: Duration,
@@ -85,9 +85,9 @@ pub(crate) enum Backpressure {
     None,
     /// When the outboxes or timers reach their limit, clients' requests are refused.
     Clients,
-    /// At twice the bound, messages of other agents wait.
+    /// At twice the limit, messages of other agents wait.
     Agents,
-    /// At four times the bound, no timer fires, and the log's clock is paused.
+    /// At four times the limit, no timer fires, and the log's clock is paused.
     Timers,
 }
 

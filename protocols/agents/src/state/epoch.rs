@@ -1,10 +1,13 @@
-//! Chooses a group's epoch, which identifies its history from an empty state until that state is
-//! lost.
+//! Chooses a replica group's epoch, which identifies the group's history from an empty state until
+//! that state is lost.
 //!
 //! Clients may still hold lock tokens, leases and revisions from a lost history, so a new one must
 //! not reuse them. A grid on empty disks can't tell whether it had a predecessor. So every epoch
-//! encodes a first id, from which these ids count. It is derived from the wall clock, because a
-//! resource that checks fencing tokens needs later tokens to be higher.
+//! encodes a first id, from which these ids count. The first id is derived from the wall clock,
+//! because a resource that checks fencing tokens needs later tokens to be higher.
+//!
+//! A server knows the wall clock from its *incarnation*, the id of this run of its process, which
+//! is normally its start time in nanoseconds since 1970.
 
 use crate::keys::{GroupId, mix};
 use crate::replica::ReplicaEnv;
@@ -19,7 +22,7 @@ const ID_MASK: u64 = (1 << 53) - 1;
 /// The first id grows by one per this many nanoseconds of wall-clock time. A bucket would have to
 /// average 2 million ids a second to reach a later history's ids. 53 bits last until 2116.
 const NANOS_PER_ID: u64 = 512;
-/// How many ids a restore skips at least if it can't rely on the clock.
+/// The minimum number of ids that a restore from backup skips if it can't rely on the clock.
 const RESTORE_GAP: u64 = 1 << 40;
 /// Incarnations below this (the year 2006) are counters, not times.
 const EARLIEST_TIME: u64 = 1 << 60;
@@ -51,7 +54,7 @@ pub(crate) const fn id_after(saved: u64, current: u64) -> u64 {
     if current > saved {
         current
     } else {
-        // The clock is behind the old grid's. It still tells two restores of the backup apart.
+        // This clock is behind the old grid's, but still tells two restores of the backup apart.
         saved.saturating_add(RESTORE_GAP + current % RESTORE_GAP)
     }
 }

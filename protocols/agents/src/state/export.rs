@@ -1,4 +1,8 @@
 //! Turns a copy of a group's state into the records of a backup, a little at a time.
+//!
+//! A *group* is the replicas of one shard. Its state consists of *buckets*, each an instance of the
+//! agent's state with its timers and message streams. A *part* is a batch of records that is sent
+//! to the client at once.
 
 use super::audit::Batch;
 use super::{Effects, Garbage, Packed, Scope, State, Stop, bucket_address, first_id};
@@ -9,11 +13,12 @@ use crate::message::{Endpoint, Position};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// How many buckets one part begins at most. Each costs a pass over the group's timers.
+/// The maximum number of buckets that one part starts to write. Each bucket costs a pass over the
+/// group's timers.
 const BUCKETS_PER_PART: usize = 32;
 
-/// A copy of a group's state. It shares the agents' data with the replica until that changes them,
-/// and frees each bucket once it is written.
+/// A copy of a group's state. It shares the agents' data with the replica until the replica changes
+/// that data, and frees each bucket once it is written.
 #[derive(Debug)]
 pub(crate) struct Export {
     pub(crate) state: State,
@@ -25,11 +30,12 @@ pub(crate) struct Export {
 /// What a copy of a group's state contains.
 #[derive(Debug, Default)]
 pub(crate) struct Inventory {
-    /// The restarts of a non-durable group, then the slots applied. Higher is newer.
+    /// How far the copy has got, as (times that a non-durable group has restarted empty, slots
+    /// applied). Higher is newer.
     pub(crate) progress: (u64, u64),
     /// How many of these slots the replica did not know to be decided.
     pub(crate) undecided: u64,
-    /// The highest number from which ids count in any bucket.
+    /// The highest number from which lock tokens, lease ids and revisions count in any bucket.
     pub(crate) first_id: u64,
     pub(crate) buckets: Vec<Holding>,
 }
@@ -38,7 +44,8 @@ pub(crate) struct Inventory {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Holding {
     pub(crate) bucket: u16,
-    /// The move number, and whether the bucket has arrived. Of two copies the higher is newer.
+    /// The number of the bucket's last move, and whether this group holds the bucket rather than
+    /// sends it. Of two copies of a bucket, the one with the higher rank is newer.
     pub(crate) rank: (u64, bool),
     /// The bytes that count against a store's quota, or `None` if the bucket has no state.
     pub(crate) used: Option<u64>,
@@ -162,8 +169,9 @@ impl Export {
     }
 
     fn open(&mut self, scope: Scope<'_>, id: u16) -> Result<Option<BucketExport>, Stop> {
-        // As for a move, the bucket handles its postponed messages, which their senders no longer
-        // have. With a batch, it also takes along the messages that await confirmation.
+        // As before a move, the bucket handles the messages that backpressure has postponed,
+        // because their senders no longer have them. Setting `batch` makes it also take along its
+        // outgoing messages that still wait for the leader's checksum.
         let mut effects = Effects {
             batch: Some(Batch::default()),
             ..Effects::default()
@@ -218,7 +226,8 @@ pub(crate) struct BucketExport {
 }
 
 impl BucketExport {
-    /// `blank` is the default state of the agent's type.
+    /// Starts to export a bucket. `blank` is the default state of the agent's type. It takes the
+    /// place of the bucket's own state in `packed`, since that state is written separately.
     pub(crate) fn new(
         address: BucketAddress,
         mut packed: Packed,

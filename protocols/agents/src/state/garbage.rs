@@ -1,5 +1,5 @@
-//! Frees large stores a little at a time. Dropping a gigabyte at once would block the server for
-//! hundreds of milliseconds.
+//! Frees large key-value stores a little at a time. Dropping a gigabyte at once would block the
+//! server for hundreds of milliseconds.
 
 use super::State;
 use crate::agent::AnyAgent;

@@ -4,6 +4,9 @@
 //!
 //! The clients of each server have a mailbox, and all agents share one. A leader admits nothing for
 //! a mailbox that is full, so further messages stay with their senders.
+//!
+//! A *value* is the contents of one log slot, and a *batch* is consecutive messages from one sender
+//! that are logged as one entry.
 
 use super::backlog::{ReplySizes, timer_size};
 use super::turn::Source;
@@ -123,8 +126,9 @@ impl Mailboxes {
 }
 
 impl State {
-    /// Returns the flow-control limits in force. There are none in format 0, nor during a key
-    /// migration, when they could deadlock the shards of a store.
+    /// Returns the flow-control limits in force. There are none in version 0 of the log's format,
+    /// nor while a sharded store migrates its keys between buckets, when limits could deadlock its
+    /// shards.
     fn active_bounds(&self) -> Option<Bounds> {
         self.bounds.filter(|_| !self.rehash.is_migrating())
     }

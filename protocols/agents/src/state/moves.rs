@@ -1,4 +1,6 @@
-//! Moves key buckets between groups during resharding.
+//! Moves key buckets between groups during resharding. A *bucket* is one instance of a sharded
+//! agent's state, and a *group* is the replicas of one shard. A group's *assignment* is the logged
+//! configuration that says which group should hold each bucket.
 //!
 //! The source group stops handling a bucket's messages at one position of its log. It keeps the
 //! serialized bucket until the destination has committed every chunk in its own log. Each move of a
@@ -39,7 +41,7 @@ pub(crate) struct Leaving {
     pub(crate) to: GroupId,
     /// The version of the assignment that started the move.
     pub(crate) version: u64,
-    /// The encoded [`Packed`] bucket, or nothing if it has never handled a message.
+    /// The encoded [`Packed`] bucket, or nothing if the bucket has never handled a message.
     pub(crate) bytes: Vec<u8>,
     pub(crate) checksum: u64,
 }
@@ -322,7 +324,8 @@ impl State {
         Some(())
     }
 
-    /// Adds a bucket, whose clock goes on from the log time `since`.
+    /// Adds a bucket. Its paused clock resumes as of `since`, a time on the clock of this group's
+    /// log.
     pub(super) fn install(&mut self, id: u16, packed: Packed, since: u64) {
         let Packed {
             now,

@@ -1,8 +1,9 @@
-//! Reads a group's state outside the log.
+//! Reads a replica group's state outside the log.
 //!
-//! A user's `changes` may call a message a read although its handler needs the log: it sends, sets a
-//! timer, changes the state, or replies with something that only a log entry fixes, such as the
-//! time. Such a message is declined here, and its server submits it to the log.
+//! A user-defined agent's `Agent::changes` may classify a message as a read although handling it
+//! needs the log: the handler sends, sets a timer, changes the state, or replies with something
+//! that only a log entry fixes, such as the time. Such a message is declined here, and its server
+//! submits it to the log.
 
 use super::audit::Checksum;
 use super::{Bucket, Scope, State, bucket_address, first_id};
@@ -18,7 +19,8 @@ use chatroom_replica::StateMachine;
 use chatroom_store::{KeyValue, Scan, ScanPage};
 use core::hash::Hasher;
 
-/// How many commands are tried on a copy of the state. A type with more has no fixed vocabulary.
+/// How many different commands are tried on a copy of the state. An agent type with more has no
+/// fixed set of commands, so further ones count as reads only if all the tried ones were.
 const MAX_TRIALS: usize = 64;
 /// How many bytes of a message's first word name its command.
 const MAX_NAME: usize = 32;
@@ -62,7 +64,8 @@ fn checksum(agent: &dyn AnyAgent) -> u64 {
     hasher.finish()
 }
 
-/// Joins a turn's replies to `sender`. Returns `None` if it has none, or any other output.
+/// Joins the replies to `sender` among a handler's outputs. Returns `None` if there is no such
+/// reply, or if there is any other output.
 fn only_reply(outputs: Vec<Output>, sender: &Address) -> Option<Vec<u8>> {
     let mut lines = outputs.into_iter().map(|output| match output {
         Output::Answer(to, text) if to == *sender => Some(text),
@@ -84,8 +87,8 @@ impl State {
             && !self.is_restoring()
     }
 
-    /// Runs a read-only message, or returns `None` if it needs the log. `leader_time` is the log
-    /// time that an entry would have got.
+    /// Runs a read-only message, or returns `None` if it needs the log. `leader_time` is the
+    /// timestamp that the leader would have given the message in the log.
     pub(crate) fn query(
         &mut self,
         scope: Scope<'_>,
@@ -168,7 +171,7 @@ impl State {
         (text == later).then(|| reply(text))
     }
 
-    /// Returns the state of an unsharded store, unless it has never had a message.
+    /// Returns the state of an unsharded key-value store, unless it has never had a message.
     pub(crate) fn watched_store(&mut self) -> Option<&KeyValue> {
         if self.is_restoring() {
             return None;

@@ -22,7 +22,8 @@ impl Reader {
         }
     }
 
-    /// Takes the snapshot as the outline of a stream, in which the buckets' states follow.
+    /// Treats what was read as the *outline* of a streamed snapshot: everything except the agent's
+    /// state in each bucket. Returns the reader for those states, which follow the outline.
     pub(crate) fn into_stream(self) -> StreamReader {
         StreamReader::new(self.state)
     }

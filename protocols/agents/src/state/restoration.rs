@@ -1,8 +1,9 @@
-//! Loads a backup into an empty group through its log.
+//! Loads a backup into an empty replica group through its log. The backup consists of *buckets*:
+//! instances of the agent's state, each with a clock, timers and numbered message streams.
 //!
 //! From [`Action::Begin`] to [`Action::Finish`] the group refuses clients, exchanges no messages or
-//! buckets, and its buckets' clocks stand still. So another attempt can load it again from the
-//! start, even if other groups have finished and are running.
+//! buckets, and its buckets' clocks stand still. So another attempt can load the group again from
+//! the start, even if other groups have finished and are running.
 
 use super::epoch::epoch_from;
 use super::{Bucket, Effects, Packed, Scope, State, first_id};
@@ -25,7 +26,8 @@ const MOVING: &str = "its buckets are moving: wait until `chatroom grid apply` i
 pub(crate) struct Step<'a> {
     /// The id of the backup.
     pub(crate) backup: u64,
-    /// The number from which ids count afterwards. It also identifies the attempt.
+    /// The number from which lock tokens, lease ids and revisions count after the restore. It also
+    /// identifies the attempt.
     pub(crate) first_id: u64,
     /// Whether the agent keeps its own message streams instead of those in the backup.
     pub(crate) is_isolated: bool,
@@ -81,7 +83,7 @@ pub(crate) struct Restoration {
     first_id: u64,
     /// The number of the last step that was applied.
     step: u64,
-    /// The log time at which the buckets' clocks were stopped.
+    /// The time on the log's clock at which the buckets' clocks were stopped.
     began: u64,
     is_finished: bool,
     /// Why the attempt has failed, or empty.
@@ -89,7 +91,8 @@ pub(crate) struct Restoration {
     /// The sections of the bucket that is arriving.
     packed: Vec<u8>,
     snapshot: Vec<u8>,
-    /// Whether a store takes the snapshot as it arrives, so that `snapshot` has less than one block.
+    /// Whether a key-value store restores its snapshot block by block as it arrives, so that
+    /// `snapshot` holds only an incomplete block.
     is_streaming: bool,
 }
 
@@ -250,7 +253,8 @@ impl State {
         self.find_next_expiry();
     }
 
-    /// Discards what an earlier attempt has loaded. The streams with servers go on.
+    /// Discards what an earlier attempt has loaded. The message streams to and from servers, which
+    /// carry clients' requests and replies, are kept.
     fn clear(&mut self, scope: Scope<'_>, step: Step<'_>, effects: &mut Effects) {
         self.epoch = epoch_from(step.first_id, scope.group.id);
         let kind = self.kind(scope);
@@ -370,7 +374,8 @@ impl State {
         Some(())
     }
 
-    /// Makes a bucket forget that it has applied messages which their sender has forgotten.
+    /// Moves a bucket's record of applied messages back to the last one that their sender remembers
+    /// sending. Otherwise the bucket would drop that sender's next messages as duplicates.
     fn rewind_inbox(&mut self, id: u16, mut record: &[u8]) -> Option<()> {
         let sender = Endpoint::Agent(BucketAddress::read(&mut record)?);
         let sent = Position::read(&mut record)?;

@@ -1,5 +1,6 @@
-//! The sessions of a group's clients, with which a request that is retried at any server takes
-//! effect once.
+//! Client sessions, with which a request that is retried at any server takes effect once. Each
+//! replica *group*, which is one shard, has its own table of sessions. The group holds *buckets*:
+//! the instances of the agent's state to which keys are hashed.
 //!
 //! Bucket 0 of an agent issues the ids, in ascending order. An id is valid on all shards, and each
 //! shard adds the session to its table at the first request. To tell a new session from one that it
@@ -8,6 +9,9 @@
 //! A retry has the same key as the original request, and so reaches the same bucket. When that
 //! bucket moves, its new group must know all requests that the bucket has applied, so a
 //! [`Handover`] travels with it.
+//!
+//! A request is *deferred* if the agent has handled it without answering, and has kept the sender's
+//! address to answer later.
 
 mod handover;
 mod waiters;
@@ -45,19 +49,19 @@ const MAX_REPLIES: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sessions {
     table: SessionTable<Outcome>,
-    /// Counts the uses of sessions.
+    /// A logical clock that counts the uses of sessions, and orders them for eviction.
     clock: u64,
     /// Sessions up to this id have expired, unless they are in the table.
     evicted: u64,
     /// The ids that were issued, as far as this group knows. It knows all while it holds
-    /// [`ISSUING_BUCKET`]. Ends at 0 until the first id is chosen.
+    /// [`ISSUING_BUCKET`]. The range ends at 0 until the first id is chosen.
     pub(crate) issued: Range<u64>,
     /// For each other group, this group's clock at the last handover to it.
     exported: BTreeMap<GroupId, u64>,
     /// For each other group, its clock at the last handover from it.
     imported: BTreeMap<GroupId, u64>,
-    /// The deferred requests, by the address that their agent has kept. Not stored. It may have
-    /// outdated entries, but at most twice as many entries as there were sessions.
+    /// The deferred requests, by the address that their agent has kept. Not stored in snapshots.
+    /// The map may have outdated entries, but at most twice as many entries as there were sessions.
     deferred: BTreeMap<Address, RequestId>,
     waiters: Waiters,
 }
@@ -95,8 +99,9 @@ impl Sessions {
 
     fn open(&mut self, epoch: u64) -> u64 {
         if self.issued.end == 0 {
-            // An epoch from an earlier release has no first id. 48 bits of its hash are below the
-            // first ids of all later epochs.
+            // The group's epoch, which identifies its history, encodes the first id to hand out,
+            // unless it is from an earlier release. The ids then start at 48 bits of the epoch's
+            // hash, which are below the first ids of all later epochs.
             let first = 1 + first_id(epoch).max(mix(epoch, 0) >> 16);
             self.issued = first..first;
         }
@@ -309,7 +314,8 @@ impl State {
             }
             Some(Outcome::Answered(text)) => (Some(text), false),
         };
-        // The first reply may still wait for the leader's confirmation, so this one waits too.
+        // The first attempt's reply may still wait for the leader's checksum to confirm it, so this
+        // reply waits too.
         if let Some(batch) = &mut effects.batch {
             batch.record(0, &[]);
         }

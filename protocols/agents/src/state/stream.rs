@@ -1,4 +1,5 @@
-//! Snapshots that are written and restored without ever being in memory as a whole.
+//! *Streams*: snapshots that are written and restored without ever being in memory as a whole. A
+//! snapshot has one instance of the agent's state for each key *bucket* of the replica.
 //!
 //! Before [`Format::V2`](crate::format::Format), each bucket's state follows its length, which is
 //! known only once all of it is serialized. A stream instead has [`MAGIC`], then the *outline*: a
@@ -17,13 +18,15 @@ use chatroom_store::KeyValue;
 
 /// An overlong varint. Other snapshots begin with a varint in its shortest form.
 pub(crate) const MAGIC: &[u8] = &[0x80, 0];
-/// The size in bytes that an agent is asked for at most. A reader buffers one part.
+/// The maximum size in bytes of the part that an agent is asked for, since a reader must buffer a
+/// whole part.
 const MAX_PART: usize = 64 << 10;
 
 /// Serializes a point-in-time snapshot as a stream.
 #[derive(Debug)]
 pub(crate) struct StreamWriter {
-    /// The states that remain to be serialized, each shared with its bucket until that changes.
+    /// The states that remain to be serialized, each shared with its bucket until the bucket
+    /// changes.
     agents: VecDeque<Arc<dyn AnyAgent>>,
     /// The first state's `snapshot_part` cursor.
     cursor: Vec<u8>,
@@ -93,7 +96,7 @@ pub(crate) struct StreamReader {
 #[derive(Debug)]
 enum Step {
     Start,
-    /// A store takes each part as it comes.
+    /// A key-value store restores each part as it comes.
     Streaming,
     /// [`restore_part`](crate::Agent::restore_part) needs all of a bucket's snapshot.
     Collecting(Vec<u8>),

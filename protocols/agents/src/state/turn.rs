@@ -1,5 +1,8 @@
 //! One turn of an agent: it handles a message, and its replies, messages and timers are carried
 //! out.
+//!
+//! A turn runs in one *bucket*, an instance of the agent's state. The bucket's *outbox* keeps its
+//! outgoing messages until they are acknowledged.
 
 use super::backlog::timer_size;
 use super::sessions::is_transient;
@@ -24,12 +27,12 @@ use chatroom_replica::sessions::RequestId;
 #[derive(Clone, Copy)]
 pub(super) struct Source<'a> {
     pub(super) sender: &'a Address,
-    /// The sender's epoch.
+    /// The sender's epoch, which changes when the sender loses its state.
     pub(super) sent_in: u64,
-    /// Whether the leader must send the reply to the client's server, even if that has its own
-    /// replica.
+    /// Whether the leader must send the reply to the client's server, even if that server has its
+    /// own replica.
     pub(super) wants_relay: bool,
-    /// Set for a request in a session, which must record the reply.
+    /// Set for a request in a client session. The session must record the reply for retries.
     pub(super) request: Option<RequestId>,
 }
 
@@ -225,8 +228,9 @@ impl State {
     }
 
     /// Runs a read-only request without the log. Returns the reply and a description of the state
-    /// that was read, or `None` if this replica lacks the bucket or has unconfirmed outputs, the
-    /// key may be migrating, or the agent panics or gives no reply.
+    /// that was read, or `None` if this replica lacks the bucket or has outputs that the leader's
+    /// checksum has yet to confirm, the group is being restored, the key may be migrating to
+    /// another bucket, or the agent panics or gives no reply.
     pub(crate) fn peek(
         &mut self,
         scope: Scope<'_>,

@@ -1,4 +1,4 @@
-//! Adds up the sizes of a store's buckets, which share the quota of their shard.
+//! Adds up the sizes of a key-value store's key buckets, which share the quota of their shard.
 
 use super::{Bucket, Scope, State};
 use crate::types::{Machine, Store};
@@ -20,7 +20,8 @@ impl State {
             .unwrap_or_else(|| self.buckets.values().map(Bucket::used).sum())
     }
 
-    /// Must be called when buckets are added, removed or changed outside a turn.
+    /// Must be called when buckets are added, removed or changed other than by the agent's handler,
+    /// to reset the cached total.
     pub(crate) const fn forget_usage(&mut self) {
         self.used = None;
     }

@@ -46,7 +46,8 @@ impl Writer {
         self.agents.push_back((self.frame.len(), Arc::clone(agent)));
     }
 
-    /// Serializes the snapshot as a stream instead. Nothing may have been written yet.
+    /// Switches to the stream format, which is serialized only as far as it is consumed. Nothing
+    /// may have been written yet.
     pub(crate) fn into_stream(self) -> StreamWriter {
         let (mut outline, mut copied) = (Vec::new(), 0);
         for (offset, _) in &self.agents {

@@ -1,11 +1,14 @@
 //! Lets a reconfiguration go on while a minority of a group's voters is down.
 //!
 //! A vote belongs to a disk, and a group normally learns a new voter's disk id from that voter. For
-//! a server that is down, the table supplies the id that the server last registered. If the server
-//! returns with that disk it votes at once, and otherwise it is repaired like any lost disk.
+//! a server that is down, the table supplies the id of the disk that the server last reported as
+//! its own. If the server returns with that disk it votes at once, and otherwise it is repaired
+//! like any lost disk.
 //!
 //! Bootstrapping a log needs all initial voters. So a new group, which has no data yet, is replaced
 //! by one that starts with the voters that are up, and adds the others before it gets data.
+//!
+//! The *table* is the versioned cluster metadata, and a *group* is the replicas that share one log.
 
 use super::{Group, GroupId, Stage, Table};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -13,7 +16,8 @@ use alloc::vec::Vec;
 
 impl Table {
     /// Returns the next table version, if any of the `unfinished` groups waits for servers that it
-    /// can do without. `down` has the registered disk id of each server that is down.
+    /// can do without. In that version the group no longer waits for them. `down` has the
+    /// registered disk id of each server that is down.
     pub(crate) fn excuse(
         &self,
         unfinished: &BTreeSet<GroupId>,

@@ -1,12 +1,14 @@
-//! Gives agents the ids that they have in a backup. An id depends on when the agent was added, and
-//! states and messages contain it in addresses, where a restore could not rewrite it.
+//! Changes the *table*, the versioned cluster metadata, so that agents have the ids that they have
+//! in a backup. An id depends on when the agent was added, and states and messages contain it in
+//! addresses, where a restore could not rewrite it.
 
 use super::{Table, TableEntry};
 use crate::backup::Manifest;
 
 impl Table {
-    /// Returns the next version of a settled table, in which the backup's agents have their saved
-    /// ids, or `None` if nothing must change. An agent whose id changes gets new, empty groups.
+    /// Returns the next version of a table without a running reconfiguration. In that version the
+    /// backup's agents have their saved ids. Returns `None` if nothing must change. An agent whose
+    /// id changes gets new, empty replica groups.
     pub(crate) fn adopt_ids(&self, backup: &Manifest) -> Option<Self> {
         let (mut next, version) = (self.clone(), self.version + 1);
         next.removed.extend(&backup.removed);

@@ -1,4 +1,6 @@
-//! Validates a reconfiguration, and computes the placement table version for each of its stages.
+//! Validates a reconfiguration, and computes the version of the *table*, the cluster metadata, for
+//! each of its stages. A *group* is the replicas of one shard, and a *bucket* is the unit in which
+//! a sharded agent's keys are assigned to shards.
 
 use super::{Group, GroupId, ReplicaHost, Stage, Table, TableEntry, place_replicas, table_spec};
 use crate::composition::{AgentSpec, Composition, Mistake, REMOVED};

@@ -1,4 +1,5 @@
-//! The public, read-only view of the table of agents.
+//! The public, read-only view of the table of agents: the cluster metadata, which lists the agents
+//! and places their replicas.
 
 use super::Table;
 use crate::composition::Composition;

@@ -1,4 +1,8 @@
-//! Chooses the servers for the replicas of each group, the metadata agent's included.
+//! Chooses the servers for the replicas of each shard, and for those of the *metadata agent*, which
+//! replicates the cluster metadata.
+//!
+//! A *zone* is a failure domain. `zones` has the zone of each server by server id, and a server
+//! whose zone is empty counts as a zone of its own.
 
 use super::change::same;
 use super::{TABLE, Table};
@@ -72,7 +76,7 @@ pub(super) fn first_table_spec(agents: &[AgentSpec], zones: &[String]) -> AgentS
 }
 
 /// Returns the configuration with which the metadata agent keeps a majority through as many
-/// failures as any durable agent does. A server on a new disk can't rejoin without it.
+/// failures as any durable agent does. A server on a new disk can't rejoin without that majority.
 pub(super) fn table_spec(agents: &[AgentSpec], zones: &[String]) -> AgentSpec {
     let durable = agents.iter().filter(|agent| agent.durable);
     let tolerated = durable.map(|agent| agent.voters.saturating_sub(1) / 2);
@@ -99,8 +103,9 @@ impl Table {
         (!same(&wanted, &current.groups[0].voters)).then_some(wanted)
     }
 
-    /// Returns the zone that has the most voters of each of an agent's groups, with their number,
-    /// if that is more than one. For a sharded agent, the zone is that of the first shard.
+    /// Returns the zone that has the most voters of an agent, and how many it has, or `None` if no
+    /// two voters share a zone. For a sharded agent only the first shard is examined: all shards
+    /// have the same count, though perhaps in another zone.
     pub(crate) fn shared_zone(&self, spec: &AgentSpec) -> Option<(&str, u32)> {
         if self.zones.iter().all(String::is_empty) {
             return None;

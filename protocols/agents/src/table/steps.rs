@@ -114,9 +114,9 @@ impl TableEntry {
 }
 
 impl Table {
-    /// Describes the steps from the placement table `before` to the configuration that this version
-    /// [prepares](Self::prepare). Deletions come last. `size` returns a group's state size in
-    /// bytes.
+    /// Describes the steps from the cluster metadata `before` to the configuration that this
+    /// version [prepares](Self::prepare). Deletions come last. `size` returns a group's state size
+    /// in bytes.
     pub(crate) fn steps(&self, before: &Self, size: &dyn Fn(GroupId) -> u64) -> Vec<String> {
         let mut by_name: BTreeMap<_, _> = self
             .agents

@@ -1,8 +1,10 @@
-//! Passes a group's sessions to the group that takes over one of its buckets.
+//! Passes a replica group's client sessions to the group that takes over one of its key buckets. A
+//! group's *clock* is a counter of the uses of its sessions.
 //!
 //! A session keeps only its last request, but a delayed copy of an earlier one may still be on its
-//! way to any bucket. So the receiver needs all sessions. The first bucket takes the whole table
-//! along, and later ones take only the sessions that were used since.
+//! way to any bucket. So the receiving group needs all sessions. The first bucket that moves to it
+//! takes the whole table of sessions along, and later buckets take only the sessions that were used
+//! since the previous handover.
 
 use super::{ISSUING_BUCKET, Outcome, Sessions, Waiters, read_session, write_session};
 use crate::codec::{Read, Write};
@@ -27,7 +29,8 @@ pub(crate) struct Handover {
     waiters: Waiters,
 }
 
-/// Orders the states through which one session goes.
+/// Returns a key that orders the states of one session: by request number, and for the same
+/// request, one that still awaits its answer comes first.
 const fn progress(session: &Session<Outcome>) -> (u64, bool) {
     (
         session.number,

@@ -1,5 +1,7 @@
-//! The retries that wait for an agent's answer to a deferred request. The agent knows only the first
-//! attempt's address. Retries are kept apart from their session, which may move on or expire first.
+//! The retries that wait for an agent's answer to a *deferred* request: one that the agent has
+//! handled, and may answer later. The agent knows only the first attempt's address. Retries are
+//! kept apart from their client session, which may go on to a later request or expire before the
+//! answer comes.
 
 use crate::agent::{Address, Origin};
 use crate::codec::{Read, Write};
@@ -13,7 +15,7 @@ pub(super) struct Waiters(BTreeMap<(Address, Address), Waiter>);
 #[derive(Clone, Copy, Debug)]
 struct Waiter {
     bucket: u16,
-    /// When the retry arrived, on the clock of the sessions.
+    /// When the retry arrived, on the logical clock that counts the uses of sessions.
     since: u64,
 }
 
@@ -49,7 +51,8 @@ impl Waiters {
         }
     }
 
-    /// Forgets the older half if there are more than `most`, since an agent may never answer.
+    /// Forgets the older half of the retries if there are more than `most`, since an agent may
+    /// never answer.
     pub(super) fn limit(&mut self, most: usize) {
         if self.0.len() > most {
             let mut times = Vec::from_iter(self.0.values().map(|waiter| waiter.since));
