@@ -115,9 +115,9 @@ pub trait Agent: Clone + fmt::Debug + Default + Hash + Send + Sync + 'static {
 
     /// Returns whether handling `message` may do more than read the state and reply. The default is
     /// `true`. One replica answers a read-only message without the log: linearizably, or from
-    /// whatever state it has if the grid's file has `reads = "local"`. The handler may run more than
-    /// once for it, and must not change the state. A linearizable read still goes through the log
-    /// if it sends, sets a timer, or its reply depends on the turn's time, id or sender.
+    /// whatever state it has if the grid's file has `reads = "local"`. The handler may run more
+    /// than once for it, and must not change the state. A linearizable read still goes through the
+    /// log if it sends, sets a timer, or its reply depends on the turn's time, id or sender.
     #[must_use]
     fn changes(message: &[u8]) -> bool {
         let _ = message;

@@ -10,6 +10,10 @@
 //!   response. A later request of the same kind for the same group replaces it.
 //! - Other messages between replicas are small, and wait in a lane. Tables and announcements wait
 //!   ahead of all lanes. Neither may be dropped, so the link is closed if they overflow.
+//!
+//! An *item* is one encoded message to the peer. An *envelope* is an item that servers forward to a
+//! replica group's leader or to a client's server, and a *table* is a version of the cluster
+//! metadata.
 
 use crate::keys::{GroupId, hash, mix};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -49,7 +53,8 @@ pub(crate) struct Backlog {
     first: VecDeque<Vec<u8>>,
     /// The lanes that have items. An empty lane is removed.
     lanes: BTreeMap<Lane, Queue>,
-    /// The round-robin order of the lanes. `turn_bytes` counts what the first has sent in its turn.
+    /// The round-robin order of the lanes. `turn_bytes` counts what the first lane has sent in its
+    /// turn.
     turns: VecDeque<Lane>,
     turn_bytes: usize,
     /// The total size of all items in bytes.
@@ -105,7 +110,7 @@ impl Backlog {
         self.push_first(items);
     }
 
-    /// Adds an item that must arrive unless the session ends.
+    /// Adds an item that must arrive unless the link closes.
     pub(crate) fn push(&mut self, lane: Lane, item: Vec<u8>) {
         let queue = self.lanes.entry(lane).or_default();
         if queue.items.is_empty() {

@@ -1,7 +1,11 @@
 //! The contents of a backup of agents: a [`Manifest`], then *parts*, each a sequence of records.
 //!
-//! A backup consists of key buckets, and names no server or shard, so it can be restored with any
-//! placement. Files keep these bytes, so the encoding must stay readable.
+//! A backup consists of key *buckets*: the instances of an agent's state, one if the agent is
+//! unsharded and `BUCKETS` if it is sharded. The backup names no server or shard, so it can be
+//! restored with any placement. Files keep these bytes, so the encoding must stay readable.
+//!
+//! A *store* is an agent of the key-value type. A *message stream* is the numbered messages from
+//! one sender to one bucket, which stay in the sender's outbox until they are acknowledged.
 
 mod import;
 
@@ -46,7 +50,8 @@ pub struct SavedAgent {
     pub(crate) is_sharded: bool,
     /// The saved buckets, each with the bytes that it counts against a store's quota.
     pub(crate) buckets: BTreeMap<u16, u64>,
-    /// Whether the agent is durable, and has keys or leases if it is a store, or else any bucket.
+    /// Whether the agent is durable and not empty. A store is empty without keys and leases, and
+    /// any other agent without a saved bucket.
     pub has_data: bool,
 }
 
@@ -101,7 +106,8 @@ impl Manifest {
         from.is_empty().then_some(manifest)
     }
 
-    /// Returns the total size of the stores in bytes. That of other agents is not known in advance.
+    /// Returns the total size of the stores in bytes. The size of other agents is not known in
+    /// advance.
     #[must_use]
     pub fn store_size(&self) -> u64 {
         self.agents
@@ -135,14 +141,15 @@ pub(crate) struct Record<'a> {
 pub(crate) enum Section {
     /// A chunk of the agent's snapshot.
     Snapshot,
-    /// A chunk of the bucket's clock, timers and message streams: a [`Packed`](crate::state::Packed)
-    /// bucket whose agent has its default state.
+    /// A chunk of the bucket's clock, timers and message streams: a
+    /// [`Packed`](crate::state::Packed) bucket whose agent has its default state.
     Packed,
     /// The bucket is complete.
     End,
     /// A sender, and the position of the last message that it remembers sending to this bucket.
-    /// These records follow all buckets of a backup without a quorum, in which a sender may be older
-    /// than its receiver. Its next messages would otherwise be dropped as duplicates.
+    /// These records follow all buckets of a backup without a quorum, in which a sender may be
+    /// older than its receiver. Without them, the receiver would drop that sender's next messages
+    /// as duplicates.
     Sent,
 }
 

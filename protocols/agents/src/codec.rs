@@ -3,7 +3,8 @@
 
 use alloc::vec::Vec;
 
-/// The size in bytes of the chunks in which snapshots, key buckets and placement tables are sent.
+/// The size in bytes of the chunks in which snapshots, key buckets and the cluster metadata are
+/// sent.
 pub(crate) const CHUNK_SIZE: usize = 32 << 10;
 
 pub(crate) trait Write {

@@ -1,4 +1,7 @@
 //! The configuration of a grid's agents, and its validation.
+//!
+//! An *agent* is a named, replicated state machine. A *route* is a named output of an agent, which
+//! the configuration connects to the agents that receive its messages.
 
 use crate::agent::AgentType;
 use crate::keys::BUCKETS;
@@ -21,7 +24,7 @@ pub(crate) const REMOVED: &str = "\0removed";
 /// and shards. All servers start with the same one, apart from `own_zone`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Composition {
-    /// The types that the program knows.
+    /// The agent types that the program knows.
     pub types: Vec<AgentType>,
     /// The agents. A client that selects none by name talks to the first.
     pub agents: Vec<AgentSpec>,
@@ -54,8 +57,9 @@ pub struct AgentSpec {
     pub voters: u32,
     /// The number of shards, each a replica group with part of the keys. `None` if not sharded.
     pub shards: Option<u32>,
-    /// The commands, by first word, that the operator gives up in order to shard the agent. It must
-    /// list every command that spans all keys, such as `scan`.
+    /// The commands, by first word, that the operator gives up in order to shard the agent. The set
+    /// must have every command that spans all keys, except for the built-in store's `scan`, which
+    /// the server answers by asking all shards.
     pub without: BTreeSet<String>,
     /// The ids of the servers that may host replicas. An empty set allows all servers.
     pub servers: BTreeSet<u32>,

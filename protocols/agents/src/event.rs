@@ -1,4 +1,8 @@
 //! Events of agents, for logs and checkers.
+//!
+//! The *table of agents* is the replicated cluster metadata, which lists the agents and places
+//! their replicas. A *key bucket* is the unit in which a sharded agent's state moves between
+//! shards.
 
 use crate::agent::Address;
 use crate::state::Observed;
@@ -105,7 +109,8 @@ pub enum AgentsEvent {
         /// The message.
         observed: Observed,
     },
-    /// This server ignores a peer whose release is too old to read the grid's current format.
+    /// This server ignores a peer whose release is too old to read the format of records and
+    /// messages that the cluster has adopted.
     #[non_exhaustive]
     EarlierRelease {
         /// The peer.
@@ -130,8 +135,8 @@ pub enum AgentsEvent {
         /// Why, and what to do about it.
         reason: String,
     },
-    /// The request of the preceding `Asked` event belongs to a client's session. If it is a retry,
-    /// it is answered without a `Handled` event.
+    /// The request of the preceding `Asked` event belongs to a client's session, in which a retried
+    /// request takes effect only once. A retry is answered without a `Handled` event.
     #[non_exhaustive]
     InSession {
         /// The sender address of the request.

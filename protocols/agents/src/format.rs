@@ -5,6 +5,8 @@
 //! support it (`server/upgrade.rs`), and may then send and store what it adds. Then each group's
 //! leader proposes an [`Entry::Format`](crate::message::Entry::Format), and the new rules apply to
 //! the entries after that one.
+//!
+//! A *group* is the replicas that share one log.
 
 use crate::codec::Read;
 use alloc::vec::Vec;

@@ -1,4 +1,8 @@
 //! The wire format between two servers. A frame is a sequence of [`Item`]s.
+//!
+//! A *session* is the time for which two servers stay connected. A *group* is the replicas that
+//! share one log. The *table of agents* is the versioned cluster metadata, which places the groups'
+//! replicas on servers, and the agents' key buckets on groups.
 
 use crate::codec::{Read, Write};
 use crate::envelope::Envelope;
@@ -11,7 +15,8 @@ use alloc::vec::Vec;
 pub(crate) enum Item<'a> {
     /// A message to the receiver's replica of a group.
     Replica(GroupId, &'a [u8]),
-    /// An envelope, with the number of hops that it has made.
+    /// A message that servers forward towards a group's leader or a client's server, with the
+    /// number of hops that it has made.
     Envelope { hops: u8, envelope: Envelope },
     /// The sender's description of itself. It opens a session, and is sent again whenever it
     /// changes.
@@ -23,8 +28,8 @@ pub(crate) enum Item<'a> {
     /// Whether a group is electing a leader: the sender's replica reaches a quorum but knows no
     /// leader.
     Elects(GroupId, bool),
-    /// Whether the sender's replica of `group` is stranded, as of a placement table version: so
-    /// many of the voters that it knows have lost their disks that the rest are not a quorum.
+    /// Whether the sender's replica of `group` is stranded, as of `version` of the table of agents:
+    /// so many of the voters that it knows have lost their disks that the rest are not a quorum.
     Stranded {
         version: u64,
         group: GroupId,
@@ -33,8 +38,8 @@ pub(crate) enum Item<'a> {
     /// A chunk of the sender's table of agents. A table precedes all items that depend on its
     /// version.
     Table { is_last: bool, chunk: &'a [u8] },
-    /// A group now holds these key buckets. Each has its move number, so that stale news can be
-    /// ignored.
+    /// A group now holds these key buckets. Each has its move number, which grows with every move
+    /// of the bucket, so that stale news can be ignored.
     Holds(GroupId, Vec<(u16, u64)>),
     /// The sender's replicas of `groups` have durably completed the reconfiguration step of this
     /// table version.
@@ -51,24 +56,24 @@ pub(crate) enum Item<'a> {
         status: u8,
         body: &'a [u8],
     },
-    /// The grid has adopted this format version. It precedes all items that use the format.
+    /// The cluster has adopted this version of the format of records and messages. This item
+    /// precedes all items that use the format.
     Format(Format),
-    /// The number of servers in the sender's grid file.
+    /// The number of servers in the sender's configuration file.
     Listed(u32),
     /// The leader of `group`, which has sessions with `links` servers, asks the receiver to take
-    /// over.
+    /// over as leader. A receiver with fewer sessions declines.
     Offer { group: GroupId, links: u32 },
 }
 
 /// The handshake in which a server describes itself to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// The version of the sender's table of agents, the cluster metadata that places all replicas.
-    /// `checksum` covers that table's contents.
+    /// The version of the sender's table of agents. `checksum` covers that table's contents.
     pub(crate) version: u64,
     pub(crate) checksum: u64,
-    /// Whether the sender runs all replicas that the table of agents (the cluster metadata) assigns
-    /// to it. If not, it runs at most a replica of the metadata agent.
+    /// Whether the sender runs all replicas that the table of agents assigns to it. If not, it runs
+    /// at most a replica of the metadata agent, which replicates that table.
     pub(crate) runs_agents: bool,
     pub(crate) is_ephemeral: bool,
     /// The id of the sender's disk, or 0 until the id is durable.

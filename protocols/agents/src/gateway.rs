@@ -1,6 +1,12 @@
 //! Tracks the requests of a server's clients from submission to reply. The server gives each
 //! request a sequence number, and retransmits it to the agent until it is applied or times out.
 //!
+//! A request is addressed to a *bucket*: the instance of the agent's state that has its key. This
+//! server's requests to one bucket form a *stream*. A *position* in a stream is the sender's
+//! *epoch*, which changes when the sender loses its sequence numbers, and a sequence number. This
+//! server's epoch starts as its *incarnation*, which identifies this run of its process. An
+//! *envelope* is a message with its destination, for the server to route.
+//!
 //! Backpressure is per client. The server stops reading from a client that has too many open
 //! requests, or that adds to an agent's full backlog, until half of the limit is free again or, for
 //! a backlog, its own request has left it. Other clients are not affected.
@@ -74,7 +80,8 @@ pub(crate) struct Gateway {
     /// The replies to the server's own requests.
     pub(crate) own: Vec<(u64, Reply)>,
     /// Requests up to this number may never get their reply, because this server installed a
-    /// placement table of agents or a snapshot while they were open. They get the short timeout.
+    /// snapshot or new cluster metadata while they were open. They get the short timeout, which
+    /// `LEADER_TIMEOUT_FACTOR` does not extend.
     maybe_missed: u64,
     pub(crate) streams: BTreeMap<BucketAddress, Stream>,
     /// How many streams have waiting requests.
@@ -89,8 +96,8 @@ pub(crate) struct Gateway {
     /// is throttled.
     budget: usize,
     /// The size in bytes of an agent's backlog beyond which requests are refused. Throttling keeps
-    /// a backlog below this, unless very many clients send large requests at once, or disconnect and
-    /// leave their requests behind.
+    /// a backlog below this, unless very many clients send large requests at once, or disconnect
+    /// and leave their requests behind.
     max_backlog: usize,
     /// The clients that the server has stopped reading from, each with its latest request number.
     throttled: BTreeMap<Conn, u64>,
@@ -100,15 +107,15 @@ pub(crate) struct Gateway {
     may_resume: BTreeSet<Conn>,
     /// The clients with a reply that may be waiting for an earlier one.
     blocked: BTreeSet<Conn>,
-    /// The session ids that each sharded agent is known to have issued, by agent id.
+    /// The ids of client sessions that each sharded agent is known to have issued, by agent id.
     issued: BTreeMap<u64, Range<u64>>,
     /// The clock for requests that an agent has handled but not yet answered. It counts the calls
     /// of [`Self::tick_deferred`].
     ticks: u64,
     /// The most recent requests that were abandoned before their agent replied.
     given_up: BTreeSet<u64>,
-    /// When a peer last sent a hello. Replicas then need a few round trips to find a leader, so
-    /// timeouts are lenient for a while.
+    /// When a peer last sent a hello, the handshake between servers. Replicas then need a few round
+    /// trips to find a leader, so timeouts are lenient for a while.
     pub(crate) last_hello_at: Instant,
     pub(crate) relays: Relays,
     pub(crate) readers: Readers,
@@ -160,8 +167,8 @@ pub(crate) struct Stream {
     /// How many requests at the end of `waiting` have not been sent yet.
     unsent: usize,
     sent: Attempt,
-    /// Whether a request was applied since the last tick. If so, the others are probably queued
-    /// rather than lost, and are not retransmitted yet.
+    /// Whether a request was applied since the last tick. If so, the other requests are probably
+    /// queued rather than lost, and are not retransmitted yet.
     has_progressed: bool,
     /// The time of the last tick at which the agent had a leader or was electing one.
     led_at: Instant,
@@ -394,7 +401,8 @@ impl Gateway {
         self.last
     }
 
-    /// Opens a request of `length` bytes that the server itself answers later, and returns its number.
+    /// Opens a request of `length` bytes that the server itself answers later, and returns its
+    /// number.
     pub(crate) fn reserve(&mut self, conn: Conn, length: usize) -> u64 {
         self.set_style(conn, Style::default());
         self.begin(Some(conn), None, length)
@@ -576,8 +584,8 @@ impl Gateway {
         sends
     }
 
-    /// Acknowledges a reply from a bucket's outbox. Returns whether it is the next of its stream,
-    /// rather than a duplicate or out of order.
+    /// Acknowledges a reply from a bucket's outbox. Returns whether the reply is the next in the
+    /// bucket's stream to this server, rather than a duplicate or out of order.
     pub(crate) fn receive(
         &mut self,
         from: BucketAddress,
@@ -683,8 +691,9 @@ impl Gateway {
         }
     }
 
-    /// Fails the deferred requests that have held up their connection for `timeout` ticks. Returns
-    /// what clients may be sent now, and the agents that have not answered.
+    /// Fails the deferred requests, which an agent has handled but not answered, once they have
+    /// held up their connection for `timeout` ticks. Returns what clients may be sent now, and the
+    /// agents that have not answered.
     pub(crate) fn tick_deferred(
         &mut self,
         timeout: u64,
@@ -751,8 +760,8 @@ impl Gateway {
     }
 
     /// Fails the requests to a bucket up to position `at` as uncertain. They were applied, but the
-    /// local replica installed a snapshot that covers them, and so never computed their replies.
-    /// Requests whose replies the leader relays stay open.
+    /// local replica installed a snapshot that covers them, and so never computed their replies. A
+    /// request stays open if this server has asked the leader to send the reply.
     pub(crate) fn skip(&mut self, address: BucketAddress, at: Position) -> Replies {
         let stream = self.streams.get(&address);
         let stream = stream.filter(|stream| stream.last.epoch == at.epoch);

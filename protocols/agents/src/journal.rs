@@ -3,6 +3,9 @@
 //! The log can be truncated only at its start, where an idle group may still have live records. To
 //! free that space, the group with the oldest records appends a checkpoint: a snapshot, together
 //! with the records that the snapshot does not cover.
+//!
+//! The *owner* of a record is the replica, or the server itself, that wrote it. A *position* is the
+//! sequence number of a record in this log.
 
 use crate::codec::{Read, Write};
 use crate::format::Format;
@@ -12,16 +15,17 @@ use chatroom_replica::compaction::{Compaction, is_slow_to_replay};
 
 /// The maximum number of snapshot bytes in one record.
 pub(crate) const CHUNK_SIZE: usize = 64 << 10;
-/// How many bytes of records may follow each byte of the checkpoints. So checkpoints add half to
-/// the bytes written, and the log reaches four times the states while the last one is rewritten.
+/// How many bytes of records may follow each byte of the checkpoints. With this ratio, checkpoints
+/// add 50% to the bytes written. The log peaks at four times the size of the states, while a new
+/// checkpoint is written and the old one is still kept.
 const LOG_RATIO: usize = 2;
 /// The tag of a record with a chunk of a snapshot.
 const CHUNK: u8 = 2;
 /// The minimum cost in bytes of a checkpoint when several are batched. Even a tiny one takes time.
 const MIN_CHECKPOINT_COST: usize = 2 << 10;
 
-/// Identifies whose records these are: a replica's, or the server's own (its disk id or its
-/// placement table).
+/// Identifies whose records these are: a replica's, or the server's own (the id of its disk, or its
+/// copy of the cluster metadata).
 pub(crate) type Owner = u64;
 
 /// A replica's request to the journal.
@@ -57,7 +61,7 @@ struct Needed {
 #[derive(Clone, Copy, Debug)]
 struct Cost {
     bytes: u32,
-    /// How many messages were handled while this was the last record.
+    /// How many messages the agents handled while this was the last record. A restart replays them.
     messages: u32,
 }
 
@@ -102,7 +106,7 @@ pub(crate) struct Recovered {
     /// The checkpoint's snapshot, and its size in bytes.
     pub(crate) chunks: Vec<Vec<u8>>,
     pub(crate) size: usize,
-    /// The records after the checkpoint's start that were not consumed.
+    /// The records after the checkpoint's start that have not been passed to the replica yet.
     pub(crate) records: Vec<Vec<u8>>,
     from: u64,
     open: Option<Unfinished>,
@@ -116,7 +120,7 @@ struct Unfinished {
     chunks: Vec<Vec<u8>>,
     /// The records since its start, which follow whichever checkpoint turns out to be the last.
     records: Vec<Vec<u8>>,
-    /// Whether only its position and size matter.
+    /// Whether the checkpoint's contents are dropped, so that only its position and size are kept.
     is_skipped: bool,
 }
 

@@ -1,5 +1,8 @@
 //! The entries of a replica group's log, and the messages that agents exchange through them.
 //!
+//! A *bucket* is one instance of an agent's state, and a *group* is the replicas that hold some
+//! buckets and share a log. A *format* is a version of the rules by which that log is applied.
+//!
 //! The messages from one sender to one key bucket form a stream. The sender gives them sequence
 //! numbers, and retransmits each until it is applied. The receiver drops duplicates and messages
 //! that follow a gap, so each message is applied once and in order.
@@ -93,7 +96,7 @@ pub(crate) struct BucketChunk<'a> {
     pub(crate) bucket: u16,
     /// The move number, which increases each time this bucket moves.
     pub(crate) count: u64,
-    /// The placement table version under which the source group gave up the bucket.
+    /// The version of the cluster metadata under which the source group gave up the bucket.
     pub(crate) version: u64,
     /// The checksum of the whole serialized bucket. `length` is its size in bytes, and `at` the
     /// offset of this chunk.
@@ -122,8 +125,8 @@ pub(crate) enum Entry<'a> {
         by: Endpoint,
         at: Position,
     },
-    /// The group's configuration from this log position on. The first such entry also sets its
-    /// epoch.
+    /// The group's configuration from this log position on. The first such entry also sets the
+    /// group's epoch, which identifies its history until the state is lost.
     Settings {
         epoch: u64,
         settings: Settings,
@@ -141,7 +144,8 @@ pub(crate) enum Entry<'a> {
     /// Ends a store's key migration. Proposed once the probe has checked every bucket.
     Probe(Probe),
     Confirmation(Confirmation),
-    /// The limits of the group's backlog from here on.
+    /// The limits on the group's pending timers and unacknowledged messages and replies, from this
+    /// log position on.
     Bounds(Bounds),
     /// Makes the replicas checksum their states after this value, and compare the result with the
     /// leader's. See `replica/comparison.rs`.

@@ -1,4 +1,9 @@
 //! A leader's queue of log entries, and their batching into consensus values.
+//!
+//! A *value* is what one log slot holds: a timestamp and many entries. The timestamps define *log
+//! time*, the group's replicated clock. The messages from one sender to one key bucket form a
+//! *stream*, in which each has a *position*: the sender's epoch and a sequence number. An *epoch*
+//! identifies one history of a state, and changes when the state is lost.
 
 use crate::clock::LogClock;
 use crate::codec::Write;
@@ -28,11 +33,12 @@ const MIN_TIME_STEP: Duration = Duration::from_millis(1_000);
 /// How far a leader has got with holding its log still for a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pause {
-    /// It proposes nothing. The pause is aborted at `until`.
+    /// The leader proposes nothing. The pause is aborted at `until`.
     Holding { until: Instant },
-    /// It proposes again.
+    /// The leader proposes again, and waits to see whose value is next in the log.
     Confirming,
-    /// The next value in the log was its own, so no other leader has changed the state meanwhile.
+    /// The next value in the log was this leader's own, so no other leader has changed the state
+    /// meanwhile.
     Confirmed,
 }
 
@@ -49,7 +55,8 @@ pub(crate) struct Proposals {
     acks_since: Instant,
     /// The version of the settings that this leader has proposed.
     settings: Option<u64>,
-    /// The format that all servers support, and the one that this leader has proposed.
+    /// The version of the log's format that all servers support, and the version that this leader
+    /// has proposed.
     pub(crate) format: Format,
     proposed_format: Format,
     /// The flow-control limits from this server's options, which it logs when it leads.
@@ -235,7 +242,8 @@ impl Proposals {
 
     fn needs_settings(&self, state: &State, scope: Scope<'_>) -> bool {
         let version = scope.group.version;
-        // Without a placement table, a file may have other settings after a restart.
+        // Without replicated cluster metadata, the settings come from the server's configuration
+        // file, which may have changed across a restart.
         let differs =
             || scope.directory.register.is_none() && state.settings != scope.agent.settings;
         self.settings != Some(version)

@@ -1,4 +1,7 @@
 //! Queries: reads that a client's server sends to a replica instead of the log, and their results.
+//!
+//! A *group* is the replicas of one shard, and a *bucket* is one of the instances of the agent's
+//! state that the group holds. A *store* is an agent of the key-value type.
 
 use crate::codec::{Read, Write};
 use crate::keys::GroupId;
@@ -10,7 +13,8 @@ use chatroom_store::{Scan, ScanPage};
 /// The bytes that a query counts towards a replica's queue, in addition to its payload.
 const OVERHEAD: usize = 128;
 
-/// Identifies the queries that a server sends for one batch of a client's reads, one to each group.
+/// Identifies the queries that a server sends for one batch of a client's reads. The batch has one
+/// query for each group that it reads from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QueryId {
     pub(crate) server: u32,
@@ -43,14 +47,16 @@ pub(crate) struct Response {
 pub(crate) enum QueryResult {
     /// The replica can't answer now, or the first message needs the log.
     Declined,
-    /// The replies to the first messages. The server must ask again for the others.
+    /// The replies to one or more messages from the start of the query. The server must ask again
+    /// for the remaining messages.
     Replies(Vec<ReadReply>),
     /// The reply to a watch: changes, or an error.
     Changes(Vec<u8>),
     /// No watched key has changed up to `revision`. If a read index has confirmed that, the
     /// revision is current; otherwise the replica has lost touch with its group.
     Quiet { revision: u64, is_confirmed: bool },
-    /// The page of those buckets that the group holds.
+    /// One page of a scan. It covers `buckets`: those of the requested buckets that the group
+    /// holds.
     Pairs { page: ScanPage, buckets: Vec<u16> },
 }
 

@@ -4,6 +4,11 @@
 //! The replicas' logs supply that order, so no search is needed and the work is linear in the
 //! number of messages. The model runs its own copy of each agent on the messages that replicas
 //! report, and so learns which messages and replies must follow.
+//!
+//! A *bucket* is one instance of an agent's state, and a *group* is the replicas that share one log
+//! and hold some buckets. An *epoch* is one history of a state, from empty until the state is lost.
+//! An *incarnation* is one run of a server's process. The *table* is the versioned cluster metadata
+//! that places replicas and buckets; the *metadata agent* replicates it.
 
 mod progress;
 mod reads;
@@ -32,8 +37,8 @@ use chatroom_machine::{Conn, Duration};
 use chatroom_replica::sessions::RequestId;
 use retries::{Retries, RetryKey};
 
-/// How many recent messages of each stream the model keeps even after delivery, and how many past
-/// states of a key bucket it keeps to check local reads.
+/// How many recent messages from each bucket to each other one the model keeps even after delivery,
+/// and how many past states of a key bucket it keeps to check local reads.
 const KEPT: u64 = 1_000;
 
 /// A reference model that checks a grid's behaviour by running the agents' own code.
@@ -134,7 +139,7 @@ struct History {
     sent: BTreeMap<BucketAddress, Sent>,
     /// The number of the next message from each epoch of each sender.
     next: BTreeMap<(BucketAddress, u64), u64>,
-    /// The last request of each server's incarnation.
+    /// The number of the last request handled from each (server, incarnation).
     requests: BTreeMap<(u32, u64), u64>,
 }
 
@@ -197,7 +202,7 @@ struct Request {
 }
 
 impl Group {
-    /// Returns whether the state may have been lost since it last began.
+    /// Returns whether the state may have been lost since its latest epoch began.
     fn is_lost(&self) -> bool {
         self.most_forgot() && self.forgot_again
     }

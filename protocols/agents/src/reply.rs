@@ -1,4 +1,8 @@
 //! The result of a client's request.
+//!
+//! A *one-way* message is one that its agent never answers. In a client *session*, a retried
+//! request takes effect only once. Clients send requests as lines of text or as length-prefixed
+//! *frames*.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -48,7 +52,8 @@ pub(crate) struct Style {
     /// Whether errors get the store's codes. A request in the session syntax of all agents gets
     /// `rejected` instead, which is what programs that use the client `Agent` handle.
     pub(crate) has_store_codes: bool,
-    /// Whether a frame was passed to a store as a line, for servers of an earlier release.
+    /// Whether the client's frame was converted to an escaped line, because servers of an earlier
+    /// release can't pass frames to a key-value store. The reply must then be converted back.
     pub(crate) is_escaped: bool,
     pub(crate) in_session: bool,
 }
@@ -78,7 +83,8 @@ impl Style {
         }
     }
 
-    /// Returns `None` if the reply must stay as it is: it names its code, or has several lines.
+    /// Returns the error code for the agent's reply `error REASON`, or `None` if the reply must
+    /// stay as it is, because it already names a code or has several lines.
     fn error_code(self, reason: &str) -> Option<ErrorCode> {
         if self.in_session && reason.starts_with(NO_SESSION) {
             Some(ErrorCode::Expired)

@@ -1,4 +1,6 @@
 //! A client's request with its session header, as the client writes it and as the log stores it.
+//!
+//! In a *session*, the client numbers its requests, so that a retried one takes effect only once.
 
 use crate::agent::echo;
 use crate::codec::{Read, Write};
@@ -12,8 +14,9 @@ use chatroom_replica::sessions::RequestId;
 const OPEN: &[u8] = b"@grid session";
 /// The prefix of a request in a session, before `ID NUMBER MESSAGE`.
 const ONCE: &[u8] = b"@grid once ";
-/// The start of a logged request that has a [`Header`]. No request before format 2 begins so:
-/// clients sent UTF-8, and servers sent varints in their shortest form.
+/// The start of a logged request that has a [`Header`]. No request that was logged before version 2
+/// of the log format begins with these bytes: clients sent UTF-8, and servers sent varints in their
+/// shortest form.
 const HAS_HEADER: &[u8] = &[0xfe, 0];
 
 /// How a request relates to sessions.
@@ -49,8 +52,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Parses a client's line or frame. A store also takes `session` and `@ID NUMBER COMMAND`,
-    /// which for other agents may be messages of their own.
+    /// Parses a client's line or frame. A key-value store also takes `session` and
+    /// `@ID NUMBER COMMAND`, whereas for other agents these forms may be ordinary messages.
     pub(crate) fn parse(input: &'a [u8], is_store: bool) -> Result<Self, String> {
         if input == OPEN || is_store && input == b"session" {
             return Ok(Self::new(Header::Open, b""));

@@ -1,5 +1,10 @@
 //! [`Agents`], the protocol that hosts a server's replicas and serves its clients. This file has
 //! its state and its entry points, and each submodule implements one of its jobs.
+//!
+//! A *group* is the replicas of one shard of an agent, which share a log and hold some of its key
+//! buckets. The *table of agents* is the versioned cluster metadata that places replicas and
+//! buckets. The *journal* is the write-ahead log that all local replicas share. A *session* with a
+//! peer lasts while the two servers are connected, and begins with a handshake, the *hello*.
 
 mod backup;
 mod balance;
@@ -76,11 +81,13 @@ const LOG: VolumeId = VolumeId(0);
 const TICK: Duration = Duration::from_millis(100);
 /// The command with which a client asks that each multi-line reply be preceded by `@lines COUNT`.
 const COUNT_LINES: &str = "@grid lines";
-/// The size in bytes at which a frame is sent without waiting for more items.
+/// The size in bytes at which a frame to a peer is sent without waiting for more items.
 const FRAME: usize = 32 << 10;
 /// The maximum size of a client's frame in bytes: enough for a `cas` of two of the largest values.
 const MAX_CLIENT_FRAME: usize = (2 << 20) + (64 << 10);
-/// The first frame of a client whose lines could otherwise be mistaken for frames.
+/// The first frame with which a client shows that it sends length-prefixed frames. It is needed
+/// unless the first agent is a key-value store, because a line for another agent may begin with a
+/// digit, as a frame does.
 const FRAMED_GREETING: &[u8] = b"5-codes";
 /// The pause between two chunks of a snapshot, which lets other work run.
 const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
@@ -101,13 +108,13 @@ pub struct Agents {
     id: u32,
     incarnation: u64,
     started: Instant,
-    /// The format that all servers of the grid support.
+    /// The version of the format of records and messages that all servers of the grid support.
     format: Format,
     is_ephemeral: bool,
     times: Times,
     /// [`Limits::lag`], from which the bounds of flow control derive.
     lag: usize,
-    /// The maximum size in bytes of a client's message to an agent other than a store.
+    /// The maximum size in bytes of a client's message to an agent other than a key-value store.
     max_message: usize,
     /// [`Limits::high_water`] in bytes, which scales the bounds on outboxes, timers and snapshot
     /// chunks.
@@ -132,7 +139,7 @@ pub struct Agents {
     /// The size of each group's state, as its leader last announced it.
     sizes: BTreeMap<GroupId, u64>,
     gateway: Gateway,
-    /// When each recent warning about an agent's answers was given.
+    /// When each recent warning about an agent's answers was given, by (agent id, warning).
     answer_warnings: BTreeMap<(u64, &'static str), Instant>,
     journal: Journal,
     recovery: Recovery,
@@ -147,7 +154,8 @@ pub struct Agents {
     disk_is_full: bool,
     refusal: Refusal,
     outputs: Outputs,
-    /// The envelopes that wait to be routed, as (hops so far, envelope).
+    /// The messages that wait to be routed to a group's leader or a client's server, as (hops so
+    /// far, envelope).
     envelopes: VecDeque<(u8, Envelope)>,
     /// Groups with a new leader and buckets that have moved. Messages to them must be
     /// retransmitted.
@@ -175,16 +183,17 @@ struct Peer {
     is_up: bool,
     /// When the peer last connected or disconnected.
     since: Instant,
-    /// The number of servers in the peer's grid file, once it has told.
+    /// The number of servers in the peer's configuration file, once the peer has announced it.
     listed: Option<u32>,
     offers: Offers,
-    /// The peer's latest hello. Until one arrives, this server sends it only its own hello.
+    /// The peer's latest hello. Until one arrives, this server sends the peer nothing but a hello.
     hello: Option<Hello>,
     /// The latest table version exchanged with the peer. `table` collects the chunks of one that it
     /// sends.
     table_sent: u64,
     table: Vec<u8>,
-    /// The groups whose replicas on the peer have completed the current table version's step.
+    /// The groups whose replicas on the peer have completed the reconfiguration step of the current
+    /// table version.
     done: BTreeSet<GroupId>,
     /// The groups that the peer claims to lead, among those without a local replica.
     leading: BTreeSet<GroupId>,

@@ -1,5 +1,5 @@
-//! An agent's settings as one line, for operators' commands and for the placement table:
-//! `stock type=kv voters=3 shards=4 without=scan`.
+//! An agent's settings as one line, for operators' commands and for the cluster metadata: `stock
+//! type=kv voters=3 shards=4 without=scan`.
 
 use crate::composition::AgentSpec;
 use alloc::format;

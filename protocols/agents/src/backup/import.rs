@@ -1,4 +1,5 @@
-//! Converts a backup of `--protocol kv` into that of a `kv` agent.
+//! Converts a backup of the standalone key-value store (`--protocol kv`) into a backup of an agent
+//! of the type `kv`: a manifest that lists the contents, and *parts* that hold the data.
 
 use super::{MAX_PART, Manifest, SavedAgent};
 use crate::agent::BucketAddress;

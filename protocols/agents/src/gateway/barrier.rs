@@ -1,10 +1,12 @@
 //! Keeps a connection's requests in order when one of them takes two steps.
 //!
-//! While a store migrates its keys, a request may be forwarded from its key's old bucket to the new
-//! one, and others could overtake it. So it must be the only one in flight on its connection.
+//! A sharded store hashes its keys to *buckets*. While the store migrates to another way of
+//! hashing, a request may be forwarded from its key's old bucket to the new one, and later requests
+//! could overtake it. So such a request must be the only one in flight on its connection.
 //!
-//! A shard can't tell whether a session's id was ever issued. So a request with an id that is new
-//! to this server waits until the issuing bucket has verified the id.
+//! One bucket of an agent issues the ids of client sessions, and other shards can't tell whether an
+//! id was ever issued. So a request with an id that is new to this server waits until the issuing
+//! bucket has verified the id.
 
 use super::Gateway;
 use crate::reply::Reply;
@@ -16,15 +18,15 @@ use core::ops::Range;
 /// Pauses a client's input until all its requests in flight have been handled.
 #[derive(Debug)]
 pub(super) struct Barrier {
-    /// The request to submit then.
+    /// The request to submit once the requests in flight have been handled.
     held: Option<Request<'static>>,
     /// The number of the request that verifies the session of `held`.
     verification: Option<u64>,
 }
 
 impl Barrier {
-    /// Returns the issued ids if `reply` ends a successful verification. If that has failed, the
-    /// held request is dropped, and the error serves as its reply.
+    /// Returns the range of issued session ids if `reply` ends a successful verification. If the
+    /// verification has failed, the held request is dropped, and the error serves as its reply.
     pub(super) fn note_reply(&mut self, request: u64, reply: &Reply) -> Option<Range<u64>> {
         self.verification.take_if(|number| *number == request)?;
         if let Reply::Text(Some(text)) = reply
@@ -52,7 +54,8 @@ impl Gateway {
         !must_wait
     }
 
-    /// Holds a request back until the one with the number `verification` has succeeded.
+    /// Holds `request` back until its session's id is verified. `verification` is the number of the
+    /// request that asks for that.
     pub(crate) fn await_verification(
         &mut self,
         conn: Conn,

@@ -1,10 +1,10 @@
 //! The open requests of one connection. Replies carry no request id, so they leave in request
 //! order.
 //!
-//! A request is *deferred* if its agent has kept its address without answering. Nobody can tell
-//! whether an answer will follow, so the request keeps its position for as long as that harms
-//! nobody: a long poll may last for hours. It times out only if it holds back a later reply, or the
-//! connection's input.
+//! A request is *deferred* if its agent has handled it without answering, and has kept the sender's
+//! address. Nobody can tell whether an answer will follow, so the request keeps its position for as
+//! long as that harms nobody: a long poll may last for hours. It times out only if it holds back a
+//! later reply, or the connection's input.
 
 use crate::reply::{Reply, Style};
 use crate::window::find;
@@ -36,7 +36,7 @@ pub(crate) struct Pipeline {
     /// errors are sent only when a later reply needs its turn: a client that is never answered may
     /// never read.
     evicted: u64,
-    /// The style of the next request.
+    /// How the reply to the next request is presented to the client.
     pub(crate) style: Style,
 }
 
@@ -206,9 +206,9 @@ impl Pipeline {
     }
 
     /// Evicts the oldest request and returns its number, if more than half of the allowed requests
-    /// are open, no reply is ready, and it has been deferred without progress since before the tick
-    /// `deadline`. After one eviction the agent is assumed not to answer, so further evictions
-    /// ignore the deadline.
+    /// are open, no reply is ready, and the oldest has been deferred without progress since before
+    /// the tick `deadline`. After one eviction the agent is assumed not to answer, so further
+    /// evictions ignore the deadline.
     pub(super) fn evict(&mut self, deadline: u64) -> Option<u64> {
         if self.slots.len() <= self.max_requests() / 2 || self.is_blocked() {
             return None;

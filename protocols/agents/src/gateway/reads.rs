@@ -1,5 +1,9 @@
-//! Each client's reads that bypass the log. They are always its newest requests, and join its
-//! pipeline only when they are answered or handed to the log.
+//! Each client's reads that bypass the log. They are always the client's newest requests. A read
+//! joins the client's *pipeline*, the queue that keeps replies in request order, only when it is
+//! answered or handed to the log.
+//!
+//! The server sends reads to replicas in *batches*, one at a time for each client. A batch has one
+//! query for each replica group that holds some of the key buckets to be read.
 
 use super::{Gateway, MAX_IN_FLIGHT, Replies};
 use crate::agent::BucketAddress;
@@ -13,7 +17,7 @@ use chatroom_machine::{Conn, Instant};
 use chatroom_replica::watches::Watch;
 use chatroom_store::{Scan, ScanPage};
 
-/// Indexes over the clients with open reads. Each has at most one entry for a client.
+/// Indexes over the clients with open reads. Each index has at most one entry for a client.
 #[derive(Debug, Default)]
 pub(crate) struct Readers {
     last_batch: u64,
@@ -23,8 +27,8 @@ pub(crate) struct Readers {
     pub(crate) ready: BTreeSet<Conn>,
     /// The clients that must first read their earlier replies.
     pub(crate) backpressured: BTreeSet<Conn>,
-    /// The table version under which the batches in flight chose their replicas. `None` after a
-    /// replica was replaced for another reason.
+    /// The version of the cluster metadata under which the batches in flight chose their replicas.
+    /// `None` after a replica was replaced for another reason.
     pub(crate) version: Option<u64>,
 }
 
@@ -96,8 +100,9 @@ impl Gateway {
         Some(&mut self.reads(conn)?.queue.front_mut()?.kind)
     }
 
-    /// Returns whether a client may send more. Reads count as they would in its pipeline, since they
-    /// may end up in the log. A scan over shards can't, so nothing may follow it.
+    /// Returns whether a client may send more. Reads count as they would in its pipeline, since
+    /// they may end up in the log. A scan over shards can't go through the log, so no request may
+    /// follow it until it is answered.
     pub(super) fn has_room_for_reads(&self, conn: Conn) -> bool {
         self.clients.get(&conn).is_none_or(|client| {
             let Reads { queue, size, .. } = &client.reads;

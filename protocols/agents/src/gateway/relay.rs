@@ -1,12 +1,13 @@
 //! Tracks the agents whose replies this server must get from their leader. Normally a server takes
-//! replies from its own replica, but a replica that has diverged can't compute them.
+//! replies from its own replica, but a replica that has *diverged*, by computing other results than
+//! its leader, can't supply them. The leader then *relays* its own replies.
 
 use super::Gateway;
 use alloc::collections::BTreeMap;
 use chatroom_machine::{Duration, Instant};
 
-/// How long replies are still relayed after a repair. The replica may diverge again, and the
-/// replies expected from it would then be lost.
+/// How long replies are still relayed after a peer's snapshot has repaired the local replica. The
+/// replica may diverge again, and the replies expected from it would then be lost.
 const PROBATION: Duration = Duration::from_millis(60_000);
 
 /// The agents whose replies are currently relayed from the leader, by agent id.

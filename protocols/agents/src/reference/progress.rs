@@ -1,4 +1,8 @@
 //! Lists a grid's outstanding work and the replica groups that it needs, for liveness checks.
+//!
+//! A *step* is the number that the caller gave to an event. The *table of agents* is the versioned
+//! cluster metadata, which the *metadata agent* replicates. *Log time* is a group's replicated
+//! clock: the timestamps that its leader puts into the log.
 
 use super::{Gateway, Group, History, Reference, Unfinished, echo};
 use crate::agent::BucketAddress;
@@ -226,8 +230,8 @@ impl Reference {
         }
     }
 
-    /// Describes outstanding work that needs these buckets. Returns `None` if one's agent was
-    /// removed.
+    /// Describes outstanding work that needs these buckets. Returns `None` if the agent of any of
+    /// them was removed.
     fn waiting(
         &self,
         since: u64,

@@ -1,4 +1,5 @@
-//! The model of requests in sessions, whose retries are answered without a turn of their agent.
+//! The reference model of requests in client sessions. A retry of such a request gets the recorded
+//! reply, without running the agent's handler again.
 
 use super::Reference;
 use crate::agent::{Address, BucketAddress, Origin};

@@ -1,5 +1,6 @@
 //! The commands `@grid backup` and `@grid restore`. The client's server *coordinates*: it makes
-//! rounds of calls to the servers with the replicas, and has one part of the data at a time.
+//! rounds of remote calls to the servers with the replicas, and holds only one part of the data in
+//! memory at a time.
 
 mod calls;
 mod participant;
@@ -41,7 +42,8 @@ pub(super) struct Backups {
 #[derive(Debug)]
 struct Job {
     client: Conn,
-    /// The open requests with their numbers. The client's pipeline bounds them.
+    /// The open requests with their numbers. The limit on a connection's open requests bounds this
+    /// queue.
     requests: VecDeque<(u64, Request)>,
     replied_at: Instant,
     work: Option<Work>,
@@ -87,7 +89,8 @@ pub(super) fn is_backup_command(input: &[u8]) -> bool {
     input.starts_with(b"@grid backup") || input.starts_with(b"@grid restore")
 }
 
-/// Returns whether this is the command `backup` of `--protocol kv`, as a plain or a counted word.
+/// Returns whether this is the command `backup` of the standalone store (`--protocol kv`), written
+/// plainly or with a length prefix, as `6-backup`.
 pub(super) fn is_store_backup(input: &[u8]) -> bool {
     input
         .strip_prefix(b"6-")

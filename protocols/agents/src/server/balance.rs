@@ -1,4 +1,4 @@
-//! Spreads the leaders of the groups over the servers.
+//! Spreads the leaders of the replica groups over the servers.
 //!
 //! A server offers a group that it leads to another voter that leads at least two groups fewer.
 //! Each such transfer lowers the sum of the squares of the servers' counts, so transfers come to an
@@ -22,7 +22,8 @@ const ROUND: Duration = Duration::from_millis(500);
 const PROBATION: Duration = Duration::from_millis(5_000);
 /// The maximum number of offers of one server in one round.
 const MAX_OFFERS: usize = 16;
-/// How often the pause doubles at most for a peer that declines groups, or loses them again.
+/// The maximum number of times that the pause between offers doubles for a peer that declines
+/// groups, or loses them again.
 const MAX_DOUBLINGS: u32 = 7;
 
 #[derive(Debug, Default)]
@@ -33,7 +34,7 @@ pub(super) struct Balancer {
     cursor: usize,
 }
 
-/// The offers to one peer during the current session.
+/// The offers to one peer since it last connected.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     /// How many groups the peer led before the last round in which it got offers.
@@ -55,14 +56,14 @@ impl Offers {
 }
 
 impl Agents {
-    /// Schedules a round of offers, because leaders, sessions or voters have changed.
+    /// Schedules a round of offers, because leaders, connected peers or voters have changed.
     pub(super) fn schedule_balancing(&mut self, now: Instant) {
         let round = self.times.patience(ROUND);
         self.balancer.due.get_or_insert(now + round);
     }
 
-    /// Returns how many groups each server leads. The metadata agent is nearly idle, and not
-    /// counted.
+    /// Returns how many groups each server leads. The group that replicates the cluster metadata is
+    /// nearly idle, and not counted.
     fn leader_counts(&self) -> Vec<usize> {
         let mut counts = vec![0; self.peers.len()];
         for (group, leader) in self.routes.iter().enumerate() {
@@ -77,8 +78,8 @@ impl Agents {
     /// Returns whether this server leads a group that could have another leader just as well.
     fn can_offer(&self, index: usize) -> bool {
         let group = self.directory.group(index);
-        // The table chooses the head of a chain. During a deploy, the leader decides which handler
-        // clients see.
+        // With chain replication, the cluster metadata chooses the leader. During a deploy, the
+        // leader decides which handler clients see.
         self.directory.register_group() != Some(index)
             && group.chain.is_none()
             && !(group.is_changing || group.is_spare)
@@ -127,8 +128,8 @@ impl Agents {
         }
     }
 
-    /// Takes over a group from its leader `peer`, which has sessions with `links` servers, unless
-    /// this server would serve it worse.
+    /// Takes over a group from its leader `peer`, which is connected to `links` servers. Declines
+    /// if this server is shutting down, has a slow disk, or is connected to fewer servers.
     pub(super) fn handle_offer(&mut self, cx: &Cx<'_>, peer: u32, group: GroupId, links: u32) {
         if self.shutdown.is_none()
             && cx.storing_time() < SLOW_DISK

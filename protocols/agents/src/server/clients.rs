@@ -1,4 +1,5 @@
-//! Takes clients' requests to the gateway, and writes the replies to their connections.
+//! Passes clients' requests to the *gateway*, which tracks each request until its reply is ready,
+//! and writes the replies to the clients' connections.
 
 use super::{Agents, COUNT_LINES, Command, Cx, TICK, timeouts};
 use crate::agent::BucketAddress;
@@ -56,7 +57,7 @@ impl Agents {
         self.reply(cx, replies);
     }
 
-    /// Returns whether a client that selects no agent talks to a store.
+    /// Returns whether a client that selects no agent talks to a key-value store.
     pub(super) fn defaults_to_store(&self) -> bool {
         self.directory
             .agents
@@ -64,8 +65,10 @@ impl Agents {
             .is_some_and(|agent| agent.kind.is_store())
     }
 
-    /// Returns the fields of the status for a client. A client of `--protocol kv` sends frames and
-    /// selects no agent. It looks for the leader by `role`, and rejects a server that has `leads`.
+    /// Returns the fields of the status for a client. A client of the standalone store
+    /// (`--protocol kv`) sends frames and selects no agent. Such a client looks for the leader by
+    /// the field `role`, and rejects a server whose status has the field `leads`, so it gets only
+    /// `role`.
     pub(super) fn describe_for(&self, cx: &Cx<'_>, client: Conn) -> String {
         if !cx.is_framed(client)
             || self.gateway.agent_of(client).is_some()
@@ -81,7 +84,8 @@ impl Agents {
         format!("role={}", if leads { "leader" } else { "follower" })
     }
 
-    /// Queues a message without a session: see [`submit_request`](Self::submit_request).
+    /// Queues a message that belongs to no client session: see
+    /// [`submit_request`](Self::submit_request).
     pub(super) fn submit(
         &mut self,
         cx: &mut Cx<'_>,
@@ -106,7 +110,7 @@ impl Agents {
         self.submit_next(cx, client, request, address)
     }
 
-    /// Queues a request ahead of its client's open reads.
+    /// Queues a request for the log, ahead of its client's open reads that bypass the log.
     pub(super) fn submit_next(
         &mut self,
         cx: &mut Cx<'_>,
@@ -145,7 +149,8 @@ impl Agents {
         }
     }
 
-    /// Handles an envelope addressed to this server: a reply for a client, or an acknowledgement.
+    /// Handles a message that a replica has addressed to this server: a reply for a client, the
+    /// result of a read, or an acknowledgement.
     pub(super) fn receive(&mut self, cx: &mut Cx<'_>, content: Content) {
         let mut envelopes = Vec::new();
         match content {

@@ -1,4 +1,7 @@
 //! Isolates an agent that can't run: the server keeps its data, and continues to serve the others.
+//!
+//! A replica that is not started is *parked*. Its records stay in the *journal*, the write-ahead
+//! log that all replicas of the server share.
 
 use super::{Agents, Cx, LOG};
 use crate::agent::{BucketAddress, Key};
@@ -74,8 +77,8 @@ impl Agents {
         }
     }
 
-    /// Forgets the parked replicas that the table of agents has deleted, and returns their journal
-    /// ids.
+    /// Forgets the parked replicas that the cluster metadata no longer places on this server, and
+    /// returns their journal ids.
     pub(super) fn delete_parked(&mut self) -> Vec<Owner> {
         let mut deleted = core::mem::take(&mut self.parked);
         let groups = 0..self.directory.groups.len();
@@ -125,7 +128,8 @@ impl Agents {
                 bucket: ISSUING_BUCKET,
             },
         };
-        // Earlier formats route only the commands for which `key` returns one.
+        // Before format 2, a sharded store routes only the commands for which `key` returns a
+        // single key.
         if let Some(message) = message
             && self.format < Format::V2
             && spec.is_sharded_store()

@@ -1,5 +1,9 @@
 //! Flow control towards peers: what goes onto a link at once, and what waits in its
 //! [backlog](crate::backlog).
+//!
+//! An *item* is one encoded message to a peer, and a *frame* is the items that are sent together.
+//! The backlog has a queue, or *lane*, for each agent's *envelopes*: the messages that servers
+//! forward to a leader or a client's server. A *hello* is the handshake between two servers.
 
 use super::{Agents, Cx, FRAME};
 use crate::backlog::{Lane, Request};
@@ -13,8 +17,8 @@ use alloc::vec::Vec;
 use chatroom_consensus::Message;
 
 impl Agents {
-    /// Returns how many bytes may be in a link's queue, and unacknowledged in one stream of an
-    /// agent.
+    /// Returns how many bytes may be in a link's queue, and how many bytes that an agent has sent
+    /// to one receiver may be unacknowledged.
     pub(super) const fn window(&self) -> usize {
         self.lag / 32
     }

@@ -1,12 +1,12 @@
-//! Detects durable groups that have lost their state with their disks. Such a group must not
-//! silently restart empty, and every server reports it.
+//! Detects durable replica groups that have lost their state with their disks. Such a group must
+//! not silently restart empty, and every server reports it.
 //!
 //! Bootstrapping a log needs promises from all initial voters, so a voter with its original disk
 //! knows whether the group has run before. A server on a *replacement* disk can't know, and
 //! therefore never leads the empty log of a group that is older than that disk. Before it runs any
-//! agent, a server registers its disk with the metadata agent, which replies whether the disk is a
-//! replacement. Earlier releases registered no disks, so for theirs the server relies on its peers'
-//! rollback detection.
+//! agent, a server registers its disk with the *metadata agent*, which replicates the *table* that
+//! places all replicas. That agent replies whether the disk is a replacement. Earlier releases
+//! registered no disks, so for theirs the server relies on its peers' rollback detection.
 //!
 //! A replica is *stranded* if too few of the voters that it knows still have their disks. One
 //! stranded replica may just have an outdated voter set. But if all replicas of a group are
@@ -34,7 +34,7 @@ pub(super) struct DiskHistory {
     pub(super) is_registered: bool,
     /// Whether the server may have run agents on another disk.
     pub(super) is_replacement: bool,
-    /// The version of the placement table with which the server began to run agents on this disk.
+    /// The version of the table with which the server began to run agents on this disk.
     pub(super) first_version: u64,
 }
 
@@ -58,12 +58,11 @@ impl DiskHistory {
     }
 }
 
-/// What a server knows of lost groups. Bounded by the size of the placement table, which assigns
-/// the replica groups of agents to servers.
+/// What a server knows of lost groups. Bounded by the size of the table.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     /// The replicas whose known voters have lost too many disks to form a quorum, as (server,
-    /// group). Valid for the current version of the table that assigns groups to servers.
+    /// group). Valid for the current version of the table.
     pub(super) stranded: BTreeSet<(u32, GroupId)>,
     /// The groups whose loss has been logged.
     logged: BTreeSet<GroupId>,
@@ -72,8 +71,9 @@ pub(super) struct Losses {
 }
 
 impl Agents {
-    /// Handles the first hello of a session. If the peer remembers an earlier disk of this server,
-    /// marks the current disk as a replacement, or warns if it is too late for that.
+    /// Handles a peer's first hello, the handshake after it connects. If the peer remembers an
+    /// earlier disk of this server, marks the current disk as a replacement, or warns if it is too
+    /// late for that.
     pub(super) fn recall_earlier_disk(&mut self, cx: &mut Cx<'_>, peer: u32, hello: &Hello) {
         let losses = &mut self.versions.losses;
         losses.stranded.retain(|(server, _)| *server != peer);

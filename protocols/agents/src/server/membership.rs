@@ -1,8 +1,9 @@
 //! Servers that join the grid, leave it, or are down during a reconfiguration.
 //!
-//! A server's file says which peers it can reach, and the table of agents says which servers get
-//! replicas. Quorums depend on the table alone, so servers whose files differ in length work
-//! together, and each can get a new file at its own time.
+//! A server's configuration file says which peers it can reach. The *table of agents*, the cluster
+//! metadata that the *metadata agent* replicates, says which servers get replicas. Quorums depend
+//! on the table alone, so servers work together even if their files list different numbers of
+//! servers, and each can get a new file at its own time.
 
 use super::{Agents, Cx, Peer};
 use crate::composition::Composition;
@@ -20,22 +21,23 @@ use chatroom_machine::{Duration, Instant};
 /// How long a server must have been down before a reconfiguration goes on without it.
 const ABSENCE: Duration = Duration::from_millis(1_000);
 
-/// What a server knows about the set of servers, besides its sessions.
+/// What a server knows about the set of servers, besides which peers are connected.
 #[derive(Debug, Default)]
 pub(super) struct Membership {
     /// The number of servers in this server's file.
     pub(super) listed: u32,
-    /// The disk id that each server last registered. Known only with a metadata replica.
+    /// The id of the disk that each server last registered with the metadata agent. Known only if
+    /// this server has a replica of that agent.
     pub(super) disks: BTreeMap<u32, u64>,
     /// The servers that the table requires this one to reach: those with a replica.
     hosts: BTreeSet<u32>,
-    /// The voters that the metadata agent should have, if it has others.
+    /// The voters that the metadata agent should have, if they differ from its current voters.
     better_table_voters: Option<Vec<u32>>,
 }
 
 impl Agents {
-    /// Makes room for sessions with `count` servers. None is ever dropped, because logs may still
-    /// name servers that have left.
+    /// Makes room for the state of `count` peers. No peer's entry is ever dropped, because logs may
+    /// still name servers that have left.
     pub(super) fn add_peers(&mut self, count: usize) {
         if count > self.peers.len() {
             self.peers.resize_with(count, Peer::default);
@@ -152,7 +154,8 @@ impl Agents {
     }
 
     /// Returns the table version that starts to move the metadata agent to the voters that it
-    /// should have. It began with at most three, chosen before the servers reported their zones.
+    /// should have. The agent began with at most three voters, chosen before the servers reported
+    /// their zones.
     pub(super) fn improve_table_voters(&self) -> Option<Table> {
         let table = &self.directory.table;
         if !table.is_settled() || !self.can_improve_table_voters() {
@@ -167,7 +170,7 @@ impl Agents {
     }
 
     /// Returns the table version that lets a reconfiguration go on without the servers that are
-    /// down, if it waits for them.
+    /// down, or `None` if no reconfiguration waits for servers that it can do without.
     pub(super) fn excuse_absent_servers(&self, now: Instant) -> Option<Table> {
         if self.format < Format::V2 || self.directory.table.is_settled() {
             return None;

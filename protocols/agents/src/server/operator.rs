@@ -1,4 +1,8 @@
 //! The administrative `@grid` commands, which inspect and reconfigure the agents.
+//!
+//! The *table* is the versioned cluster metadata, which lists the agents and places their replicas.
+//! A *group* is the replicas of one shard. It is *lost* if too few of its voters still have their
+//! disks.
 
 use super::{Agents, Cx};
 use crate::composition::{AgentSpec, Composition};
@@ -14,7 +18,7 @@ use alloc::vec::Vec;
 use chatroom_core::{ErrorCode, MAX_SERVERS};
 use chatroom_machine::Conn;
 
-/// The maximum size in bytes of the lines that describe a change, and of a placement table.
+/// The maximum size in bytes of the lines that describe a change, and of the encoded table.
 const MAX_TABLE: usize = 4 << 20;
 /// How many mistakes or groups an answer names at most.
 pub(super) const MAX_NAMED: usize = 20;

@@ -1,11 +1,13 @@
-//! Restores stores while the journal is still being read at startup.
+//! Restores the replicas of key-value stores while the *journal*, the write-ahead log that all
+//! replicas share, is still being read at startup.
 //!
-//! The journal can be four times as large as the states. So a store's replica is created as soon as
-//! its checkpoint and a table of agents have been read, and applies each later record at once. A
-//! later checkpoint of a slot that it has reached adds nothing, and is skipped.
+//! The journal can be four times as large as the states, so buffering it would take much memory.
+//! Instead, a store's replica is created as soon as its *checkpoint* (a snapshot in the journal)
+//! and a *table of agents* (the cluster metadata) have been read, and applies each later record at
+//! once. A later checkpoint of a slot that the replica has reached adds nothing, and is skipped.
 //!
-//! Other types wait for the end of the journal. Their handlers may have changed, and must not run
-//! on a log that a later checkpoint replaces.
+//! Other agent types wait for the end of the journal. Their handlers may have changed, and must not
+//! run on a log that a later checkpoint replaces.
 
 use super::{Agents, TABLE_RECORD, owner};
 use crate::directory::Directory;
@@ -116,7 +118,7 @@ impl Agents {
         self.preload.directory = Arc::new(directory);
     }
 
-    /// Restores and applies what has been read of a replica, if it is a store's.
+    /// Restores and applies what has been read of a replica, if the replica belongs to a store.
     fn preload_store(&mut self, owner: Owner) {
         let Some(&group) = self.preload.stores.get(&owner) else {
             return;

@@ -9,7 +9,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 impl Agents {
-    /// Returns the table's version, and what a running reconfiguration has done and waits for.
+    /// Returns the version of the cluster metadata, and what a running reconfiguration has done and
+    /// waits for.
     pub(super) fn show(&self) -> String {
         let table = &self.directory.table;
         let mut parts = Vec::from([format!("table {} {}", table.version, table.settled)]);
@@ -41,7 +42,8 @@ impl Agents {
         (total > 0).then(|| format!("{} has moved {arrived} of {total} buckets", entry.spec.name))
     }
 
-    /// Says what a group waits for, whose `missing` voters have not completed the current stage.
+    /// Says what a replica group waits for. `missing` lists its voters that have not completed the
+    /// current stage of the reconfiguration.
     fn describe_wait(&self, index: usize, missing: &[u32]) -> String {
         if let Some(loss) = self.loss_of(index) {
             return loss;

@@ -1,11 +1,13 @@
 //! Linearizable reads without the log, on the side of the client's server.
 //!
 //! A client's reads wait until its earlier requests have taken effect. They then go in batches, one
-//! at a time, to the local replica or else the leader, which answers after a read index.
+//! at a time, to the local replica or else the leader, which answers once it has applied the log up
+//! to a read index, as in Raft.
 //!
-//! The log is the fallback, with its retransmissions, timeouts and routing of moving buckets. It
-//! takes the reads that a replica declines or leaves unanswered. It also takes those that are still
-//! open when their client sends a write, which keeps the order without delaying the write.
+//! The log is the fallback, with its retransmissions, timeouts and routing of key buckets that move
+//! between shards. The log takes the reads that a replica declines or leaves unanswered. It also
+//! takes those that are still open when their client sends a write, which keeps the order without
+//! delaying the write.
 
 mod scans;
 mod watches;
@@ -148,8 +150,9 @@ impl Agents {
             .max(now.since(failing_since.unwrap_or(now)))
     }
 
-    /// Returns whether the local replica answers a group's queries. One that is joining, leaving or
-    /// has diverged leaves them to the leader.
+    /// Returns whether the local replica answers a group's queries. A replica that is joining or
+    /// leaving the group, or has computed other results than the leader, leaves the queries to the
+    /// leader.
     fn queries_locally(&self, group: usize) -> bool {
         self.replicas[group].as_ref().is_some_and(|replica| {
             replica.leads()
@@ -217,7 +220,8 @@ impl Agents {
         }
     }
 
-    /// Notes a group's replies to a batch of messages, and sends those whose turn has come.
+    /// Notes a group's replies to a batch of messages, and sends the client those that are next in
+    /// request order.
     fn handle_replies(
         &mut self,
         cx: &mut Cx<'_>,

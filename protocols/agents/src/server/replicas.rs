@@ -1,4 +1,7 @@
 //! Starts and runs the local replicas, and carries out their outputs.
+//!
+//! A *group* is the replicas of one shard, which share a log. A *checkpoint* is a snapshot in the
+//! server's write-ahead log, and is written in steps.
 
 use super::{Agents, Cx, FRAME, TICK, shutdown, storage};
 use crate::directory::Directory;
@@ -14,8 +17,8 @@ use alloc::sync::Arc;
 use chatroom_consensus::PAUSE;
 use chatroom_machine::{Duration, Instant};
 
-/// If a sync takes at least this long, checkpoints take the largest steps, because each step waits
-/// for a sync.
+/// If a disk sync takes at least this long, checkpoints take the largest steps, because each step
+/// waits for a sync.
 pub(super) const SLOW_DISK: Duration = Duration::from_millis(100);
 /// A leader announces its state's size again when that has changed by a quarter plus this many
 /// bytes.
@@ -29,8 +32,8 @@ impl Agents {
         group: usize,
     ) -> ReplicaEnv<'a> {
         ReplicaEnv {
-            // A group without a disk or a placement table never moves, and needs all its replicas
-            // to begin.
+            // Without a disk or replicated cluster metadata, a group never moves, and needs all its
+            // replicas to bootstrap. So only the releases of its own servers matter.
             replicas_are_current: self.format >= Format::V1
                 || (self.is_ephemeral
                     || !directory.agent_of(group).durable
@@ -94,8 +97,8 @@ impl Agents {
         Replica::new(env, is_stored, self.times.patience(PAUSE)).with_limits(&self.transfers)
     }
 
-    /// Starts a group's local replica. A durable replica may start only once the disk id is
-    /// durable.
+    /// Starts a group's local replica. A durable replica may start only once the id of the server's
+    /// disk is durable, because peers tie the replica's vote to that id.
     pub(super) fn start_replica(&mut self, cx: &mut Cx<'_>, group: usize) {
         let directory = Arc::clone(&self.directory);
         let env = self.env(cx, &directory, group);

@@ -27,7 +27,8 @@ impl Agents {
             .chain(running)
     }
 
-    /// Returns (group index, whether it leads) for each local replica, except the metadata agent's.
+    /// Returns (group index, whether it leads) for each local replica, except that of the built-in
+    /// agent which replicates the cluster metadata.
     fn roles(&self) -> impl Iterator<Item = (usize, bool)> {
         let replicas = self.replicas.iter().enumerate();
         let replicas =

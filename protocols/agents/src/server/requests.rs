@@ -1,4 +1,7 @@
 //! Parses and authorizes a client's request, and submits it to its agent.
+//!
+//! A request is a line of text or a length-prefixed *frame*. A *store* is an agent of the key-value
+//! type. In a client *session*, a retried request takes effect only once.
 
 use super::backup::{is_backup_command, is_store_backup};
 use super::{Agents, Cx};
@@ -38,7 +41,8 @@ impl Agents {
         }
     }
 
-    /// Handles a request that a barrier has held back.
+    /// Handles a request that was held back until its client's earlier requests were handled, or
+    /// until its session's id was verified.
     pub(super) fn resume_request(&mut self, cx: &mut Cx<'_>, client: Conn, request: Request<'_>) {
         let agent = self.selected_agent(client);
         if let Err((code, why)) =
@@ -96,7 +100,8 @@ impl Agents {
         }
 
         let is_read = || request.has_message() && agent.kind.is_read(&agent.name, &request.message);
-        // A store logs `revision`, but it changes no key.
+        // `revision` goes through a store's log, but changes no key, so read-only clients may send
+        // it.
         if let Some(why) = cx.refusal(
             client,
             Role::Speak,
@@ -121,7 +126,7 @@ impl Agents {
         Ok(request)
     }
 
-    /// Checks a frame that reaches the agent as a line would.
+    /// Checks the length and encoding of a frame that reaches the agent in the same way as a line.
     fn check_frame(&self, message: &[u8]) -> Result<(), Refusal> {
         let (length, most) = (message.len(), self.max_message);
         if length > most {

@@ -1,4 +1,7 @@
 //! Works off the pending envelopes and replicas after each batch of input, and runs the tick.
+//!
+//! An *envelope* is a message that waits to be routed to a leader or a client's server. The *tick*
+//! is the periodic timer that drives elections, retransmissions and timeouts.
 
 use super::{Agents, Cx, TICK};
 use alloc::sync::Arc;
@@ -14,7 +17,8 @@ const UNSAVED_MAX: usize = 32 << 20;
 
 impl Agents {
     /// Routes envelopes and runs replicas until no work is left or [`MAX_STEPS`] is reached. Then
-    /// starts the checkpoints that are due, and sends the frames.
+    /// starts the snapshots to disk that are due, and sends each peer the messages collected for
+    /// it.
     pub(super) fn process_pending(&mut self, cx: &mut Cx<'_>) {
         self.follow_file(cx);
         self.negotiate_format(cx);

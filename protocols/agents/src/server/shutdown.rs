@@ -1,5 +1,9 @@
 //! Graceful shutdown. The server hands over its leaderships and checkpoints its user-defined
 //! agents, so that the next program, whose handlers may have changed, has no log to replay.
+//!
+//! A *checkpoint* is a snapshot in the *journal*, the write-ahead log that all replicas of the
+//! server share. A replica *diverges* if it computes other results than the log's checksums record,
+//! and is *repaired* with a peer's snapshot.
 
 use super::{Agents, Cx, TICK};
 use crate::journal::Owner;
@@ -129,7 +133,7 @@ impl Agents {
         }
     }
 
-    /// Returns the group index and the replica for a journal owner.
+    /// Returns the group index and the local replica that has this id in the journal.
     fn replica_of(&self, owner: Owner) -> Option<(usize, &Replica)> {
         let group = *self.owners.get(&owner)?;
         Some((group, self.replicas[group].as_ref()?))

@@ -1,4 +1,7 @@
 //! Writes the replicas' records to the journal, and paces their checkpoints and snapshots.
+//!
+//! The *journal* is the write-ahead log that all replicas of a server share, and a *checkpoint* is
+//! a snapshot in it. The journal also holds the *table of agents*, the cluster metadata.
 
 use super::{Agents, Cx, DISK, LOG, SNAPSHOT_PAUSE, TABLE_RECORD, owner};
 use crate::journal::{Owner, ToStore, is_full_chunk};
@@ -9,11 +12,12 @@ use alloc::vec::Vec;
 /// The most bytes of a checkpoint that one step serializes. That takes a few milliseconds, and fits
 /// into one sync together with the records that arrive meanwhile.
 pub(super) const MAX_STEP: usize = 3 << 20;
-/// How much faster than the log a checkpoint should grow. Until it is complete, each overwritten
-/// value stays in memory.
+/// How much faster than the log a checkpoint should grow. Until the checkpoint is complete, each
+/// overwritten value stays in memory.
 const CHECKPOINT_PACE: u64 = 8;
-/// The table of agents is stored again after this many times its size in records, and at least as
-/// many times `high_water`. A restart must buffer the records that precede the first table.
+/// The table of agents is stored again once the records since its last copy exceed this multiple of
+/// its size, or of `high_water` if that is larger. This bounds the memory of a restart, which must
+/// buffer the records that precede the first table in the journal.
 const TABLE_INTERVAL: u64 = 16;
 
 /// What the background work remembers from its last round.
@@ -21,9 +25,10 @@ const TABLE_INTERVAL: u64 = 16;
 pub(super) struct Pacing {
     /// [`Journal::logged`](crate::journal::Journal::logged) at the last step of a checkpoint.
     logged_at_step: u64,
-    /// The same count when the table was last repeated.
+    /// The same count when the table was last stored again.
     logged_at_table: u64,
-    /// The permits in use for uploads and downloads.
+    /// How many large snapshots are being sent to peers, and how many are being received. Each such
+    /// transfer holds a permit.
     permits: [usize; 2],
 }
 

@@ -1,8 +1,14 @@
-//! Installs new versions of the table of agents, and drives a reconfiguration from stage to stage.
+//! Installs new versions of the *table of agents*, the cluster metadata that lists the agents and
+//! places the replicas of their groups, and drives a reconfiguration from stage to stage.
 //!
 //! Each server stores every committed version that it learns, and forwards it to peers with an
 //! older one. So while the metadata agent, which commits the versions, is unavailable, agents keep
 //! running and only reconfiguration stops.
+//!
+//! The *journal* is the write-ahead log that all local replicas share. A *hello* is the handshake
+//! in which a server describes itself to a peer. A server *registers* the id of its disk with the
+//! metadata agent, which can then tell when the disk was replaced. A table version's *step* is what
+//! a group must do before the reconfiguration can advance.
 
 use super::losses::{DiskHistory, Losses};
 use super::{Agents, Cx, DISK, LOG, TABLE_RECORD};

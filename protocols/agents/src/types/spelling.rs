@@ -1,4 +1,5 @@
-//! The canonical spelling of a store's key, from which its bucket follows.
+//! The canonical spelling of a store's key, whose hash selects the key's *bucket*, the part of a
+//! sharded store that holds it.
 //!
 //! `a/b`, `a%2fb` and `a%2Fb` are one key. The canonical spelling is the one that `scan` prints:
 //! lowercase `%xx` for `%`, spaces, control characters and invalid UTF-8, and nothing else escaped.
@@ -16,7 +17,7 @@ use chatroom_replica::escape::{escape, escaped_len};
 /// canonically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Respelled {
-    /// The bucket of the key as it is written, which format 0 uses.
+    /// The bucket of the key as it is written, which version 0 of the log's format uses.
     pub(crate) verbatim: u16,
     pub(crate) canonical: u16,
 }

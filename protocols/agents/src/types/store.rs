@@ -1,4 +1,8 @@
-//! Adapts the state machines of `chatroom-paxos`, such as the key-value store, to run as agents.
+//! Adapts implementations of `StateMachine`, such as the key-value store, to run as agents.
+//!
+//! A *turn* is the handling of one message. A sharded store hashes its keys to *buckets*, each with
+//! its own instance of the store. A *format* is a version of the rules by which agents apply their
+//! logs.
 
 use super::spelling::canonical_bucket;
 use crate::agent::{Agent, Key, Output, Turn};
@@ -22,8 +26,8 @@ const MAX_VALUE: usize = 1 << 20;
 const DEFAULT_QUOTA: usize = 2 << 30;
 /// The payload of the timer at which a store ends leases.
 const ALARM: &[u8] = b"alarm";
-/// The first byte of a request to a store whose reply must be the body of a frame. No line begins
-/// with it, since it is not UTF-8.
+/// The first byte of a request to a store whose reply must be the body of a length-prefixed frame
+/// instead of a line. No line begins with it, since it is not UTF-8.
 pub(crate) const FRAMED: u8 = 0xff;
 
 /// Runs a [`StateMachine`] as an agent, with the same commands. Replies go only to the sender, and
@@ -76,7 +80,8 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
 
     fn handle(&mut self, turn: &mut Turn<'_>, message: &[u8]) {
         self.set_first_id(turn);
-        // A read may run on one replica only, so it must not switch the rules.
+        // A read may run on one replica only, so it must not switch the state machine to a later
+        // version of its rules.
         if turn.format >= Format::V2
             && self.0.rules_version() < S::LATEST_RULES
             && Self::changes(message)
@@ -152,8 +157,8 @@ impl Store {
             .unwrap_or(DEFAULT_QUOTA)
     }
 
-    /// Wraps a store whose clock is at 0. Returns the timer that its leases need, as (microseconds,
-    /// payload).
+    /// Wraps a store whose clock is at 0. Also returns the timer that its leases need, if any, as
+    /// (microseconds, payload).
     pub(crate) fn adopting(mut store: KeyValue) -> (Self, Option<(u64, Vec<u8>)>) {
         let alarm = store.next_alarm(chatroom_machine::Duration::ZERO);
         (
@@ -206,8 +211,8 @@ impl Store {
     }
 }
 
-/// Operations for migrating keys to their canonical buckets. Keys and values are spelled as `scan`
-/// prints them.
+/// Operations for migrating each key to the bucket of its canonical spelling. Keys and values are
+/// spelled as `scan` prints them.
 impl Store {
     /// Returns the pairs that belong to other buckets.
     pub(crate) fn misplaced(&self, bucket: u16) -> Vec<(String, String)> {

@@ -1,4 +1,9 @@
 //! The calls that the coordinator of a backup or restore makes to replicas.
+//!
+//! The *coordinator* is the server whose client asked for the backup or restore. It makes calls in
+//! *rounds*, and starts the next round when all calls have succeeded. A *group* is the replicas of
+//! one shard. A replica keeps a *copy* of its state for the backup, and the copy's *inventory*
+//! lists the key buckets in it.
 
 use super::{Agents, Cx, Failure, TICK};
 use crate::codec::{Read, Write};
@@ -13,30 +18,35 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};
 
-/// How long a round of calls may take, plus the duration of `ROUND_SYNCS` syncs.
+/// How long a round of calls may take, plus the duration of `ROUND_SYNCS` disk syncs.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(8_000);
 const ROUND_SYNCS: u64 = 16;
 /// After how long a call to a group's leader is repeated.
 const REPEAT_AFTER: Duration = Duration::from_millis(1_000);
 
-/// What a coordinator asks of a replica. `version` is that of the coordinator's table of agents.
+/// What a coordinator asks of a replica. `version` is the version of the coordinator's table of
+/// agents, the cluster metadata.
 #[derive(Clone, Debug)]
 pub(crate) enum Call<'a> {
     /// Succeeds at a leader that could pause at once.
     Locate { version: u64 },
     /// The leader stops proposing, and copies its state once all its proposals are applied.
     Pause { version: u64 },
-    /// The leader goes on. Returns the inventory of its copy, once that is proven to be current.
+    /// The leader proposes again. Returns the inventory of its copy, once its next value in the log
+    /// shows that no other leader changed the state during the pause.
     Resume,
-    /// Any replica copies its state. Returns the inventory, or nothing if it has no usable state.
+    /// For a backup without a quorum: the replica copies its state, even if it does not lead.
+    /// Returns the inventory, or nothing if it has no usable state.
     Salvage,
     /// Returns the next records of these buckets of the copy, or nothing at their end.
     Read { buckets: Vec<u16> },
-    /// Returns the next records that say how far the copy's buckets have sent.
+    /// Returns the next records with the position of the last message that each bucket of the copy
+    /// has sent to each receiver.
     ReadSent,
     /// Drops all copies and ends all pauses of this coordinator. Has no reply.
     Close,
-    /// Checks that a restore may begin. Returns one byte: whether the group has completed it before.
+    /// Checks that a restore may begin. Returns one byte: whether the group has already restored
+    /// this backup completely.
     Check { version: u64, step: Step<'a> },
     /// Succeeds once the step of a restore is applied.
     Restore { version: u64, step: Step<'a> },
@@ -113,7 +123,7 @@ pub(super) struct Round {
     pub(super) results: Vec<(Source, Vec<u8>)>,
     failure: Option<Failure>,
     deadline: Instant,
-    /// The round lasts at least until then, even if it has no calls.
+    /// The round lasts at least until this time, even if it has no calls.
     pub(super) earliest_end: Instant,
 }
 
@@ -303,7 +313,8 @@ impl Agents {
         self.backups.round.failure = Some((code, format!("{}: {why}", self.group_name(group))));
     }
 
-    /// Fails the calls to a peer whose session has ended, and drops what it has asked for.
+    /// Fails the calls to a peer that has disconnected, and drops the copies and pauses that the
+    /// peer has asked for as a coordinator.
     pub(in crate::server) fn forget_backup_peer(&mut self, now: Instant, peer: u32) {
         self.forget_coordinator(peer);
         let mut open = self.backups.round.open.iter();

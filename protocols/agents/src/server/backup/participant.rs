@@ -1,4 +1,8 @@
 //! Carries out the calls of the servers that coordinate a backup or restore.
+//!
+//! For a backup, the leader of each replica *group* pauses its proposals and keeps a copy of its
+//! state, which the coordinator then reads. The *table of agents* is the versioned cluster
+//! metadata, which lists the groups.
 
 use super::calls::{Call, Declined, Outcome};
 use super::{Agents, Cx};
@@ -19,7 +23,8 @@ use chatroom_machine::Duration;
 const MAX_PAUSE: Duration = Duration::from_millis(1_000);
 const PAUSE_SYNCS: u64 = 4;
 
-/// A coordinator's server id, and a group. Each has at most one copy and one waiting call.
+/// A coordinator's server id, and a group. Each such pair has at most one copy and one waiting
+/// call.
 type Key = (u32, GroupId);
 
 #[derive(Debug, Default)]
@@ -29,7 +34,8 @@ pub(in crate::server) struct Participant {
     waiting: BTreeMap<Key, (u64, Awaited)>,
 }
 
-/// A copy of a state. It keeps its table of agents, so a later reconfiguration does not affect it.
+/// A copy of a state. It keeps the table of agents from the time of the copy, so that a later
+/// reconfiguration does not affect the backup.
 #[derive(Debug)]
 pub(in crate::server) struct Capture {
     directory: Arc<Directory>,

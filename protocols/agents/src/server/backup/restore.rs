@@ -1,5 +1,9 @@
-//! Coordinates a restore: checks that the backup fits, closes the agents' groups, sends each bucket
-//! to the group that holds it here, and opens the groups once all have their data.
+//! Coordinates a restore: checks that the backup fits, closes the agents' replica groups to
+//! clients, sends each key bucket to the group that holds it in this cluster, and opens the groups
+//! once all have their data.
+//!
+//! The backup's *manifest* lists its agents and buckets. Each group receives the restore as
+//! numbered *steps*, which go through its log.
 
 use super::calls::Call;
 use super::{Agents, Cx, DONE, Failure, Progress, TICK, out_of_order};
@@ -34,7 +38,8 @@ pub(super) struct Restore {
 enum Stage {
     Checking,
     Closing,
-    /// Waits for the table after `version`, which gives the agents their ids from the backup.
+    /// Waits for a version of the cluster metadata after `version`, which gives the agents their
+    /// ids from the backup.
     Adopting {
         version: u64,
         deadline: Instant,
@@ -221,7 +226,8 @@ impl Agents {
                 self.send_step_to_all(cx, restore, Action::Begin);
                 restore.stage = Stage::Closing;
             }
-            // Adopting ids replaces groups, which is safe only now that no client can write to them.
+            // Adopting ids replaces groups, which is safe only now that no client can write to
+            // them.
             Stage::Closing => {
                 let next = table
                     .adopt_ids(&restore.manifest)

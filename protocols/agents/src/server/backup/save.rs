@@ -1,12 +1,14 @@
-//! Coordinates a backup, which has the states of all groups at one instant.
+//! Coordinates a backup, which has the states of all replica groups at one instant. The coordinator
+//! is the server whose client asked for the backup.
 //!
 //! 1. The coordinator locates a leader for every group, so that nobody pauses for one that is down.
 //! 2. Each leader stops proposing, and copies its state once its proposals are applied.
 //! 3. When all have done so, each proposes another value. If that is the next value in its log, the
 //!    copy was still the group's state when this step began, even if another leader was elected.
 //!
-//! At that instant a message in flight was in its sender's outbox, and its receiver knew whether it
-//! had applied it. The copies are then read one after the other, while the groups run.
+//! At that instant, every message in flight between agents was in its sender's outbox, and the
+//! receiver's state recorded whether the message was applied. So a restore neither loses nor
+//! repeats a message. The copies are then read one after the other, while the groups run.
 
 use super::calls::{Call, Source};
 use super::{Agents, Cx, DONE, Failure, Progress, out_of_order};
@@ -79,7 +81,8 @@ impl Agents {
         }
     }
 
-    /// Takes the next step towards the copies, and returns the manifest at the end.
+    /// Takes the next step towards the copies, and at the end returns the manifest, which lists the
+    /// backup's contents.
     pub(super) fn capture(&mut self, cx: &Cx<'_>, save: &mut Save) -> Progress {
         let results = core::mem::take(&mut self.backups.round.results);
         let (stage, call) = match save.stage {
@@ -122,7 +125,8 @@ impl Agents {
 }
 
 impl Save {
-    /// Chooses the newest copy of each bucket, and queues the calls that read them.
+    /// Chooses the newest copy of each key bucket, and queues the calls that read the chosen
+    /// copies.
     fn plan(&mut self, results: &[(Source, Vec<u8>)]) -> Result<Manifest, Failure> {
         let (directory, is_alone) = (&self.directory, self.stage == Stage::Salvaging);
         let mut copies: BTreeMap<GroupId, Vec<(u32, Inventory)>> = BTreeMap::new();

@@ -67,7 +67,8 @@ impl Flawed {
         packed.to_bytes()
     }
 
-    /// Injects the bugs about absent servers and the balance of leaders. Called before each flush.
+    /// Injects the bugs that concern servers which are down during a reconfiguration, and the
+    /// spreading of leaders over the servers. Called before each flush.
     pub(super) fn inject_membership_bug(&mut self, cx: &Cx<'_>) {
         let agents = &mut self.agents;
         if self.defect == Some(Defect::AbsentAwaited) {

@@ -1,4 +1,6 @@
 //! Keeps a client's watch of a store waiting at a replica, through changes of leader and placement.
+//!
+//! The server sends the watch to a replica as a *batch* of one query, which has a deadline.
 
 use crate::agent::BucketAddress;
 use crate::format::Format;
@@ -14,8 +16,9 @@ use chatroom_machine::{Conn, Duration};
 use chatroom_replica::escape::to_text;
 use chatroom_replica::watches::{DEFAULT_WAIT, Watch};
 
-/// How long a watch waits at another server before it is sent again. Envelopes may be dropped, so
-/// this bounds both the delay after a loss and the life of a watch whose client has left.
+/// How long a watch waits at another server before it is sent again. Messages between servers may
+/// be dropped, so this bounds both the delay after a loss and the life of a watch whose client has
+/// left.
 const REMOTE_WAIT: Duration = Duration::from_millis(1_000);
 
 impl Agents {
@@ -133,7 +136,8 @@ impl Agents {
         !batch.awaited.is_empty()
     }
 
-    /// Ends a long wait that holds up later requests, or whose client has probably exited.
+    /// Cuts a watch's wait down to `DEFAULT_WAIT` if the watch holds up later requests, or its
+    /// client has probably exited.
     pub(super) fn shorten_watch(&mut self, client: Conn) {
         if let Some(reads) = self.gateway.reads(client)
             && (reads.is_finished || reads.queue.len() > 1)
