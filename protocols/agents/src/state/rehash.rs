@@ -15,8 +15,8 @@
 //!
 //! If a key had several values, the one under the canonical spelling stays, or else the first to
 //! arrive. The others go to `KEY.conflict-1`, `KEY.conflict-2` and so on. A sharded store has no
-//! `scan`, and the server's log suppresses repeated warnings, so the store lists these keys under
-//! [`CONFLICTS`].
+//! `scan` before format 2, and the server's log suppresses repeated warnings, so the store lists
+//! these keys under [`CONFLICTS`].
 //!
 //! A request that was addressed in format 0 can arrive at any later time. Its old bucket forwards
 //! it, and the new one replies to the original sender.
