@@ -1,5 +1,10 @@
 //! Client connections and their reply queues. This module does not interpret commands, which is the
 //! protocol's job, and knows nothing about peers.
+//!
+//! The *node* is this server's logic without I/O, and the *driver* owns its sockets. A *connection
+//! slot* is one of a limited number of permits to be served. A *frame* is a request or reply that
+//! is prefixed with its length instead of ending in a newline. Memory is *short* while the buffers
+//! of all clients take more than a quarter of their common budget.
 
 mod budget;
 mod connection_slots;
@@ -96,7 +101,8 @@ pub(crate) struct Client {
     slot: Option<Slot>,
     /// Whether the command with which the client waits for a slot may use a reserved one.
     pub(crate) is_operator: bool,
-    /// The client's ticket and queue in the wait list.
+    /// While the client's input is held back: its ticket (its position in the order of waiting),
+    /// and what it waits for.
     waits: Option<(u64, Wait)>,
     /// How many bytes of the client's input the budget counts.
     counted_input: usize,
@@ -686,7 +692,8 @@ impl Clients {
         }
     }
 
-    /// Stores a line in the feed. The budget counts the span as an item until it is released.
+    /// Stores a line in the feed, the buffer that all subscribers share. The budget counts the span
+    /// as an item until it is released.
     fn append_to_feed(&mut self, line: &[&[u8]], as_frame: bool) -> Span {
         let span = if as_frame {
             let line = line.concat();

@@ -1,4 +1,6 @@
-//! A server of a grid: a protocol on top of a mesh and its clients, called by a driver.
+//! A server of a grid (a cluster), without I/O. It runs a protocol on top of the *mesh*, which is
+//! the server's links to all peers, and of its client connections. A *driver* owns the sockets, the
+//! clock and the files, and calls the node with their events.
 
 mod calls;
 mod erased;
@@ -320,7 +322,8 @@ impl<P: Protocol> Node<P> {
         own.chain(self.inner.protocol.state.warnings()).collect()
     }
 
-    /// Iterates over the sessions with the peers that are up, by ascending id.
+    /// Iterates over the sessions with the peers that are up, by ascending id. A session lasts as
+    /// long as one link to the peer.
     pub fn sessions(&self) -> impl Iterator<Item = Session> {
         self.inner.mesh.sessions()
     }

@@ -1,4 +1,8 @@
 //! The threads, and the state that they share under a lock.
+//!
+//! The *machine* is the server's logic without I/O. The *polling thread* serves all sockets, except
+//! that a busy connection gets a *reader* thread of its own. A *commit* makes a batch of the
+//! machine's records durable.
 
 use crate::waiting::{BATCH, Waiting, is_level_triggered, until_readable};
 use chatroom_driver::{

@@ -1,5 +1,7 @@
 //! `chatroom backup` saves a key-value store or a grid of agents to a file, and `chatroom restore`
 //! loads that file into a new cluster.
+//!
+//! A *grid* is a cluster of servers, and *agents* are the named state machines that it replicates.
 
 mod agents;
 mod draft;
@@ -74,7 +76,7 @@ pub(crate) struct Restore {
 struct Snapshot {
     store: KeyValue,
     server: String,
-    /// How many commands of the log it reflects.
+    /// How many commands of the replicated log the snapshot reflects.
     commands: u64,
     /// How many included commands the server did not know to be committed. `skipped` counts those
     /// left out because they follow a gap in its log.

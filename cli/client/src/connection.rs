@@ -24,7 +24,7 @@ pub(crate) enum Service {
     Store(Option<String>),
     Chat,
     Agent(String),
-    /// The administrative commands of a grid of agents.
+    /// The administrative commands of a cluster that runs agents (named, replicated services).
     Grid,
 }
 

@@ -4,7 +4,8 @@ use crate::connection::{Connection, Service};
 use crate::{Config, Error};
 use std::time::{Duration, Instant};
 
-/// Exchanges raw frames with one server of agents, without retries or failover.
+/// Exchanges raw frames (length-prefixed messages) with one server of `--protocol agents`, without
+/// retries or failover.
 #[derive(Debug)]
 pub struct Frames {
     connection: Connection,
@@ -36,7 +37,7 @@ impl Frames {
             .send(&frame, Instant::now() + self.timeout)?)
     }
 
-    /// Returns the reply to the oldest frame that has had none.
+    /// Returns the reply to the oldest frame that is still unanswered.
     pub fn reply(&mut self) -> Result<Vec<u8>, Error> {
         self.connection.wait_until(Instant::now() + self.timeout);
         self.connection.reply()

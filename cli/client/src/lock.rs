@@ -26,7 +26,7 @@ impl Lock {
 }
 
 impl Txn {
-    /// Requires that a lock is still held.
+    /// Adds the condition that `lock` is still held to this transaction.
     pub fn if_locked(self, lock: &Lock) -> Self {
         self.if_equal(&lock.key, &lock.owner)
     }

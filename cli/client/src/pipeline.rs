@@ -10,11 +10,13 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a new request stays unsent while no reply arrives. This grows to an eighth of the
-/// silence, so that a long wait is cheap.
+/// How long the sending thread waits for a reply before it looks for new requests of other threads.
+/// This grows to an eighth of the time that its attempt has taken, so that a long wait causes few
+/// wake-ups.
 const LINGER: Duration = Duration::from_millis(2);
 
-/// A handle to a connection and its sessions. Each clone has its own timeout.
+/// A handle to a connection, and to the sessions in which servers deduplicate retried writes. Each
+/// clone has its own timeout.
 #[derive(Clone, Debug)]
 pub(crate) struct Pipeline {
     shared: Arc<Mutex<Shared>>,
@@ -26,7 +28,8 @@ pub(crate) struct Pipeline {
 
 #[derive(Debug)]
 struct Shared {
-    /// `None` while a thread uses it.
+    /// The connection, with its failover state. `None` while a thread has taken it to send and
+    /// receive.
     link: Option<Box<Link>>,
     requests: Requests,
 }

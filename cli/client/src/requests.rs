@@ -1,7 +1,8 @@
 //! The requests of a client that are not answered yet: which to send next, and what a reply means.
 //!
-//! The servers remember only the last reply of a session. So each write in flight has a session of
-//! its own, which it hands on to a later write.
+//! A *session* lets servers deduplicate retries: a write carries the session's id and a sequence
+//! number. The servers remember only the last reply of a session. So each write in flight has a
+//! session of its own, which it hands on to a later write.
 
 use crate::connection::{Connection, Service};
 use crate::words::Words;
@@ -11,10 +12,11 @@ use std::sync::{Arc, Condvar};
 
 /// The maximum number of requests in flight. Further ones wait.
 const MAX_IN_FLIGHT: usize = 128;
-/// The maximum size of the requests behind the oldest one, in bytes.
+/// The maximum total size of the requests in flight behind the oldest one, in bytes.
 const MAX_BYTES: usize = 1 << 20;
-/// The same behind a request whose reply may be long. They must fit into the sockets' buffers,
-/// because a server stops reading from a client that does not read its replies.
+/// The maximum total size of the requests in flight behind one whose reply may be long, in bytes.
+/// These requests must fit into the sockets' buffers, because a server stops reading from a client
+/// that does not read its replies.
 const MAX_BYTES_BEHIND_READ: usize = 64 << 10;
 
 pub(crate) type Outcome = Result<Vec<u8>, Error>;
@@ -27,7 +29,7 @@ pub(crate) enum Kind {
     Read,
     /// Is retried in a session, or treated as `Unrepeatable` if the server has no sessions.
     Write,
-    /// Is sent once, and alone because it may get no reply.
+    /// Is never retried. It is sent with no other request in flight, because it may get no reply.
     Unrepeatable,
 }
 
@@ -41,7 +43,7 @@ pub(crate) enum Expected {
 #[derive(Clone, Copy, Debug)]
 struct Session {
     id: u64,
-    /// The number of its current or next write.
+    /// The sequence number of the session's current or next write.
     number: u64,
 }
 
@@ -63,7 +65,8 @@ impl Request {
     }
 }
 
-/// Holds at most one request or outcome for each thread.
+/// The pending requests and their uncollected outcomes. Calls block, so there is at most one
+/// request or outcome for each thread.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     /// By id, which is the order of arrival.
@@ -115,7 +118,8 @@ impl Requests {
         request.caller.notify_one();
     }
 
-    /// Ends a request with an error that says nothing about its other attempts.
+    /// Fails a request with `error`. If any attempt may have taken effect, the error is changed to
+    /// say that the outcome is unknown.
     pub(crate) fn give_up(&mut self, id: u64, mut error: Error) {
         if self.pending.get(&id).is_some_and(Request::may_have_effect) {
             error = error.in_doubt();

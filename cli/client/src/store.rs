@@ -268,7 +268,8 @@ impl Store {
         )
     }
 
-    /// Applies a transaction on servers that lack `ttl`.
+    /// Applies a transaction on servers whose release lacks the command `ttl`, using leases
+    /// instead.
     fn apply_with_leases(&self, call: &mut Call, txn: &Txn) -> Result<bool, Error> {
         let leases = txn.expiring.iter().map(|(ttl, _)| self.grant(call, *ttl));
         let leases = leases.collect::<Result<Vec<_>, _>>().map_err(|mut error| {

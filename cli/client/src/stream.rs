@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 /// The maximum number of encrypted bytes per read.
 const CHUNK_SIZE: usize = 16 << 10;
-/// The timeouts for a dial. The second applies after no server has answered in time, because all
-/// may be far away.
+/// The timeouts for connecting to one server. The second applies once no server has answered within
+/// the first, because all servers may be far away.
 const DIAL_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 
 /// A connection without failover. Clones share it, so one thread can read while another writes.
@@ -27,7 +27,7 @@ struct Tunnel {
     /// The server's id in its certificate.
     node: u32,
     session: Mutex<Session>,
-    /// Held while sending, so that records are sent in order.
+    /// Held while sending, so that TLS records are sent in order.
     writes: Mutex<()>,
 }
 

@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 
 /// How long `poll` waits for a change, as a server does for a plain `watch`.
 const LONG_POLL: Duration = Duration::from_secs(1);
-/// The longest that a server is asked to wait, or three timeouts if that is less. A longer wait makes
-/// an idle watch cheaper, but a server that hangs is noticed only after the wait.
+/// The longest that a server is asked to wait, or three times the client's timeout if that is less.
+/// A longer wait makes an idle watch cheaper, but a server that hangs is noticed only after the
+/// wait.
 const MAX_WAIT: Duration = Duration::from_secs(30);
-/// The pause between requests to an agent that can't wait, because its grid is not fully upgraded.
+/// The pause between requests to a `kv` agent (a named store) that does not support long polling
+/// yet, because some servers of its cluster run an earlier release.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A key that was written or deleted.
@@ -43,7 +45,7 @@ pub struct Watch {
     has_ended: bool,
     /// How long the server is asked to wait. It doubles while nothing changes.
     wait: Duration,
-    /// When the server is given up, if it owes the reply to a `wait`.
+    /// While a long poll is unanswered: the time at which the watch fails over to another server.
     reply_due: Option<Instant>,
 }
 
@@ -103,7 +105,8 @@ impl Watch {
         frame(&[&command(&format!("{head} {}", self.after), &[&self.prefix])])
     }
 
-    /// Returns `None` if the server still waits for a change when the poll `ends`.
+    /// Returns the server's next reply to the watch, or `None` if the server still waits for a
+    /// change at the time `ends`.
     fn next_reply(&mut self, call: &mut Call, ends: Instant) -> Result<Option<Vec<u8>>, Error> {
         let timeout = self.link.config.timeout;
         let request = self.request(&format!("wait {} watch", self.wait.as_millis()));

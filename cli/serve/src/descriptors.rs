@@ -26,7 +26,8 @@ pub(crate) fn raise_limit() -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-/// Returns how many clients a server of a grid of `servers` admits with `descriptors` in all.
+/// Returns how many clients a server admits if its cluster has `servers` servers and its process
+/// may open `descriptors` file descriptors.
 pub(crate) fn max_clients(limits: &Limits, servers: u32, descriptors: usize) -> usize {
     // A peer that reconnects has two links for a moment.
     let kept = OWN + 2 * servers as usize + RESERVED_SLOTS + limits.unidentified;

@@ -59,8 +59,8 @@ impl Budget {
         self.used() > self.limit || self.holds_replies()
     }
 
-    /// Returns whether a congested protocol has been given so much that further large requests must
-    /// stay in their clients' buffers.
+    /// Returns whether the protocol has been given so many bytes while it was congested (its peers,
+    /// disk or queue lag) that further large requests must stay in their clients' buffers.
     pub(crate) const fn is_overshot(&self) -> bool {
         self.overshoot > self.limit / 8
     }
@@ -130,7 +130,8 @@ impl Clients {
     }
 
     /// Applies the budget after output was queued for a client while memory is short. This cannot
-    /// wait for the end of the call, in which the protocol may reply to every client.
+    /// wait until the current event is handled, because meanwhile the protocol may reply to every
+    /// client.
     #[cold]
     pub(super) fn ration_output(&mut self, out: &mut Outputs, conn: Conn) {
         if let Some(client) = self.get_mut(conn) {

@@ -37,7 +37,8 @@ pub(crate) struct SlotRequest<'a> {
     pub(crate) conn: Conn,
     /// Whether the client's command may run in a reserved slot.
     pub(crate) is_operator: bool,
-    /// Returns whether the protocol will still reply to a client.
+    /// Returns whether the protocol (the service that this server runs) will still reply to a
+    /// client.
     pub(crate) owes: &'a dyn Fn(Conn) -> bool,
 }
 
@@ -137,7 +138,8 @@ impl Clients {
         self.slots.reserved.len() < RESERVED_SLOTS
     }
 
-    /// Lets unidentified connections use the room of free slots, unless their limit was lowered.
+    /// Raises the listener's limit on unidentified connections, which have sent no valid command
+    /// yet, by the number of free slots, unless that limit is configured below its default.
     /// Thousands of clients may connect together and take a while to send their first commands.
     pub(super) fn lend_free_slots(&self, out: &mut Outputs) {
         if self.limits.unidentified >= Limits::default().unidentified && !self.is_legacy {

@@ -1,13 +1,16 @@
 //! The clients whose input is held back, indexed by what they wait for, so that an event costs
 //! nothing for the clients that it cannot resume.
+//!
+//! A waiting client has a *ticket*, a sequence number that gives the order in which clients began
+//! to wait. A *half-closed* client has closed its sending side, but may still read replies.
 
 use super::Clients;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use chatroom_machine::Conn;
 
-/// After finding this many half-closed clients that are still owed a reply, a call leaves the
-/// others to the next call.
+/// After finding this many half-closed clients that are still owed a reply, one call of
+/// `wake_answered` leaves the others to the next call.
 const OWED_PER_CALL: usize = 32;
 
 /// What a held client waits for.
@@ -17,7 +20,7 @@ pub(crate) enum Wait {
     Check,
     /// The peers, the disk or the protocol's queue to catch up.
     Congestion,
-    /// A connection slot.
+    /// A connection slot: one of the limited number of permits to be served.
     Slot,
     /// A connection slot, which may be one of those reserved for operators.
     AnySlot,

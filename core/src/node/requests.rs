@@ -1,4 +1,7 @@
 //! Passes the requests of clients to the protocol, and applies backpressure to the clients.
+//!
+//! A request is a line, or a *frame*, which is prefixed with its length. To be served, a client
+//! needs one of a limited number of *connection slots*.
 
 use super::erased::{Input, Request, Unhandled};
 use super::{AnyNode, MAX_MESSAGE_LIMIT, Phase};
@@ -255,7 +258,7 @@ impl AnyNode<'_> {
         }
     }
 
-    /// Returns whether clients have to wait because too many bytes are unsaved.
+    /// Returns whether clients have to wait because too many bytes of records are not durable yet.
     const fn has_storage_backlog(&self) -> bool {
         self.volumes.cost() > self.limits.high_water
     }

@@ -3,6 +3,9 @@
 //! Requests of many clients cause output for the same few peers or subscribers. The first write to
 //! a connection in a batch happens at once, which keeps the latency low, and all further ones are
 //! combined at its end.
+//!
+//! The *machine* is the server's logic without I/O. A *round* is one pass of the driver over the
+//! actions that the machine has queued.
 
 use super::{Driver, Observer, READ_BUFFER_SIZE};
 use crate::System;

@@ -1,4 +1,5 @@
-//! The learner: requests decided slots that a server missed from peers, and sends them to others.
+//! The learner: requests decided slots (committed log entries) that a server missed from peers, and
+//! sends them to others.
 //!
 //! The leader broadcasts each decision. A server that finds a gap, or connects to a peer that is
 //! ahead, requests ranges of slots until it has caught up. While it is not connected to a leader,

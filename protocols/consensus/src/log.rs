@@ -1,4 +1,5 @@
-//! The log as far as one server has learned it: the values of decided slots.
+//! The log as far as one server has learned it: the values of decided slots (committed log
+//! positions). Unlike in Raft, slots may be decided out of order, which leaves gaps.
 
 use crate::value::Value;
 use alloc::collections::{BTreeMap, VecDeque};

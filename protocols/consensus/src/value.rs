@@ -1,4 +1,4 @@
-//! What a slot of the log holds, as far as consensus must understand it.
+//! What a slot (one position) of the log holds, as far as consensus must understand it.
 
 use crate::members::Change;
 use alloc::sync::Arc;

@@ -1,10 +1,10 @@
 //! Detects replicas whose state has diverged. That happens only if an acceptor forgets a promise or
 //! the state machine is not deterministic. A server that diverges from the majority exits.
 //!
-//! The leader sends checksums of its log and its state at some slot. Each follower compares them
-//! with its own once it has applied the log up to that slot, and reports the result. After a
-//! mismatch, the follower serves no linearizable reads while the leader determines which side is in
-//! the minority.
+//! The leader sends checksums of its log and its state at some slot (log index). Each follower
+//! compares them with its own once it has applied the log up to that slot, and reports the result.
+//! After a mismatch, the follower serves no linearizable reads while the leader determines which
+//! side is in the minority.
 
 use crate::message::{Checksums, Message};
 use crate::rules::Rules;

@@ -86,7 +86,8 @@ impl Command<'_> {
         }
     }
 
-    /// Turns a query into a command if the state machine must switch its rules to answer it.
+    /// Turns a query into a command if the state machine can answer it only under a newer version
+    /// of its rules. That switch must go through the log.
     pub(crate) fn for_rules_of(self, machine: &impl StateMachine) -> Self {
         if let Self::Service(Request::Read(_, query)) = &self
             && let Some(command) = machine.query_as_command(query)

@@ -1,4 +1,5 @@
-//! The framing of replies.
+//! How replies to clients are delimited: by a newline, or as *frames*, which begin with their
+//! length.
 
 use crate::Cx;
 use crate::value::Entry;

@@ -17,7 +17,7 @@ use chatroom_replica::usage::{EXPECTED_SIZE, Usage, parse_size};
 use core::hash::{Hash, Hasher};
 
 /// The maximum size of the log, in bytes. Beyond it the log is full, on all servers at the same
-/// slot.
+/// slot (position in the replicated log).
 const MAX_SIZE: usize = 48 << 20;
 /// The maximum number of messages that `watch COUNT` replays.
 const MAX_REPLAY: usize = 10_000;
@@ -31,8 +31,8 @@ const TRIM: &[u8] = b"\xfftrim ";
 #[derive(Clone, Debug, Default)]
 pub struct OrderedChat {
     text: String,
-    /// How many bytes were dropped from the start of `text`. `None` under version 0 of the rules,
-    /// which has no `trim`.
+    /// How many bytes were dropped from the start of `text`. `None` while the replicas still apply
+    /// commands by version 0 of the rules, which has no `trim`.
     trimmed: Option<u64>,
     /// The number of messages from each server, indexed by id. Trailing zeros are omitted.
     counts: Vec<u64>,
@@ -73,7 +73,8 @@ impl OrderedChat {
         Reply::Client("ok".into())
     }
 
-    /// Parses an index, or returns `None` if it does not describe the end of this log.
+    /// Parses an index of the senders and lengths of recent messages, or returns `None` if it does
+    /// not describe the end of this log.
     fn parse_index(&self, mut index: &str) -> Option<VecDeque<(u32, usize)>> {
         let (mut latest, mut counts) = (VecDeque::new(), self.counts.clone());
         let mut rest = self.text.as_str();

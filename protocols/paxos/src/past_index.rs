@@ -6,10 +6,11 @@
 //! differ: a server that started from a snapshot without an index has a shorter one for a while.
 //!
 //! - On disk, the index follows the log's checksum in the [`SUM`](crate::SUM) record, where earlier
-//!   releases ignore it. Volumes become durable in any order, so that record is stored before the
-//!   snapshot, and has an entry for the previous snapshot too. After a crash, one of the entries
-//!   fits.
-//! - In a transfer to a peer that knows it, `~LENGTH INDEX` precedes the snapshot.
+//!   releases ignore it. That record and the snapshot are in different files, which become durable
+//!   in any order, so the record is stored before the snapshot, and has an entry for the previous
+//!   snapshot too. After a crash, one of the entries fits.
+//! - In a transfer to a peer whose release supports the index, `~LENGTH INDEX` precedes the
+//!   snapshot.
 
 use crate::state::State;
 use alloc::format;

@@ -1,8 +1,8 @@
 //! The leader's queue of commands to propose, grouped into batches.
 //!
 //! Commands that a server reads from its sockets together reach the leader in one message, and
-//! share a slot. Up to four slots are in flight; commands that arrive meanwhile are batched into
-//! the next.
+//! share a slot (one log entry). Up to four slots are in flight; commands that arrive meanwhile are
+//! batched into the next.
 
 use crate::requests::MAX_PENDING;
 use crate::state::Streams;
@@ -35,7 +35,9 @@ impl Proposals {
         self.queue.is_empty()
     }
 
-    /// Returns the value to propose next. `prefix` gives the number for its `#NUMBER ` prefix, if any.
+    /// Returns the value to propose next. `prefix` returns the number for the value's `#NUMBER `
+    /// prefix, if it needs one. That prefix sets the start of a new log's ids, or upgrades the
+    /// state machine's rules.
     pub(crate) fn next(&mut self, prefix: impl FnOnce(&Batch) -> Option<u64>) -> Option<Value> {
         self.queue
             .pop_front()

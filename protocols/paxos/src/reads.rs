@@ -3,6 +3,9 @@
 //!
 //! A query is *due* once the log is applied far enough. Due queries are answered round-robin
 //! between clients, in passes with a byte budget, so that large replies cannot starve other work.
+//!
+//! A *slot* is a log index. A client is *blocked* while it has unanswered queries: its later
+//! commands are held back until then.
 
 use crate::change::MembershipRequest;
 use crate::message::{Message, PaxosMessage};
@@ -101,9 +104,10 @@ struct Held(Command<'static>, Instant);
 pub(crate) struct Read {
     pub(crate) client: Conn,
     pub(crate) query: Query,
-    /// The parsed query, if it is a watch that may enter the index of watches.
+    /// The parsed query, if it is a watch that may wait in `Reads::watches`, the index of the
+    /// watches that wait for a change.
     pub(crate) watch: Option<Watch>,
-    /// Until when the query may wait for a change in the index.
+    /// Until when the query may wait in that index for its keys to change.
     pub(crate) waits_until: Instant,
     arrived: Instant,
     /// The sequence number of the client's last command before this query, which must complete
@@ -147,7 +151,8 @@ impl Query {
 }
 
 impl Reads {
-    /// Queues a read, which gets a read index unless it has a slot.
+    /// Queues a read. Unless it already knows the slot to wait for, the next read index request
+    /// covers it.
     pub(crate) fn enqueue(&mut self, mut read: Read) {
         if read.slot.is_none() {
             read.number = self.requests.enroll();
@@ -177,7 +182,8 @@ impl Reads {
         (blocked.queries == 1 && blocked.held.is_empty()).then_some(deadline)
     }
 
-    /// Shortens the watch of a client that sends no more. Returns whether it may have one.
+    /// Records that a client has closed its sending side, which shortens the wait of its watch.
+    /// Returns whether the client is blocked, and so may have a watch.
     pub(crate) fn note_finished(&mut self, client: Conn) -> bool {
         let Some(blocked) = self.blocked.get_mut(&client) else {
             return false;

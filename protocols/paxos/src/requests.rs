@@ -2,9 +2,10 @@
 //! until they are applied here or time out.
 //!
 //! A server numbers its commands, and sends with each the number of the previous one that is still
-//! pending. A command takes effect only if that one has, and no later one has: so at most once and
-//! in order, with one entry of state for each server. A restarted server first stores a higher
-//! epoch, whose first applied command voids the remaining commands of earlier epochs.
+//! pending. A command takes effect only if that predecessor has and no later command has. So
+//! commands take effect at most once and in order, and replicas need to remember only one number
+//! for each server. A restarted server first stores a higher *epoch* (the number of its run), whose
+//! first applied command voids the remaining commands of earlier epochs.
 //!
 //! Commands are sent again when the leader changes, and after 300 ms, or up to 1.5 s if many wait;
 //! then the pauses double. If the leader is out of reach, a peer forwards them.
@@ -249,8 +250,9 @@ impl Requests {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Begins an epoch above all earlier ones, even if the clock that `incarnation` comes from has
-    /// gone backwards. The first epoch on an empty disk is also the disk's identity.
+    /// Begins an epoch above all earlier ones, even if the clock has gone backwards from which
+    /// `incarnation`, the configured number of this run, is taken. The first epoch on an empty disk
+    /// is also the disk's identity.
     pub(crate) fn begin_epoch(&mut self, cx: &mut Cx<'_>) {
         self.requests.epoch = self.incarnation.max(self.requests.epoch.saturating_add(1));
         if self.disk == 0 {

@@ -5,6 +5,10 @@
 //! at least 4 MiB by default. The promise, the epoch and the accepted values of undecided slots are
 //! then appended to the log again. Once they and the snapshot are durable, older records are
 //! discarded. A peer promises nothing to a candidate that lacks slots which the peer has compacted.
+//!
+//! A *slot* is a log index, and the *epoch* identifies this run of the server. The *history index*
+//! describes recent messages, so that they can be replayed to watchers. It is stored beside the
+//! snapshot, in a *volume* (a log or snapshot on disk) of its own, with the log's checksum.
 
 use crate::event::PaxosEvent;
 use crate::journal;

@@ -1,5 +1,8 @@
 //! The replicated state: the state machine, the membership, and the table that deduplicates
 //! commands.
+//!
+//! A *slot* is a log index. A server's *epoch* increases with each of its restarts, and its
+//! sequence numbers start anew in each epoch.
 
 use crate::message::LogChecksum;
 use crate::value::{Entry, Value};
@@ -18,8 +21,7 @@ use core::fmt::Write;
 ///
 /// A server numbers its clients' commands. They take effect in that order, once each, however often
 /// they are sent again and to whichever leader. A command out of order is skipped, and sent again
-/// later. Once a command of a later incarnation has taken effect, those of earlier ones are
-/// ignored.
+/// later. Once a command of a later epoch has taken effect, those of earlier ones are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Streams(pub(crate) Vec<Stream>);
 

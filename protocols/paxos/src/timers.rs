@@ -14,10 +14,12 @@ const INTERNAL_CLIENT: Conn = Conn::new(u32::MAX, u32::MAX);
 /// The maximum number of timers that fire in one tick. The rest wait for a later tick.
 const MAX_AT_ONCE: usize = 2_048;
 
-/// When each timer is due. A tick costs what has changed, however many timers there are.
+/// When each timer is due. The work of a tick is proportional to the number of timers that are new
+/// or due, not to the number of all timers.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Timers {
-    /// The due time and id of each timer. A cancelled one stays until it is due or swept.
+    /// The due time and id of each timer. A cancelled one stays until it is due, or until the
+    /// search for cancelled timers finds it.
     queue: BTreeSet<(Instant, u64)>,
     /// The highest id seen.
     newest: Option<u64>,

@@ -1,9 +1,11 @@
-//! Switches the state machine to version 1 of its rules, at one position of the log.
+//! Switches the state machine to version 1 of its *rules*, which define the effects of commands.
+//! All replicas switch at the same position of the log, or they would diverge.
 //!
-//! Any value with the prefix `#NUMBER ` makes the switch, so a log that begins with a first id has
-//! the new rules from the start. Earlier releases reject the prefix rather than diverge. A log that
-//! they began stays readable for them until a command wants the new rules: the leader then adds the
-//! prefix `#0 `, if all members support it.
+//! Any value with the prefix `#NUMBER ` makes the switch, so a log whose first value has the prefix
+//! to set its *first id* (the start of its session ids, lease ids and revisions) has the new rules
+//! from the start. Earlier releases reject the prefix rather than diverge. A log that they began
+//! stays readable for them until a command wants the new rules: the leader then adds the prefix `#0
+//! `, if all members support it.
 
 use crate::rules::Rules;
 use crate::value::{Batch, Entries};
@@ -29,7 +31,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.state.machine.rules_version() < S::LATEST_RULES
     }
 
-    /// Returns the id and the last known protocol version of each server that reads the log.
+    /// Returns the id and the last known protocol version of each server that reads the log: the
+    /// members, and the peers that are up.
     fn readers(&self) -> impl Iterator<Item = (u32, Option<u32>)> {
         let up = self.consensus.group().up().map(|(id, _)| id);
         let ids = self.state.memberships.latest().ids().chain(up);

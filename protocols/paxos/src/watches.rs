@@ -1,7 +1,9 @@
-//! Moves clients' watches between the queue of reads and the index in which they wait.
+//! Moves clients' watches (long polls for changes to keys) between the queue of reads and the
+//! *watch index*, in which they wait until a change concerns them. That index is unrelated to the
+//! read index of linearizable reads.
 //!
 //! Only a watch that is its client's sole open request enters the index. One with requests behind
-//! it stays in line, where it is polled for a second at most.
+//! it stays in the queue, where it is polled for a second at most.
 
 use crate::reads::{Query, Read};
 use crate::rules::Rules;
@@ -54,14 +56,16 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Makes a watch get a read index. Like any read, it then fails if there is no quorum.
+    /// Puts a watch back into the queue of reads, where it requests a new read index. Like any
+    /// read, it then fails if there is no quorum.
     fn requeue_watch(&mut self, now: Instant, watch: Watch, mut read: Read) {
         read.query = Query::Service(watch.to_query());
         (read.watch, read.since, read.slot) = (Some(watch), now, None);
         self.reads.enqueue(read);
     }
 
-    /// Takes the watches out of the index that have news, have expired, or can't wait any longer.
+    /// Takes the watches out of the index whose keys have changed, that have expired, or can't wait
+    /// any longer.
     pub(crate) fn update_watches(&mut self, cx: &Cx<'_>) {
         let now = cx.now();
         self.wake_watches();

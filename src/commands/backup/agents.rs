@@ -1,5 +1,6 @@
-//! Backs up and restores agents. One server coordinates; this side moves parts between that server
-//! and the file.
+//! Backs up and restores agents, the named state machines that a grid (a cluster) replicates. One
+//! server coordinates the work. This command moves the backup between that server and the file, in
+//! chunks called *parts*.
 
 use super::file::{Contents, Reader, Writer, unwritable};
 use super::{ATTEMPTS, Backup, Progress, Restore, count, unexpected};
@@ -37,7 +38,8 @@ impl From<Failure> for Interruption {
 }
 
 impl Interruption {
-    /// `hint` applies unless the error's code has a better one.
+    /// Converts this to the command's error. `hint` is the advice for the user, unless the error's
+    /// code has a more specific one.
     fn into_failure(self, hint: &str) -> Failure {
         let error = match self {
             Self::Server(error) => error,
@@ -56,8 +58,9 @@ impl Interruption {
     }
 }
 
-/// Runs `begin` and then `transfer` at one server after the other. Gives up if no server has begun
-/// within `timeout`, or after [`ATTEMPTS`] transfers.
+/// Runs `begin` and then `transfer` at one server after the other. Gives up after an error that is
+/// not transient, if `begin` has succeeded at no server within `timeout`, or after [`ATTEMPTS`]
+/// transfers.
 fn with_failover<T>(
     config: &Config,
     timeout: Duration,
@@ -116,7 +119,8 @@ fn report(summary: &str, notes: &[String]) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says what a new backup lacks that an earlier one has.
+/// Describes the data that would be lost if the `new` backup replaced the one `before` it. Returns
+/// `None` if no loss is apparent.
 fn loss(new: &Manifest, before: &Contents) -> Option<String> {
     let mut empty = new.agents.iter().filter(|agent| !agent.has_data);
     if !before.has_data() {

@@ -1,9 +1,11 @@
 //! The file of a backup. Its first line is `chatroom-backup VERSION WORD`.
 //!
-//! - Versions 1 and 2 have a store: the word is the checksum of the rest, a snapshot. In version 2
-//!   the snapshot is binary.
-//! - Version 3 has agents: blocks with the manifest, each part, and finally nothing. A block begins
-//!   with its length and the checksum of all blocks so far, as two little-endian `u32`.
+//! - Versions 1 and 2 hold a key-value store: `WORD` is the checksum of the rest, a snapshot. In
+//!   version 2 the snapshot is binary.
+//! - Version 3 holds agents (named, replicated state machines), as a sequence of blocks: one with
+//!   the manifest that lists the agents, one for each *part* (chunk) of their state, and an empty
+//!   one that marks the end. A block begins with its length and the checksum of all blocks so far,
+//!   as two little-endian `u32`.
 
 use super::draft::Draft;
 use chatroom_agents::backup::Manifest;

@@ -1,6 +1,7 @@
-//! The scenario `backup`. A plan takes backups of a busy grid under faults. At its end the checker
-//! restores them into other grids, each in a further run with its own faults, and compares what
-//! clients read there with what clients were told before.
+//! The scenario `backup`. A *plan*, the schedule of one simulated run, takes backups of a busy
+//! *grid* (cluster) of agents under faults. At the end of the run the checker restores the backups
+//! into other grids, each in a further run with its own faults, and compares what clients read
+//! there with what clients were told before.
 
 mod agents;
 mod checker;
@@ -22,7 +23,7 @@ use chatroom_sim::sweep::Verdict;
 use chatroom_sim::trace::{Record, Recorder};
 use checker::Checker;
 
-/// The key and value of the plan note that selects this scenario.
+/// The key and value of the note (a key-value setting of a plan) that selects this scenario.
 const NOTE: (&str, &str) = ("scenario", "backup");
 /// The wall clock of the grid that is backed up, in nanoseconds since 1970.
 const WALL_CLOCK: u64 = 1_800_000_000_000_000_000;
@@ -91,7 +92,8 @@ pub struct WithBackups<S> {
 }
 
 impl<S: AnySubject> WithBackups<S> {
-    /// `defect` is the bug that `others` have too.
+    /// Adds the scenario to `others`. `defect` is the bug to inject into the scenario's servers,
+    /// which should be the one that the servers of `others` have.
     pub const fn new(others: S, defect: Option<Defect>) -> Self {
         Self {
             others,

@@ -4,6 +4,9 @@
 //! Two kinds of checkers run. The [`Reference`] runs the agents' own code on what servers report.
 //! The others take their facts from outside the servers: the simulator's clock, the plan's faults
 //! and the clients' bytes.
+//!
+//! A *plan* lists the requests and faults of one simulated run, and its *notes* are key-value
+//! settings. A *host* is a simulated computer, and an *incarnation* is one run of its server.
 
 mod availability;
 mod backups;
@@ -92,7 +95,7 @@ pub struct AgentWorld<P: Protocol> {
     /// incarnations that do.
     deployed: P::Options,
     deploys: u64,
-    /// The number of servers in the file with which the first hosts first start.
+    /// The number of servers with which the cluster begins. Any further hosts join later.
     initial_servers: u16,
     defect: Option<Injection<P>>,
     limits: Limits,

@@ -1,5 +1,8 @@
 //! Checks gets, scans and watches against what other clients were told. Each key is created once and
 //! never changed, so its reads are linearizable if none misses it after any reply has shown it.
+//!
+//! An *agent* here is a named key-value store, and a *page* is one reply to a watch. *Steps* number
+//! the events of a simulated run.
 
 use super::clients::{Exchange, Request};
 use chatroom_machine::{Duration, Instant};
@@ -31,7 +34,9 @@ struct Page {
 }
 
 impl Reads {
-    /// Starts a watch's deadline at the end of its wait, or when a client learned of a change.
+    /// Postpones the time from which a watch's reply is awaited, since a long poll may rightly stay
+    /// unanswered: to the end of its wait or, if earlier, to when any client learned of a change to
+    /// its keys.
     pub(super) fn allow_wait(&self, request: &mut Request) {
         if let ["wait", millis, "watch", _, prefix] = *request.words()
             && let Ok(millis) = millis.parse()

@@ -1,4 +1,8 @@
 //! Checks, from the clients' bytes alone, that a request in a session takes effect once.
+//!
+//! A client opens a *session* with an agent (a replicated state machine) and numbers its requests
+//! in it, so that the agent's replicas can deduplicate retries. A *tally* is a test agent that
+//! counts how often each key was added.
 
 use super::clients::{Exchange, Request};
 use chatroom_sim::observer::Violation;
@@ -8,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Property: all attempts of a request in a session have one effect and one reply. Session ids are
 /// unique, and a session ends only when there are too many.
 const EXACTLY_ONCE: &str = "exactly-once";
-/// A group holds at least this many sessions with the limits of any plan.
+/// A replica group has room for at least this many sessions, under the limits of any simulated run.
 const CAPACITY: usize = 32;
 
 /// What clients know of the sessions of each agent, by its name.
@@ -24,7 +28,8 @@ struct Sessions {
     highest: BTreeMap<u64, u64>,
     /// The first reply to each request, by session and number.
     replies: BTreeMap<(u64, u64), String>,
-    /// The step at which a client learned that a tally has added each key.
+    /// The step (number of the simulator's event) at which a client learned that a tally has added
+    /// each key.
     added: BTreeMap<String, u64>,
 }
 
@@ -54,7 +59,8 @@ impl Retries {
 }
 
 impl Sessions {
-    /// Each key of a tally belongs to one request, so its count is the number of that one's effects.
+    /// Checks a count that a tally reports, and returns why it is wrong, if it is. Only one request
+    /// adds each key, so the count is how often that request took effect.
     fn check_effect(&mut self, exchange: &Exchange<'_>) -> Option<&'static str> {
         match exchange.reply.strip_prefix("tally ")?.split_once(' ')? {
             (key, "0") => {

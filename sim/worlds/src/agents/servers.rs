@@ -1,4 +1,8 @@
 //! Checks where replicas and leaders end up after an operator has added and removed servers.
+//!
+//! A *grid* is the cluster, and a *group* is the replicas that share one log. The *table* is the
+//! grid's replicated record of where all replicas are. *Steps* number the events of a simulated
+//! run.
 
 use super::faults::Faults;
 use chatroom_agents::{AgentsEvent, Placement, Table};
@@ -10,8 +14,8 @@ use std::sync::Arc;
 
 /// Property: once a change is complete, the servers that it removed have no replicas.
 const DRAINED: &str = "drained";
-/// Property: in a quiet grid, leaders stay where they are, and no server leads two groups more than
-/// another voter of one of them.
+/// Property: in a quiet grid, leaders stay where they are, and no server leads at least two groups
+/// more than another server that votes in one of those groups.
 const BALANCED: &str = "balanced";
 
 /// How long after the last fault or reconfiguration leaders may still move.

@@ -4,8 +4,9 @@ use super::checker::{Exchange, Finding};
 use chatroom_machine::Instant;
 use chatroom_sim::sometimes::Sometimes;
 
-/// Property: each write of a key has its own revision, which `commit` and `stat` agree on. Revisions
-/// never fall in true time, and a write that is conditional on a revision directly follows it.
+/// Property: each write of a key has its own revision, which `commit` and `stat` agree on.
+/// Revisions never decrease in the simulator's true time, and a write that is conditional on a
+/// revision directly follows the write with that revision.
 pub const FENCING: &str = "fencing";
 
 /// A version of the key, as one reply showed it.

@@ -1,4 +1,8 @@
 //! Generates the commands of a replicated key-value store's clients.
+//!
+//! The commands go into a *plan*, the schedule of one simulated run. Each *host* (simulated server)
+//! has numbered clients. In a *session*, commands have sequence numbers, by which the store
+//! deduplicates retries.
 
 use crate::paxos::{LAST, add_log_faults, draw_durability};
 use crate::slow;
@@ -40,8 +44,9 @@ pub fn generate(seed: u64, profile: Profile) -> Plan {
     })
 }
 
-/// Returns a command in the session of a host's client, which is the same whenever it is repeated.
-/// Repeating its effect would change what clients see.
+/// Returns the command with the sequence number `number` in the session of a host's client. Equal
+/// arguments give the same command, as a retry requires. Applying it twice would change what
+/// clients see.
 fn numbered(host: u64, client: u8, number: u64) -> Vec<u8> {
     let (key, value) = ((host + number) % KEYS, format!("s{host}.{client}.{number}"));
     let command = match number % 3 {
@@ -52,7 +57,8 @@ fn numbered(host: u64, client: u8, number: u64) -> Vec<u8> {
     format!("@{{session {host}/{client}}} {number} {command}\n").into_bytes()
 }
 
-/// Opens a session through each host, and uses those of all.
+/// Lets a client of `host` open a session, and send and retry commands in the sessions of any
+/// hosts.
 fn add_sessions(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     let choice = builder.choice.on("sessions").at(host.0.into());
     let opened = choice.on("open").between(150 * MS, 400 * MS);

@@ -1,12 +1,14 @@
-//! Agents that count their messages and timers, so that a lost or repeated one shows.
+//! Agents (replicated state machines that exchange messages) that count their messages and timers,
+//! so that a lost or repeated one shows.
 
 use chatroom_agents::{Agent, AgentSpec, AgentType, Composition, Key, Turn, types};
 use chatroom_machine::Duration;
 use chatroom_sim::random::Choice;
 use std::collections::BTreeMap;
 
-/// Counts each message `VERB KEY`. A `send` causes one `tick` here, one `take` at the sink, and later
-/// one `back` here, for which the sink keeps this bucket's address.
+/// Counts each message `VERB KEY`. The agents `source` and `sink` both have this type. A `send` to
+/// the source causes one timer `tick` there, one `take` at the sink, and later one answer `back` at
+/// the source. Until then, a timer of the sink holds the sender's address.
 #[derive(Clone, Debug, Default, Hash)]
 struct Tally(BTreeMap<String, u64>);
 
@@ -74,7 +76,8 @@ impl Agent for Tally {
     }
 }
 
-/// `variant` decides which agents are sharded, and `layout` their numbers of shards and voters.
+/// Returns the configuration of the scenario's agents. `variant` decides which agents are sharded,
+/// and `layout` their numbers of shards and voters.
 pub(super) fn composition(variant: u64, hosts: u16, layout: u64) -> Composition {
     let spec = |(name, kind): (&str, &str)| {
         let (choice, mut spec) = (Choice::seed(variant).on(name), AgentSpec::new(name, kind));

@@ -1,4 +1,7 @@
 //! Checks backups by what clients sent and read. It never looks into a backup or a server.
+//!
+//! A backup of one simulated *grid* (cluster) is restored into another. An *operator* is a client
+//! that requests a backup or a restore.
 
 use super::generate::{self, KEYS};
 use super::transcript::{Connection, Exchange, Transcript};
@@ -14,7 +17,7 @@ use chatroom_sim::sometimes::Sometimes;
 const POINT_IN_TIME: &str = "point-in-time";
 /// Property: after a restore, each message, timer and expiry that was pending takes effect once.
 const RESTORED_ONCE: &str = "restored-once";
-/// Property: a restored grid issues higher tokens and revisions than the old grid ever did.
+/// Property: a restored grid issues higher fencing tokens and revisions than the old grid ever did.
 const FRESH_IDS: &str = "fresh-ids";
 /// A backup must succeed if it is requested this long after the last fault.
 const RECOVERY: Duration = Duration::from_millis(10_000);
@@ -37,7 +40,8 @@ fn require(
     Violation::unless(holds, property, [], text)
 }
 
-/// Returns `done`, or else the first error that an operator has read.
+/// Returns how an operator's backup or restore ended: the first reply that is `done` or an error,
+/// or else `no reply`.
 fn ending(operator: &Connection) -> String {
     let mut replies = operator.read.whole.iter().map(|(_, reply)| reply);
     let last = replies.find(|reply| *reply == b"done" || reply.starts_with(b"error "));

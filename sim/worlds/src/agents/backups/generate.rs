@@ -1,4 +1,5 @@
-//! The plans that take backups, and those that restore one. Times are in milliseconds.
+//! Generates the *plans* (schedules of requests and faults for one simulated run) that take backups
+//! of a *grid* (cluster), and those that restore one. Times are in milliseconds.
 
 use super::agents::composition;
 use super::{Grid, MINUTE, NOTE, WALL_CLOCK};
@@ -11,7 +12,8 @@ use chatroom_sim::plan::{Change, CrashMode, Direction, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 use std::collections::BTreeSet;
 
-/// Client 0 of each host uses the agents, client 1 changes them, and the others back up or restore.
+/// The first client number of the operators, who back up or restore. On each host (simulated
+/// server), client 0 sends requests to the agents, and client 1 reconfigures them.
 pub(super) const OPERATOR: u8 = 2;
 /// How many keys the counting agents and the locks have.
 pub(super) const KEYS: u64 = 5;
@@ -19,7 +21,8 @@ const WARM_UP: u64 = 2_500;
 const HEAL: u64 = 6_500;
 /// How many backups are taken amid faults. Each may follow a change to a new layout.
 const ROUNDS: u64 = 3;
-/// More than any backup has. A plan can't react to replies, so it asks for this many.
+/// How many parts (chunks) of a backup an operator requests. A plan can't react to replies, so this
+/// is more than any backup has.
 const PARTS: usize = 100;
 
 const fn at(millis: u64) -> Instant {
@@ -218,8 +221,9 @@ pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
     plan
 }
 
-/// Returns a new grid, and a plan in which two restores meet faults and the third must complete.
-/// Then a client sends each of `probes`, with time in between for messages and timers.
+/// Returns a new grid, and a plan in which two attempts to restore `backup` meet faults and the
+/// third must complete. Then a client sends each of `probes`, with time in between for the restored
+/// messages and timers to take effect.
 pub(super) fn restore(
     variant: u64,
     choice: Choice,

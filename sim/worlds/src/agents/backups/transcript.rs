@@ -1,11 +1,14 @@
 //! Records what clients send and read, with the simulator's true time.
+//!
+//! An *operator* is a client that backs up or restores. It uses *frames*, which begin with their
+//! length, instead of lines.
 
 use super::generate::OPERATOR;
 use chatroom_machine::{Instant, Machine};
 use chatroom_sim::observer::{Context, Event, Observer, Violation};
 use std::collections::BTreeMap;
 
-/// The connections by (client number, link).
+/// The clients' connections, by client number and the simulator's id of the connection.
 #[derive(Default)]
 pub(super) struct Transcript(BTreeMap<(u8, u64), Connection>);
 
@@ -64,7 +67,8 @@ impl Transcript {
             .map(|(_, connection)| connection)
     }
 
-    /// Returns the exchanges of the clients with the number 0.
+    /// Returns the exchanges of the clients with the number 0, which send the ordinary requests to
+    /// agents.
     pub(super) fn exchanges(&self) -> Vec<Exchange> {
         let pairs = self
             .0

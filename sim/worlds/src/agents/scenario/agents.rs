@@ -1,4 +1,5 @@
-//! The agents that only scenarios have.
+//! The agents (replicated state machines) that only the simulator's scenarios use. A *plan* lists
+//! the requests and faults of one simulated run in advance.
 
 use chatroom_agents::{Address, Agent, Key, Turn};
 use chatroom_machine::Duration;

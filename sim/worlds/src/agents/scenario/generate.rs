@@ -1,5 +1,7 @@
-//! Generates the plans of scenarios. Most have a few faults that are seconds apart: between the
-//! dense faults of other plans no lock runs out undisturbed, and little has to be available.
+//! Generates the *plans* (schedules of requests and faults) of scenarios, which each stress one
+//! guarantee of agents. Most of these plans have a few faults that are seconds apart: between the
+//! dense faults of other plans no lock expires undisturbed, and the checker can demand little
+//! availability.
 
 mod reads;
 mod retries;
@@ -119,8 +121,8 @@ impl Script {
         );
     }
 
-    /// Sorts the plan, and connects each client before its first request to an incarnation of its
-    /// server.
+    /// Sorts the plan, and connects each client before its first request to an incarnation (one
+    /// run) of its server.
     fn connect_clients(mut self) -> Plan {
         let mut events = std::mem::take(&mut self.plan.events);
         events.sort_by_key(|event| event.at);

@@ -1,5 +1,6 @@
-//! Scenarios: small clusters and workloads that each stress one guarantee of agents. A plan selects
-//! and configures its scenario through notes.
+//! Scenarios: small clusters and workloads that each stress one guarantee of agents (replicated
+//! state machines that exchange messages). A *plan*, the schedule of one simulated run, selects and
+//! configures its scenario through *notes*, which are key-value settings.
 
 mod agents;
 mod generate;
@@ -15,7 +16,8 @@ use std::ops::RangeInclusive;
 
 /// The note with the name of the scenario.
 const SCENARIO: &str = "scenario";
-/// The note with a bit for each incarnation of a server that runs [`CHANGED_WALLET`].
+/// The note with a bit mask: bit N is set if incarnation N of each server (its process after N
+/// restarts) runs [`CHANGED_WALLET`].
 const DEPLOYS: &str = "deploys";
 /// The note with the number of bytes that a peer may lag before its link is closed.
 const LAG: &str = "peer-lag";
@@ -61,7 +63,7 @@ impl Scenario {
         }
     }
 
-    /// Returns the scenario of a seed. About half of the seeds have one, but none with the
+    /// Returns the scenario of a seed. About half of the seeds have one, but none under the fault
     /// profile `bytes`.
     pub(super) fn draw(seed: u64, profile: Profile) -> Option<Self> {
         match Choice::seed(seed).on(SCENARIO).below(16) {
@@ -217,7 +219,7 @@ fn number(plan: &Plan, note: &str, range: RangeInclusive<u64>) -> Result<Option<
     }
 }
 
-/// Returns a bit for each incarnation that runs the changed handler.
+/// Returns the bit mask of the incarnations that run the wallet's changed handler.
 pub(super) fn deploys(plan: &Plan) -> Result<u64, PlanError> {
     number(plan, DEPLOYS, 0..=u64::MAX).map(Option::unwrap_or_default)
 }

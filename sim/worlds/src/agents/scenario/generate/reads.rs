@@ -1,4 +1,5 @@
-//! Generates plans in which clients get, scan and watch keys just as others create them.
+//! Generates plans (schedules of simulated runs) in which clients get, scan and watch keys just as
+//! others create them.
 
 use super::Script;
 use crate::agents::scenario::Scenario;

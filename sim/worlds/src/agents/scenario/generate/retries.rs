@@ -1,4 +1,7 @@
 //! Generates clients that repeat their requests in sessions, while shards split and merge.
+//!
+//! A request in a *session* carries the session's id and a sequence number, by which an agent's
+//! replica group deduplicates it.
 
 use super::{Scenario, Script};
 use chatroom_sim::generate::{MS, WARM_UP};
@@ -6,7 +9,8 @@ use chatroom_sim::names::Client;
 use chatroom_sim::plan::Change;
 use chatroom_sim::random::Choice;
 
-/// The client number of the operator. Each number above it opens one session.
+/// The number of the client that reshards the agents. Each client with a higher number opens one
+/// session.
 const OPERATOR: u8 = 2;
 /// More sessions than a group holds with the simulator's limits.
 const CROWD: usize = 70;

@@ -1,4 +1,7 @@
 //! Generates plans in which an operator adds a server, splits an agent, and removes a server.
+//!
+//! A *plan* is the schedule of one simulated run, a *host* is a simulated server, and the *grid* is
+//! their cluster. To split an *agent*, a replicated state machine, is to give it more shards.
 
 use super::Script;
 use crate::agents::scenario::{INITIAL_SERVERS, Scenario};
@@ -83,8 +86,8 @@ impl Script {
         }
     }
 
-    /// Starts the other servers, gives each the longer file by a reload or a restart, and starts
-    /// `newcomer`. Returns a time soon after that.
+    /// Starts the other servers, gives each the grid's file that also lists `newcomer`, by a reload
+    /// or a restart, and starts `newcomer`. Returns a time soon after that.
     fn add_server(&mut self, newcomer: Host, choice: Choice) -> u64 {
         let mut at = 2 * WARM_UP;
         for host in (0..newcomer.0).map(Host) {
@@ -114,7 +117,7 @@ impl Script {
         self.push(at, Change::Say(Client { host, number }, orders.into()));
     }
 
-    /// In half of the cases, adds a fault during the change that begins `at` a time.
+    /// In half of the cases, adds a fault during the change that begins at the time `at`.
     fn disturb(&mut self, at: u64, families: Families, choice: Choice) {
         if choice.on("whether").chance(500) {
             let begin = at + choice.on("after").below(500 * MS);

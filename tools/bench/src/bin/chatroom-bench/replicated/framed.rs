@@ -1,5 +1,5 @@
-//! An asynchronous client of our store that sends what the client libraries send: frames, with
-//! writes in a session.
+//! An asynchronous client of our store that sends what the client libraries send: length-prefixed
+//! frames, with writes in a session, which deduplicates retries.
 
 use super::workloads::{Connection, Watch};
 use crate::Res;
