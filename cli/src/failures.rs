@@ -1,4 +1,6 @@
 //! Saves and reports runs that violate a property.
+//!
+//! A *plan* lists the requests and faults of one simulated run, and so reproduces it.
 
 use crate::failure::Failure;
 use crate::output::print_line;

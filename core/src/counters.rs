@@ -40,7 +40,8 @@ pub struct Counters {
     pub closes: [u64; CloseReason::ALL.len()],
 }
 
-/// The session with a peer that is up.
+/// The session with a peer that is up. It lasts from the moment a connection identifies the peer
+/// until that connection closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Session {

@@ -1,4 +1,7 @@
 //! The events of a server, for logs, metrics and checkers, and the reasons why connections end.
+//!
+//! A *link* is a connection between two servers. Its *session* lasts from the moment it identifies
+//! its peer until it closes.
 
 use alloc::boxed::Box;
 use chatroom_machine::Duration;

@@ -42,7 +42,8 @@ pub(crate) enum Report {
     Lost { peer: u32, count: u64 },
     /// The session with this peer ended.
     Down(u32),
-    /// A peer announced a new epoch, so the rollback detector's state must be persisted.
+    /// A peer announced a new epoch (the number that identifies its latest start), so the rollback
+    /// detector's state must be persisted.
     PeerEpochChanged,
     /// This peer has seen a newer state of this server's disk than the server recovered: the disk
     /// was rolled back.

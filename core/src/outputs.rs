@@ -1,4 +1,6 @@
 //! The state that every layer needs to handle a call: the current time and the queue of outputs.
+//!
+//! A *call* is one event that the *driver*, which does the server's I/O, reports to the server.
 
 use crate::config::Config;
 use crate::counters::Counters;

@@ -5,8 +5,8 @@
 //! and every durable record. Peers remember the highest version that a server has announced, and
 //! echo it in each handshake. If a peer saw a newer version from an earlier run than the server
 //! recovered, the server exits with an [error](chatroom_machine::Machine::refusal). It first
-//! persists the missing range as a [`Gap`]. Otherwise the epoch written at this start would make
-//! the disk look current at the next start.
+//! persists the missing range as a [`Gap`]. Otherwise the *epoch*, a higher number that the server
+//! writes at each start, would make the disk look current at the next start.
 //!
 //! A version is announced only once it is durable, so a crash never looks like a rollback. A server
 //! with an empty disk may start, but its protocol [can learn](crate::Context::has_lost_files) that

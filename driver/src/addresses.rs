@@ -1,4 +1,5 @@
-//! The addresses that a machine uses, and the directory for its files.
+//! The addresses that a machine (a server's logic without I/O, not a computer) uses, and the
+//! directory for its files.
 
 use crate::Remotes;
 use std::net::SocketAddr;

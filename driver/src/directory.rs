@@ -1,4 +1,5 @@
-//! The data directory of a machine, locked for exclusive use by one process.
+//! The data directory of a machine (a server's logic without I/O), locked for exclusive use by one
+//! process.
 
 use crate::error::{DiskError, Error};
 use crate::predecessor;

@@ -1,4 +1,4 @@
-//! The interface for observing a machine.
+//! The interface for observing a machine: a server's logic, which does no I/O itself.
 
 use chatroom_machine::Instant;
 use chatroom_machine::Machine;

@@ -35,13 +35,13 @@ const AT_ONCE: Timespec = Timespec {
 
 /// Creates a TCP socket with the options that both listening and dialling sockets need.
 ///
-/// `SO_REUSEADDR` lets a restarted server listen although connections of its previous incarnation
-/// are in TIME_WAIT. It is also set on dialling sockets, because the system may assign them a
-/// source port on which another process wants to listen later. With the option on both sockets, the
-/// later `bind` succeeds as long as nobody listens there. This is safe: a connection is identified
-/// by both its endpoints, and the system never assigns the same pair twice; segments of an
-/// established connection never reach a listener; and two listeners on one address still exclude
-/// each other, because the option does not apply to a port on which somebody listens.
+/// `SO_REUSEADDR` lets a restarted server listen although connections of its previous process are
+/// in TIME_WAIT. It is also set on dialling sockets, because the system may assign them a source
+/// port on which another process wants to listen later. With the option on both sockets, the later
+/// `bind` succeeds as long as nobody listens there. This is safe: a connection is identified by
+/// both its endpoints, and the system never assigns the same pair twice; segments of an established
+/// connection never reach a listener; and two listeners on one address still exclude each other,
+/// because the option does not apply to a port on which somebody listens.
 ///
 /// `TCP_USER_TIMEOUT` is not set: on Linux it also ends a connection whose reader pauses for that
 /// long, although its host answers every probe.

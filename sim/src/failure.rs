@@ -1,5 +1,8 @@
 //! A violation, prepared for people to read: the shrunk plan, the events that violate the property,
 //! and the command that replays it.
+//!
+//! A *plan* lists the requests and faults of one simulated run. To *shrink* it is to remove what
+//! the violation does not need.
 
 use crate::generate::Profile;
 use crate::observer::Violation;

@@ -1,4 +1,9 @@
 //! The events of a run, and the observers that check them and may end the run.
+//!
+//! A *plan* lists the requests and faults of the run. A *host* is a simulated computer, and an
+//! *incarnation* is one run of its server process, from start to exit. Each incarnation has a new
+//! *machine*: the server's logic, for which the simulator acts as the *driver* that does all I/O. A
+//! *volume* is one of the machine's logs or snapshots on disk.
 
 use crate::names::{Client, Host, Incarnation, Peer};
 use crate::plan::{Change, CrashMode};

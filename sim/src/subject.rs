@@ -1,5 +1,9 @@
 //! What a sweep, the shrinker and a command line need from a protocol: a plan for each seed, a
 //! world of machines, and a checker.
+//!
+//! Together these are a *subject*, the system under test. A *plan* lists the requests and faults of
+//! one run, and a *world* creates the *machines*, the servers' logic without I/O. A *sweep* runs
+//! the plans of many seeds, and the *shrinker* minimises a plan that fails.
 
 mod erased;
 

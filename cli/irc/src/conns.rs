@@ -1,4 +1,5 @@
-//! The connections of the gateway: handles, unsent output, and the actions for the driver.
+//! The connections of the gateway: handles, unsent output, and the actions for the driver, which
+//! owns the sockets.
 
 use crate::GatewayEvent;
 use crate::line::truncate;

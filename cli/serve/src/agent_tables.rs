@@ -1,4 +1,5 @@
-//! The agents in a grid's file: its `[agent.NAME]` tables.
+//! The agents (named, replicated state machines) in a cluster's configuration file, the *grid's
+//! file*: its `[agent.NAME]` TOML tables.
 
 use crate::environment::closest;
 use crate::failure::Failure;

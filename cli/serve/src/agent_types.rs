@@ -1,4 +1,4 @@
-//! The types of agents that a program knows, and the names of zones.
+//! The types of agents (replicated state machines) that a program knows, and the names of zones.
 
 use crate::process;
 use chatroom_agents::AgentType;

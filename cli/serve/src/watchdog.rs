@@ -1,5 +1,5 @@
-//! A thread that logs which agent hangs, and exits the process if a server that is asked to stop
-//! hangs, or does not finish its recovery within the hang timeout.
+//! A thread that logs which agent (replicated state machine) hangs, and exits the process if a
+//! server that is asked to stop hangs, or does not finish its recovery within the hang timeout.
 //!
 //! The thread checks for hangs periodically only in programs with custom agents. In all others it
 //! sleeps until the server is asked to stop.

@@ -1,4 +1,6 @@
 //! A machine that wraps another and records its calls and outputs.
+//!
+//! A *machine* is a server's logic without I/O: it is called with events, and outputs actions.
 
 use crate::format::{
     Call, Checksum, Codec, HEADER_MAX, MAGIC, NextTimeout, Output, RECORD_MAX, Record, VERSION,

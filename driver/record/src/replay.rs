@@ -1,5 +1,5 @@
-//! Makes the calls of a recording to a fresh machine, and compares its outputs with the recorded
-//! ones.
+//! Makes the calls of a recording to a fresh machine (a server's logic without I/O), and compares
+//! its outputs with the recorded ones.
 
 use crate::difference::Difference;
 use crate::format::{Call, Output, Record, unsaved};

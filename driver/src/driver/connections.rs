@@ -1,4 +1,5 @@
-//! A machine's connections, and the actions that it requests for them.
+//! The connections of a machine (a server's logic without I/O), and the actions that it requests
+//! for them.
 
 use super::{Change, Driver, Observer, Outcome, Progress};
 use crate::{Attempt, InjectedFault, System};

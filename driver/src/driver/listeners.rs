@@ -1,4 +1,4 @@
-//! A machine's listeners, and the admission of new connections.
+//! The listeners of a machine (a server's logic without I/O), and the admission of new connections.
 
 use super::batches::MAX_BUSY;
 use super::connections::{Connection, Stage};

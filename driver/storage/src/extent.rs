@@ -1,5 +1,5 @@
-//! The extents file, which records the range of records that each storage volume must contain.
-//! Recovery uses it to detect truncated or deleted files.
+//! The extents file, which records the range of records that each storage volume (a log or a
+//! snapshot) must contain. Recovery uses it to detect truncated or deleted files.
 //!
 //! Most commits overwrite preallocated zeros and leave the segment's length unchanged. Recording
 //! that length is enough to detect truncation, so the extents file is rewritten only when a file is

@@ -1,4 +1,5 @@
-//! A machine's volumes on a disk: their recovery, and how records become durable.
+//! The *volumes* (logs and snapshots) of a *machine* (a server's logic without I/O) on a disk:
+//! their recovery, and how records become durable.
 //!
 //! - At startup, the last segment of each log is rewritten. After a failed sync, Linux marks pages
 //!   as clean, so reads can return data that is not on the disk. Segments are limited to about 12

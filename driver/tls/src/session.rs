@@ -1,4 +1,6 @@
 //! The TLS session of one connection: encrypts output and decrypts input.
+//!
+//! The *machine* is the server's logic above this layer, which sees only plaintext.
 
 use crate::{Identity, NodeNames, Unidentified, identity};
 use chatroom_machine::{Conn, ListenerId, Machine, RemoteId, Rights};
@@ -21,7 +23,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Which side opened a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// This machine dialled that address.
+    /// This side dialled that address.
     Dialled(RemoteId),
     /// The other side connected.
     Accepted {

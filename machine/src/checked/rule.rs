@@ -1,4 +1,7 @@
 //! The named rules of the contract between machine and driver, and the report of a violation.
+//!
+//! The *machine* is a server's logic without I/O, and the *driver* does that I/O. A *slot* is the
+//! table index in a connection's handle.
 
 use alloc::string::String;
 use core::fmt;

@@ -1,5 +1,7 @@
 //! Rounds: transactions that three-phase commit votes on and decides together, and the state of a
 //! server's rounds.
+//!
+//! A *slot* is a transaction's position in the global order of transactions.
 
 use crate::servers::Servers;
 use crate::transaction::{Decision, Op, Pending, Txn};

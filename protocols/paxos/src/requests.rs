@@ -250,9 +250,9 @@ impl Requests {
 }
 
 impl<S: StateMachine, R: Rules> Paxos<S, R> {
-    /// Begins an epoch above all earlier ones, even if the clock has gone backwards from which
-    /// `incarnation`, the configured number of this run, is taken. The first epoch on an empty disk
-    /// is also the disk's identity.
+    /// Begins an epoch above all earlier ones, even if `incarnation` is lower: that number of this
+    /// run comes from a clock, which may have gone backwards. The first epoch on an empty disk is
+    /// also the disk's identity.
     pub(crate) fn begin_epoch(&mut self, cx: &mut Cx<'_>) {
         self.requests.epoch = self.incarnation.max(self.requests.epoch.saturating_add(1));
         if self.disk == 0 {

@@ -64,8 +64,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         self.reads.enqueue(read);
     }
 
-    /// Takes the watches out of the index whose keys have changed, that have expired, or can't wait
-    /// any longer.
+    /// Takes a watch out of the index if its keys have changed, its wait is over, or its client has
+    /// closed its sending side. Takes all out if this server can't expect to learn of changes.
     pub(crate) fn update_watches(&mut self, cx: &Cx<'_>) {
         let now = cx.now();
         self.wake_watches();

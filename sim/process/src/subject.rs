@@ -46,7 +46,7 @@ impl<W: World, const INJECTED_BUG: u8> World for Processes<W, INJECTED_BUG> {
 pub struct Driven<S, const INJECTED_BUG: u8 = 0>(S);
 
 impl<S: Subject> Driven<S> {
-    /// Creates a subject that runs `subject` under the production driver.
+    /// Creates a subject (a system under test) that runs `subject` under the production driver.
     pub const fn new(subject: S) -> Self {
         Self(subject)
     }

@@ -1,5 +1,8 @@
 //! The engine: a queue of events, and the hosts, links and clients that they change. It executes a
 //! [`Plan`] and reports to an [`Observer`].
+//!
+//! A *host* is a simulated computer. Each time it starts, it runs a new *machine*: a server's logic
+//! without I/O. A plan lists the requests and faults of one run.
 
 mod change;
 mod client;

@@ -1,4 +1,7 @@
 //! What a protocol provides to the explorer, and what its checks may ask about a state.
+//!
+//! The *explorer* is a model checker that tries all orders of events. An *incarnation* is one run
+//! of a server, from start to exit.
 
 use super::state::{End, State};
 use super::step::{Step, Wire};

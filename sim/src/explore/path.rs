@@ -1,5 +1,8 @@
 //! A sequence of steps that the explorer found. It can be saved as a plan, and replayed to print or
 //! draw it.
+//!
+//! The *explorer* is the model checker. A *plan* is the simulator's file format for a run, and its
+//! *notes* are key-value settings.
 
 use super::search::root;
 use super::state::{Item, State, Tail};

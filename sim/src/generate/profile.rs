@@ -1,4 +1,4 @@
-//! Profiles: the families of faults that a plan may contain.
+//! Profiles: the families of faults that a plan (the schedule of one simulated run) may contain.
 
 use crate::random::Choice;
 use std::fmt;

@@ -1,4 +1,7 @@
 //! Faults of a host's disk, and the generation of plans with such faults.
+//!
+//! A *host* is a simulated computer, an *incarnation* is one run of its server, and a *plan* lists
+//! the requests and faults of one simulated run.
 
 use super::line::Line;
 use super::text::{FLAGS, word_of};

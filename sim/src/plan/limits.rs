@@ -1,4 +1,4 @@
-//! The bounds of a plan, and errors about plans.
+//! The bounds of a plan (the requests and faults of one simulated run), and errors about plans.
 
 use super::{Change, Direction, DiskFault, Plan, ScheduledChange};
 use crate::names::Host;

@@ -1,5 +1,8 @@
 //! A plan: everything that one run of the simulator does, as plain data. Plans can be printed,
 //! saved, parsed, edited by hand and shrunk.
+//!
+//! A *host* is a simulated computer. An *incarnation* is one run of its server, whose logic is the
+//! *machine*.
 
 mod disk;
 mod limits;

@@ -40,7 +40,7 @@ pub struct Arrow {
 /// The kind of a band.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BandKind {
-    /// An incarnation of a host.
+    /// An incarnation of a host: one run of its server, from start to exit.
     Incarnation,
     /// A pause of a host.
     Pause,

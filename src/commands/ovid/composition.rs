@@ -1,4 +1,6 @@
 //! Validates a GoOvid configuration, and converts it to our servers' description of agents.
+//!
+//! GoOvid is a teaching framework whose *agents* are state machines that exchange messages.
 
 use super::agents::{REPLICA_TYPES, types};
 use super::configuration::{AgentConfig, Configuration};

@@ -1,4 +1,7 @@
 //! A reconfiguration of an agent that the user has proposed, and its progress.
+//!
+//! An *agent* is a named, replicated state machine. Its keys hash to a fixed number of *buckets*,
+//! which are divided among its shards.
 
 use super::requests::Request;
 use chatroom_agents::{BUCKETS, Composition, Table};

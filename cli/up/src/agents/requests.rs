@@ -2,6 +2,9 @@
 //!
 //! All times are microseconds on the web UI's clock. A *mark* is the fingerprint by which traces
 //! match the sending of a message (its *cause*) with its handling.
+//!
+//! An *agent* is a named, replicated state machine. A sharded one has an instance for each
+//! *bucket*, or hash partition of its keys.
 
 use crate::lines::excerpt;
 use chatroom_agents::{AgentsEvent, Observed, Turn};

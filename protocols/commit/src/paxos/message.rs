@@ -1,4 +1,7 @@
 //! Messages between servers of Paxos Commit, one line each.
+//!
+//! A *ballot* corresponds to a Raft term, and a *slot* is a transaction's position in the global
+//! order.
 
 use super::Value;
 use crate::PIPELINE_MAX;

@@ -1,7 +1,8 @@
 //! Checks that replica groups stay available and that their error replies are truthful.
 //!
-//! A check is waived if a fault in the plan explains the failure. Such an exemption covers only the
-//! groups that one request needs, for one interval, and is counted in the run's statistics.
+//! A check is waived if a fault in the plan (the run's schedule) explains the failure. Such an
+//! exemption covers only the groups that one request needs, for one interval, and is counted in the
+//! run's statistics.
 
 use super::PROGRESS;
 use super::clients::{Exchange, Request};
@@ -55,7 +56,8 @@ pub(super) struct Availability {
     slow: Duration,
     /// How long one step may take without faults.
     bound: Duration,
-    /// Whether links carry so little at a time that moving a thousand buckets takes many seconds.
+    /// Whether links carry so little at a time that moving a thousand buckets (hash partitions of
+    /// an agent's keys) between shards takes many seconds.
     is_narrow: bool,
     /// Maps steps (event numbers) to simulated time: the first step of each instant at which a
     /// server emitted an event.

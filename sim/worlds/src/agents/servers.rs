@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 /// Property: once a change is complete, the servers that it removed have no replicas.
 const DRAINED: &str = "drained";
-/// Property: in a quiet grid, leaders stay where they are, and no server leads at least two groups
-/// more than another server that votes in one of those groups.
+/// Property: in a quiet grid, leaders stay where they are, and the leader of each group leads at
+/// most one group more than any other voter of that group does.
 const BALANCED: &str = "balanced";
 
 /// How long after the last fault or reconfiguration leaders may still move.

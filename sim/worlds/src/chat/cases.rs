@@ -1,6 +1,9 @@
 //! The names of the chat's coverage counters. Each counts a situation that exercises one of the
 //! numbered properties. A sweep (a run of many seeds) proves little unless all expected situations
 //! occurred.
+//!
+//! An *incarnation* is one run of a server. A *session* between two servers lasts as long as one
+//! connection between them.
 
 use chatroom_sim::generate::Profile;
 

@@ -1,5 +1,8 @@
 //! The setup of a run's servers, which is stored in the notes of the plan, and the bounds within
 //! which the checker's time limits are valid.
+//!
+//! A *plan* lists the requests and faults of one simulated run, and its *notes* are key-value
+//! settings.
 
 use super::drift;
 use chatroom_chat::{ChatServer, Config, LINKS, Limits, MASTERS, Options};

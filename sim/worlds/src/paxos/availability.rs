@@ -53,7 +53,7 @@ fn has_other_faults(plan: &Plan) -> bool {
 pub(crate) struct Availability {
     hosts: usize,
     heal: Instant,
-    /// The incarnations that are up, by host.
+    /// The incarnations (runs of a server) that are up, by simulated host.
     up: BTreeMap<Host, u32>,
     /// Whether a server started or ended after the time by which it should have been back.
     late: bool,

@@ -1,4 +1,6 @@
 //! The properties that every run of a chat on the replicated log must have.
+//!
+//! A *slot* is an index of the replicated log. A server's *epoch* increases with each restart.
 
 use super::availability::{Availability, is_uncheckable};
 use super::chat::Chat;

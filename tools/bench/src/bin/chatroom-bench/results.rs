@@ -1,4 +1,6 @@
 //! Results: figures with all their values.
+//!
+//! A *subject* is a server that is measured: our binary on one of its runtimes, or another product.
 
 use serde::Serialize;
 
