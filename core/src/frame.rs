@@ -81,7 +81,7 @@ impl Framer {
         self.rest.len()
     }
 
-    /// Frees the buffer if no line is unfinished.
+    /// Frees the buffer if no line or frame is unfinished.
     pub(crate) fn free_if_empty(&mut self) {
         if self.rest.is_empty() {
             self.rest = Vec::new();

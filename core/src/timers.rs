@@ -35,7 +35,8 @@ pub(crate) enum Timer {
     ResumeAccept,
     /// A shutdown, or the hand-over before it, has taken too long.
     Shutdown,
-    /// A slow client has delayed others for too long while memory is short.
+    /// A slow client has delayed others for too long while the memory budget for clients is running
+    /// out.
     ClientMemory,
     /// The protocol has something to do.
     Protocol,

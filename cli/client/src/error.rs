@@ -52,7 +52,8 @@ impl Error {
             && self.message.starts_with(&format!("no session {session}"))
     }
 
-    /// Returns whether one server decides this alone, so another may have accepted the request.
+    /// Returns whether each server decides on this error by itself, so that another server may have
+    /// accepted the same request.
     pub(crate) const fn depends_on_server(&self) -> bool {
         matches!(
             self.code,

@@ -106,7 +106,8 @@ impl Link {
         &self.config.servers[self.server]
     }
 
-    /// Returns whether the next call on an idle connection first asks whether its server leads.
+    /// Returns whether the next call on an idle connection first asks whether its server is the
+    /// leader.
     pub(crate) fn is_check_due(&self) -> bool {
         self.checked.elapsed() >= LEADER_CHECK_INTERVAL
     }

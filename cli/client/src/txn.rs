@@ -87,7 +87,8 @@ impl Txn {
         self
     }
 
-    /// Encodes the transaction. If there are `leases`, they replace the times to live, one each.
+    /// Encodes the transaction. If `leases` is not empty, each write with a time to live is
+    /// attached to one of them instead.
     pub(crate) fn command(&self, head: &str, leases: &[Lease]) -> Vec<u8> {
         let mut command = [head.as_bytes(), &self.conditions, &self.writes].concat();
         for (index, (ttl, pair)) in self.expiring.iter().enumerate() {

@@ -1,4 +1,5 @@
-//! Before a timeout that may suspect peers, serves the sockets that it may close.
+//! A timeout may close connections because they seem silent or stalled. Before such a timeout, the
+//! driver serves their sockets, so that its own delay is not blamed on a peer.
 //!
 //! Two rules must both hold. Input must never be backdated, so the clock is read after each read
 //! from a socket. And a connection may count as silent only if it was polled after the latest clock

@@ -32,7 +32,8 @@ pub(super) struct Connection<T> {
     pub(super) write_failed: bool,
     /// Something was sent, which the peer may not have read yet.
     pub(super) has_sent: bool,
-    /// The round of actions in which it was last written to; 0 if it has been read from since.
+    /// The round (one pass over the machine's queued actions) in which the connection was last
+    /// written to; 0 if it has been read from since.
     pub(super) written_in: u64,
 }
 

@@ -7,7 +7,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 /// The maximum number of decided slots buffered beyond a gap. Further ones are dropped, and fetched
 /// later by catch-up.
 const MAX_AHEAD: usize = 4_096;
-/// How many bytes a follower buffers beyond a gap. They are all applied at once when it closes.
+/// How many bytes of decided values a follower buffers beyond a gap. They are all applied at once
+/// when the gap closes.
 const MAX_BYTES_AHEAD: usize = 512 << 10;
 
 /// Decided slots, except those that are only in a snapshot.

@@ -1,4 +1,5 @@
-//! When each server and each link was faulty, by the plan and the simulator's clock.
+//! When each server and each link was faulty, by the plan (the run's schedule of faults) and the
+//! simulator's clock.
 
 use super::scenario::initial_servers;
 use crate::slow;
@@ -29,7 +30,8 @@ pub(super) struct Faults {
     drift: u64,
     /// The number of servers with which the grid begins.
     initial_servers: u32,
-    /// How long they need to bootstrap their groups and register their disks.
+    /// How long the initial servers need to bootstrap their replica groups and register their
+    /// disks.
     warm_up: Duration,
 }
 
