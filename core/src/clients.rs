@@ -8,6 +8,7 @@
 
 mod budget;
 mod connection_slots;
+mod fan_out;
 mod feed;
 mod wait_list;
 
@@ -139,6 +140,8 @@ pub(crate) struct Client {
     /// Whether the driver reported the connection as broken. No further action may use its handle.
     gone: bool,
     sending: bool,
+    /// Whether the queued output is hidden from the driver until this client's turn in a fan-out.
+    is_deferred: bool,
 }
 
 impl Client {
@@ -245,6 +248,8 @@ pub(crate) struct Clients {
     /// The subscribed clients, sorted by handle, so that publishing does not scan all clients.
     watchers: Vec<Conn>,
     feed: Feed,
+    /// The clients whose output is deferred, oldest first. Each is in it at most once.
+    deferred: VecDeque<Conn>,
     waiting: WaitList,
     /// Whether a client may have become able to continue since the node began its last pass over
     /// the wait list.
@@ -276,6 +281,7 @@ impl Clients {
             queued_bytes: 0,
             watchers: Vec::new(),
             feed: Feed::default(),
+            deferred: VecDeque::new(),
             waiting: WaitList::default(),
             needs_another_pass: false,
             is_legacy: false,
@@ -354,6 +360,7 @@ impl Clients {
             awaits_reply: false,
             gone: false,
             sending: false,
+            is_deferred: false,
         });
         self.count += 1;
         self.lend_free_slots(out);
@@ -544,7 +551,7 @@ impl Clients {
     }
 
     fn send(out: &mut Outputs, client: &mut Client) {
-        if !client.sending && !client.gone {
+        if !client.sending && !client.gone && !client.is_deferred {
             client.sending = true;
             client.last_active = out.now;
             out.push(Action::Send(client.conn));
@@ -668,7 +675,11 @@ impl Clients {
         let shares = receivers.len() > FEW_CLIENTS && !self.is_legacy;
         // The line in the feed, plain and as a frame.
         let mut spans = [None; 2];
-        for &conn in receivers {
+        let prompt = self.prompt_receivers();
+        for (index, &conn) in receivers.iter().enumerate() {
+            if index >= prompt {
+                self.defer_output(out, conn);
+            }
             let Some(client) = self.get(conn) else {
                 continue;
             };
@@ -714,6 +725,7 @@ impl Clients {
         shared: impl FnOnce(u64, u64) -> &'a [u8],
     ) -> &'a [u8] {
         self.at(conn.slot())
+            .filter(|client| !client.is_deferred)
             .map_or(&[], |client| client.pending(&self.feed, skip, shared))
     }
 

@@ -38,6 +38,8 @@ pub(crate) enum Timer {
     /// A slow client has delayed others for too long while the memory budget for clients is running
     /// out.
     ClientMemory,
+    /// More clients are to be sent the lines that were published to them.
+    FanOut,
     /// The protocol has something to do.
     Protocol,
 }
@@ -47,7 +49,7 @@ pub(crate) enum Timer {
 const FIRST_ROUTINE: Timer = Timer::Heartbeat;
 
 impl Timer {
-    pub(crate) const ALL: [Self; 15] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Silence,
         Self::Greeting,
         Self::Stall,
@@ -62,6 +64,7 @@ impl Timer {
         Self::ResumeAccept,
         Self::Shutdown,
         Self::ClientMemory,
+        Self::FanOut,
         Self::Protocol,
     ];
 
@@ -81,13 +84,14 @@ impl Timer {
             Self::ConnectionSlot => "place",
             Self::Hello => "hello",
             Self::ClientMemory => "memory",
+            Self::FanOut => "fan-out",
             Self::Protocol => "protocol",
         }
     }
 }
 
 /// The number of low bits of a deadline that hold its timer's index.
-const BITS: u32 = 4;
+const BITS: u32 = 5;
 /// The deadline of a timer that is not set.
 const UNSET: u64 = u64::MAX;
 // The low bits of `UNSET` must not be the index of a timer.

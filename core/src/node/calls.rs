@@ -343,6 +343,9 @@ impl AnyNode<'_> {
             self.clients
                 .handle_slot_timeout(out, &|conn| self.protocol.owes(conn));
         }
+        if out.timers.fired(Timer::FanOut, now) {
+            self.clients.continue_fan_out(out);
+        }
         if out.timers.fired(Timer::ClientMemory, now) {
             self.clients.handle_memory_timeout(out);
             // The protocol may have held back replies.

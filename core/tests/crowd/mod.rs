@@ -91,6 +91,32 @@ fn subscribers_share_published_lines() {
 }
 
 #[test]
+fn a_line_for_thousands_is_written_to_a_few_hundred_in_each_call() {
+    let mut server = Server::start(Node::new(Config::new(0, 1)).unwrap());
+    let (watchers, speaker) = (server.crowd(2_000, "watch\n"), server.connect());
+    let (mut received, mut expected) = (vec![String::new(); watchers.len()], String::new());
+    for call in 0..30 {
+        if call < 20 {
+            server.send(speaker, &format!("say {call}\n"));
+            expected += &format!("{call}\n");
+        }
+        let mut written = 0;
+        for (conn, text) in watchers.iter().zip(&mut received) {
+            let lines = server.read_all(*conn);
+            written += usize::from(!lines.is_empty());
+            *text += &lines;
+        }
+        assert!(written <= 256, "{written} writes in call {call}");
+        assert!(
+            call < 8 || !received.contains(&String::new()),
+            "one is starved"
+        );
+        server.advance(Duration::from_micros(1));
+    }
+    assert!(received.iter().all(|text| *text == expected));
+}
+
+#[test]
 fn clients_that_do_not_read_delay_others_for_a_second() {
     let mut server = Server::with_budget(4 * LONGEST);
     server.crowd(3, "get 30000\n");

@@ -1,0 +1,59 @@
+//! Spreads the writes for a line that goes to many clients over several timeouts.
+//!
+//! The driver carries out all actions of a call before it reads or sends anything else. Encrypting
+//! and writing a long message for thousands of clients at once would delay heartbeats until peers
+//! drop their links. So the line is queued for all clients, but only some are announced to the
+//! driver in each call. Lines that are published meanwhile share the others' later write.
+
+use super::Clients;
+use crate::outputs::Outputs;
+use crate::timers::Timer;
+use chatroom_machine::{Conn, Duration};
+
+/// How many clients get their write in one call.
+const CLIENTS_PER_CALL: usize = 256;
+/// The pause between two such calls, which only has to let the driver serve other sockets.
+const PAUSE: Duration = Duration::from_micros(1);
+
+impl Clients {
+    /// Returns how many receivers of a new line may get it without delay. None may overtake the
+    /// clients that wait, or a steady stream of lines would starve those.
+    pub(super) fn prompt_receivers(&self) -> usize {
+        if self.is_legacy {
+            usize::MAX
+        } else if self.deferred.is_empty() {
+            CLIENTS_PER_CALL
+        } else {
+            0
+        }
+    }
+
+    /// Hides the output that is queued next for a client, unless the driver is already sending to it.
+    pub(super) fn defer_output(&mut self, out: &mut Outputs, conn: Conn) {
+        if let Some(client) = self.get_mut(conn)
+            && !client.sending
+            && !client.is_deferred
+        {
+            client.is_deferred = true;
+            self.deferred.push_back(conn);
+            out.timers.set_at_latest(Timer::FanOut, out.now + PAUSE);
+        }
+    }
+
+    /// Announces the output of the clients that have waited longest.
+    pub(crate) fn continue_fan_out(&mut self, out: &mut Outputs) {
+        for _ in 0..CLIENTS_PER_CALL {
+            let Some(conn) = self.deferred.pop_front() else {
+                break;
+            };
+            if let Some(client) = self.get_mut(conn) {
+                client.is_deferred = false;
+                if !client.queued.is_empty() {
+                    Self::send(out, client);
+                }
+            }
+        }
+        let next = (!self.deferred.is_empty()).then(|| out.now + PAUSE);
+        out.timers.set(Timer::FanOut, next);
+    }
+}
