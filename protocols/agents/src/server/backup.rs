@@ -92,10 +92,8 @@ pub(super) fn is_backup_command(input: &[u8]) -> bool {
 /// Returns whether this is the command `backup` of the standalone store (`--protocol kv`), written
 /// plainly or with a length prefix, as `6-backup`.
 pub(super) fn is_store_backup(input: &[u8]) -> bool {
-    input
-        .strip_prefix(b"6-")
-        .unwrap_or(input)
-        .starts_with(b"backup")
+    let command = input.strip_prefix(b"6-").unwrap_or(input);
+    matches!(command.strip_prefix(b"backup"), Some([] | [b' ', ..]))
 }
 
 impl Agents {

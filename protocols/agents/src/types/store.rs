@@ -83,7 +83,7 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
         // A read may run on one replica only, so it must not switch the state machine to a later
         // version of its rules.
         if turn.format >= Format::V2
-            && self.0.rules_version() < S::LATEST_RULES
+            && self.0.rules_version() < S::LATEST_RULES.min(1)
             && Self::changes(message)
         {
             self.0.set_rules_version(1);
