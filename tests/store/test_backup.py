@@ -10,7 +10,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
 
-from kit import ENVIRONMENT, ROOT, Servers, until
+from kit import ENVIRONMENT, ROOT, Master, Servers, until
 
 STORE = '[agent.store]\ntype = "kv"\n'
 SHARDED = STORE + 'shards = 3\nwithout = ["scan"]\n'
@@ -22,11 +22,11 @@ def says(grid: Servers, server: int, request: str, pattern: str) -> bool:
 
 
 class Backups(unittest.TestCase):
-    def grid(self, agents: str = "", count: int = 1) -> Servers:
+    def grid(self, agents: str = "", count: int = 1, *options: str) -> Servers:
         grid = Servers(count)
         self.addCleanup(grid.close)
         grid.write("" if agents else 'protocol = "kv"', agents)
-        grid.start_all("--state", "state", "--log", "off")
+        grid.start_all("--state", "state", "--log", "off", *options)
         until(lambda: grid.ask(0, "get absent") == "none", "the store")
         return grid
 
@@ -94,6 +94,18 @@ class Backups(unittest.TestCase):
             self.expect(grid, 0, "backup: ", "backup", "--force", file)
             self.assertNotEqual(file.read_bytes(), good)
             self.expect(grid, 0, "backup: ", "backup", file)
+
+    def test_a_server_that_is_full_of_watchers_still_takes_a_backup(self) -> None:
+        for agents in "", STORE:
+            grid = self.grid(agents, 1, "--max-clients", "4")
+            for number in range(4):
+                watcher = Master(grid.connect(0))
+                self.addCleanup(watcher.close)
+                self.assertEqual(watcher.ask(f"put k{number} 1"), "ok")
+                revision = watcher.ask("revision").split()[1]
+                watcher.socket.sendall(f"wait 600000 watch {revision} quiet\n".encode())
+            self.assertIn("--max-clients", grid.ask(0, "get k0"))
+            self.expect(grid, 0, "backup: ", "backup", grid.folder / "backup")
 
     def test_survivors_are_saved_after_the_table_is_lost(self) -> None:
         for placement, options in ("servers = [2]\n", []), ("voters = 3\n", ["--alone"]):
