@@ -1,6 +1,7 @@
 //! Generates plans from a seed and a profile. A plan has a warm-up, a period of faults, the *heal*
 //! at which all faults end, and a quiet period in which the servers must recover. Host and network
-//! faults are the same for every protocol; the protocol's [`Commands`] define the client workload.
+//! faults are generated in the same way for every protocol; the protocol's [`Commands`] define the
+//! client workload.
 
 mod profile;
 
@@ -257,7 +258,7 @@ impl<C: Commands> PlanBuilder<'_, C> {
         }
     }
 
-    /// Pauses all servers at the same moment, as if their machine stood still.
+    /// Pauses all servers at the same moment, as if they ran on one computer that was suspended.
     fn freeze(&mut self) {
         let choice = self.choice.on("freeze");
         if !self.families.freeze {

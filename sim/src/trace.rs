@@ -204,8 +204,8 @@ impl Recorder {
         self.push(at, self.records.len() as u64, draft);
     }
 
-    /// Records something for which there is no [`Event`], described by `text`. Line breaks are
-    /// escaped.
+    /// Records something for which there is no [`Event`], described by `text`. Control characters,
+    /// such as line breaks, are escaped.
     pub fn record_text(&mut self, at: Instant, who: Incarnation, kind: &'static str, text: &str) {
         let draft = Draft::of(who, kind, one_line(text));
         self.push(at, self.records.len() as u64, draft);
@@ -510,8 +510,8 @@ fn describe_cause(cause: Cause) -> &'static str {
     }
 }
 
-/// Formats bytes as one line of text: valid UTF-8 as it is, everything else escaped, long input
-/// truncated.
+/// Formats bytes as one line of text: control characters and invalid UTF-8 are escaped, and input
+/// beyond `SHOWN` bytes is truncated.
 fn shown(bytes: &[u8]) -> String {
     let cut = &bytes[..bytes.len().min(SHOWN)];
     let mut text = String::new();

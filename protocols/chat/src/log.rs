@@ -1,8 +1,8 @@
 //! The in-memory log: every message delivered since the server started, in order. It is stored in
 //! the format of a `get` reply, so that a reply is a range of the log and needs no copy.
 //!
-//! Beyond the first 2 MiB, the log uses huge pages, because page faults on small pages would take a
-//! third of a busy server's time.
+//! Beyond the first 2 MiB, the log uses huge pages if the driver provides them, because page faults
+//! on small pages would take a third of a busy server's time.
 //!
 //! When the log is full, the server drops messages and reports the gap. It does not exit, or one
 //! peer could shut down every server. Once a message from a peer is dropped, so are all its later

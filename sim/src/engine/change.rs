@@ -180,7 +180,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Ends all faults of the network, the clocks and the disks, and resumes paused hosts.
+    /// Ends all lasting faults of the network and the disks, clock drift and the lack of
+    /// descriptors, and resumes paused hosts.
     fn heal(&mut self) -> Flow {
         for direction in &mut self.directions {
             direction.cut = false;

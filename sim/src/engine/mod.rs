@@ -104,7 +104,8 @@ pub struct Spawn {
     pub host: Host,
     /// The number of earlier incarnations.
     pub incarnation: u32,
-    /// The number of hosts in the grid.
+    /// The number of hosts in the plan. If the plan has resized the grid, the machine is told that
+    /// right after its start.
     pub hosts: u16,
     /// A separate seed for each incarnation, for the machine's jitter.
     pub seed: u64,
@@ -117,7 +118,7 @@ pub struct Spawn {
 pub struct Outcome<O> {
     /// The violation, if there is one.
     pub violation: Option<Violation>,
-    /// A hash of everything that happened. It is the same for every run of a plan, on any machine.
+    /// A hash of everything that happened. It is the same for every run of a plan, on any computer.
     pub hash: u64,
     /// The number of events that the observer saw.
     pub steps: u64,

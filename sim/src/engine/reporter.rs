@@ -8,7 +8,7 @@ use chatroom_machine::Instant;
 use chatroom_machine::{Checked, Conn};
 use std::fmt::{self, Write};
 
-/// A hash of all events so far. It is the same on every machine, as it hashes numbers of fixed
+/// A hash of all events so far. It is the same on every computer, as it hashes numbers of fixed
 /// width and bytes in a fixed order.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Digest(u64);

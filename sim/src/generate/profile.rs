@@ -7,14 +7,16 @@ use std::str::FromStr;
 /// Selects which kinds of faults a generated plan contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Profile {
-    /// Nothing goes wrong.
+    /// No random crashes or network failures. Writes are still split, and reads are short. Some
+    /// protocols also make links or disks slow for a whole run.
     Calm,
-    /// Servers die, also by power cuts, and restart. Some protocols add lost or rolled-back disks,
-    /// but nothing else goes wrong: the strict forms of the properties hold.
+    /// Servers die, also by power cuts, and restart. The network does not fail. Some protocols add
+    /// slow links, disks that are slow, lost, damaged or rolled back, and changes of a replicated
+    /// log's members.
     Crash,
     /// As with [`Crash`](Self::Crash), and servers leave the grid and join it again.
     Members,
-    /// All faults, except for damaged bytes and servers that leave or join.
+    /// All faults, except for bytes damaged on links and servers that leave or join.
     Chaos,
     /// Bytes are damaged, split and held back: only robustness is checked.
     Bytes,
@@ -106,7 +108,7 @@ families! {
     stop: false false false true false,
     /// Servers are paused for a while.
     pause: false false false true false,
-    /// All servers are paused at the same time, as if their machine stood still.
+    /// All servers are paused at the same time, as if they ran on one computer that was suspended.
     freeze: false false false true false,
     /// Many clients connect, send one command and leave; more connect than there are connection
     /// slots. Other clients connect to the port for servers.

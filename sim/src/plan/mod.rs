@@ -53,8 +53,9 @@ pub struct Phases {
     pub warm_up: Instant,
     /// The end of the period in which faults are injected.
     pub trouble: Instant,
-    /// When the engine ends every fault of the network, the clocks and the disks, and resumes
-    /// paused hosts, as [`Change::Heal`] does. Dead hosts stay dead: the plan must start them.
+    /// When the engine ends the lasting faults of the network, the clocks and the disks, and
+    /// resumes paused hosts, as [`Change::Heal`] does. Dead hosts stay dead: the plan must start
+    /// them.
     pub heal: Instant,
     /// The end of the run, and the deadline for liveness properties.
     pub end: Instant,
@@ -115,9 +116,11 @@ pub enum Change {
     Stop(Host),
     /// Moves a host's clock ahead.
     Jump(Host, Duration),
-    /// Makes a host's clock run fast (positive) or slow by parts per million, at most ±500,000.
+    /// Makes a host's clock run fast (positive) or slow by parts per million, at most ±500,000. The
+    /// next incarnation starts without drift.
     Drift(Host, i32),
-    /// While the flag is on, a host has no descriptors left and cannot accept connections.
+    /// While the flag is on, a host has no descriptors left and cannot accept connections. The next
+    /// incarnation starts with the flag off.
     ExhaustDescriptors(Host, bool),
     /// Tells a host that the grid now has this many servers, because the last ones left or others
     /// joined. A host that is down or paused is told when it starts or resumes. Machines that do
@@ -149,7 +152,9 @@ pub enum Change {
     Buffer(Direction, u32),
     /// A fault of a host's disk.
     Disk(Host, DiskFault),
-    /// Ends every fault of the network, the clocks and the disks, and resumes paused hosts.
+    /// Ends every lasting fault of the network and the disks, clock drift and the lack of
+    /// descriptors, and resumes paused hosts. It does not undo clock jumps or damage to files,
+    /// start dead hosts, or make clients read again.
     Heal,
     /// Connects a client to a listener of its host. A connected client first closes the connection
     /// it has.

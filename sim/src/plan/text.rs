@@ -17,7 +17,7 @@
 //!
 //! The lines before the changes may come in any order; only `seed`, `hosts` and `end` are required.
 //! A direction is written `FROM>TO`, or `ONE=OTHER` for both directions; a client `HOST/NUMBER`.
-//! Bytes are quoted, with the escapes `\n`, `\r`, `\t`, `\"`, `\\` and `\xHH`.
+//! Bytes are quoted, with the escapes `\n`, `\r`, `\t`, `\"`, `\'`, `\\` and `\xHH`.
 
 use super::limits::fault;
 use super::line::{Line, wrong};

@@ -18,7 +18,8 @@
 //!    it to the leader. It thus accepts the paper's N instances of one transaction together, in one
 //!    record.
 //! 4. With F + 1 of these reports the outcome is chosen. The leader sends it to all (`decided`),
-//!    and answers the client once the servers that it reaches have applied it.
+//!    and answers the client; after a commit, only once the servers that it reaches have applied
+//!    it.
 //!
 //! A participant stores no votes: they are in the acceptors' records. If it restarts, it gets the
 //! playlist from the others.

@@ -13,7 +13,8 @@ use chatroom_sim::random::Choice;
 /// The time from the end of all faults to the last messages of each host's clients, in
 /// microseconds.
 const LAST_MESSAGES: u64 = 2_000 * MS;
-/// The number of agents to which each client sends a final message after the faults have ended.
+/// The maximum number of agents that get a final message through each host after the faults have
+/// ended.
 const LAST_AGENTS: u64 = 8;
 
 /// The client number, on each host, of the operator who reconfigures the agents.

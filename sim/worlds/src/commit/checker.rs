@@ -35,7 +35,8 @@ pub const LAST_TO_FAIL: &str = "last-to-fail";
 pub const ISOLATION: &str = "isolation";
 /// Property: once a client is told of a commit, every participating server has applied it.
 pub const ACKNOWLEDGED: &str = "acknowledged";
-/// Property: clients are told the outcomes of their own requests, in order.
+/// Property: clients are told the outcomes of their own requests, in order. Checked only for Paxos
+/// Commit and two-phase commit, and only without concurrent transactions.
 pub const ANSWERED: &str = "answered";
 
 /// The name of the coverage counter for split brain: servers that knew of no others formed a second

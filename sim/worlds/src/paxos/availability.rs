@@ -61,8 +61,9 @@ pub(crate) struct Availability {
     members: Option<(u64, Members)>,
     /// Whether any member was ever removed.
     members_removed: bool,
-    /// The id of each host's most recently lost disk. A disk's id is the number, counted from 1, of
-    /// the first incarnation that used it.
+    /// For each host that has lost a disk: the number, counted from 1, of its last incarnation
+    /// before the latest loss. A disk's id is that number for the first incarnation that used it,
+    /// so only a disk with a higher id still exists.
     lost: BTreeMap<Host, u64>,
     /// The last incarnation of each host.
     started: BTreeMap<Host, u32>,
@@ -74,9 +75,9 @@ pub(crate) struct Availability {
     decided: bool,
     /// Whether an old copy of a disk may go unnoticed.
     hides_old_disks: bool,
-    /// Whether servers may decide differently than before: an old copy of a disk went unnoticed, or
-    /// at some moment after a decision no server was left that had a vote, so that later decisions
-    /// form a new log. A server without a vote may know parts of the old one.
+    /// Whether servers may decide differently than before: an old copy of a disk may have gone
+    /// unnoticed, or at some moment after a decision no server was left that had a vote, so that
+    /// later decisions form a new log. A server without a vote may know parts of the old one.
     new_log: bool,
 }
 

@@ -106,8 +106,8 @@ pub(crate) fn add_damage<C: Commands>(builder: &mut PlanBuilder<'_, C>, host: Ho
     builder.push(again, Change::Start(victim));
 }
 
-/// Among plans with crashes, adds lost disks to one in eight, changes of the members by operators
-/// to another, and both to a third.
+/// Among plans with crashes, adds a lost disk to one in eight, changes of the members by operators
+/// to another one in eight, and two lost disks and such changes to a further one in eight.
 fn add_operator_commands<C: Commands>(builder: &mut PlanBuilder<'_, C>, host: Host) {
     if host.0 > 0 || !builder.families.crash {
         return;

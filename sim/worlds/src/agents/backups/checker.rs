@@ -13,13 +13,15 @@ use chatroom_sim::plan::{Phases, Plan};
 use chatroom_sim::random::Choice;
 use chatroom_sim::sometimes::Sometimes;
 
-/// Property: a backup has exactly the writes up to some instant after it was requested.
+/// Property: a backup has exactly the writes up to some instant after it was requested. One taken
+/// with `@grid backup alone` is exempt.
 const POINT_IN_TIME: &str = "point-in-time";
 /// Property: after a restore, each message, timer and expiry that was pending takes effect once.
 const RESTORED_ONCE: &str = "restored-once";
 /// Property: a restored grid issues higher fencing tokens and revisions than the old grid ever did.
 const FRESH_IDS: &str = "fresh-ids";
-/// A backup must succeed if it is requested this long after the last fault.
+/// A backup must succeed if it is requested this long after the last fault, and every replica group
+/// has a majority.
 const RECOVERY: Duration = Duration::from_millis(10_000);
 
 pub(super) struct Checker {
@@ -27,7 +29,8 @@ pub(super) struct Checker {
     choice: Choice,
     variant: u64,
     phases: Phases,
-    /// Whether the servers that the plan leaves running are a majority of every group.
+    /// Whether the servers that the plan leaves running are certain to be a majority of every
+    /// group.
     keeps_quorums: bool,
     pub(super) sometimes: Sometimes,
 }

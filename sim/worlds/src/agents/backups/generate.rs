@@ -47,7 +47,8 @@ fn survives_one_failure(plan: &Plan) -> bool {
         .all(|agent| agent.voters == 3)
 }
 
-/// Returns whether the servers that are running at the end of the plan are a majority of every group.
+/// Returns whether the servers that are running at the end of the plan are certain to be a majority
+/// of every group: none is down, or one is and every agent has three voters.
 pub(super) fn keeps_quorums(plan: &Plan) -> bool {
     let mut down = BTreeSet::from_iter((0..plan.hosts).map(Host));
     let mut events = Vec::from_iter(&plan.events);

@@ -1,6 +1,6 @@
 //! Chat servers with an injected bug, to demonstrate the checker. Each is the production server
-//! with one [`Defect`] inserted between it and its driver. Each bug violates a different property,
-//! in a way that real servers did.
+//! with one [`Defect`] in its configuration, or between it and its driver. Each bug violates a
+//! different property, in a way that real servers did.
 
 mod links;
 

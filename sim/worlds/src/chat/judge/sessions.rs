@@ -13,7 +13,7 @@ use chatroom_sim::names::Incarnation;
 use chatroom_sim::observer::{Ending, Violation};
 use core::fmt;
 
-/// The framing of a message on a link, in bytes: `msg`, an id of one or two digits, two spaces and
+/// The minimum framing of a message on a link, in bytes: `msg`, an id of one digit, two spaces and
 /// a newline.
 const FRAMING: u64 = 7;
 /// The longest heartbeat: `ping`, a blank, two digits and a newline, or `ack` with eight digits;
