@@ -111,8 +111,8 @@ fn runs_agents(error: &Error) -> bool {
     error.code == ErrorCode::Invalid && error.message.contains("the server runs agents")
 }
 
-/// Downloads a snapshot. Returns `None` if the server failed meanwhile, since no other server can
-/// resume the download.
+/// Downloads a snapshot. Returns `None` if the connection was lost meanwhile, or the server
+/// abandoned the backup. A download can't be resumed on another connection.
 fn try_download(client: &mut Store, command: &[&[u8]]) -> Result<Option<Snapshot>, NoSnapshot> {
     let head = match client.query(command) {
         Err(error) if runs_agents(&error) => return Err(NoSnapshot::RunsAgents),
@@ -184,6 +184,7 @@ fn download_newest(config: &Config) -> Result<Snapshot, NoSnapshot> {
 
 impl Backup {
     /// Refuses to replace an earlier backup, if `loss` says what the new one lacks in comparison.
+    /// Does not refuse with `--force`, or if the existing file can't be read as a backup.
     fn protect(&self, loss: impl FnOnce(&Contents) -> Option<String>) -> Result<(), Failure> {
         if !self.force
             && self.file.is_file()

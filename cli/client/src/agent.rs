@@ -48,11 +48,14 @@ impl Agent {
     /// Sends a message of one line, without white space at its ends, and returns the answer, which
     /// may have several lines. It is empty if the agent has handled the message without answering.
     ///
-    /// # Errors The message is retried in a session, by which servers recognise repetitions, so
-    /// that it takes effect once. To a server without sessions it is sent only once. If no reply
-    /// arrives, the code is [`ErrorCode::Uncertain`]. A reply that begins with `error` is
-    /// [`ErrorCode::Rejected`], unless it has a code. A server command (`codes`, `status`, `agent
-    /// NAME`) is `Invalid`.
+    /// The message is retried in a session, by which servers recognise repetitions, so that it
+    /// takes effect once. It is sent only once if the server opens no session for this client, or
+    /// if it begins with `@grid`. A message that the agent does not answer then times out.
+    ///
+    /// # Errors
+    /// If the message was sent and no reply arrives, the code is [`ErrorCode::Uncertain`]. A reply
+    /// that begins with `error` is [`ErrorCode::Rejected`], unless it has a code. A server command
+    /// (`codes`, `status`, `agent NAME`) is `Invalid`.
     pub fn ask(&mut self, message: &str) -> Result<String, Error> {
         let message = one_line(message)?.trim_matches([' ', '\t', '\r', '\x0b', '\x0c']);
         if message.starts_with("agent ") || ["codes", "status"].contains(&message) {

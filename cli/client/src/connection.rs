@@ -16,8 +16,8 @@ const CHUNK_SIZE: usize = 16 << 10;
 /// The most digits in the length of a frame.
 const MAX_DIGITS: usize = 10;
 
-/// The service that a client uses. Requests to the store are length-prefixed frames; the others are
-/// lines.
+/// The service that a client uses. Requests to `Store` and `Grid` are length-prefixed frames; the
+/// others are lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Service {
     /// `--protocol kv`, or the agent with this name.
@@ -74,7 +74,7 @@ pub(crate) struct Connection {
     searched: usize,
     chunk: Vec<u8>,
     /// Whether the server was the leader when last asked. For an agent: whether it led any of its
-    /// shards. Always true for a chat without a leader.
+    /// shards. Always true for `Service::Grid`, and for a chat without a leader.
     pub(crate) leads: bool,
     /// How long connecting took, including the handshake.
     pub(crate) greeting: Duration,
@@ -216,7 +216,8 @@ impl Connection {
         }
     }
 
-    /// Returns the next reply with all of its lines, if it has arrived.
+    /// Returns the next reply with all of its lines, if it has arrived. If the server does not
+    /// announce the number of lines, fails when more input follows the first line.
     pub(crate) fn take_whole(&mut self) -> Result<Option<Vec<u8>>, Error> {
         while let Some(line) = self.take_reply()? {
             if self.lines_left > 0 {

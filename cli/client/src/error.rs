@@ -5,7 +5,8 @@ use chatroom_tls::rustls;
 use std::fmt;
 use std::io::{self, ErrorKind};
 
-/// Why a call failed. It had no effect, unless the code is [`ErrorCode::Uncertain`].
+/// Why a call failed. It had no effect, unless the code is [`ErrorCode::Uncertain`], or an agent
+/// changed its state and then replied with this error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Error {
@@ -21,8 +22,8 @@ impl Error {
         Self { code, message }
     }
 
-    /// Parses what follows `error` in a reply. Servers of the first release send no codes, nor do
-    /// agents.
+    /// Parses what follows `error` in a reply. Servers of the first release send no codes, and an
+    /// agent's own reply need not have one.
     pub(crate) fn parse(text: &str, has_codes: bool) -> Self {
         let begins = |words| !has_codes && text.starts_with(words);
         let (code, message) = match ErrorCode::split(text) {

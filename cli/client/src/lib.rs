@@ -17,7 +17,8 @@
 //! # Errors
 //! Every call returns within its [timeout](Config::timeout), except that a watch also waits for
 //! events. No call takes effect twice, and one that returns an [`Error`] had no effect, unless the
-//! code is [`ErrorCode::Uncertain`]. Neither holds for a write that is sent with `Store::query`.
+//! code is [`ErrorCode::Uncertain`]. Neither holds for a write that is sent with `Store::query`,
+//! and an agent may change its state before it replies with an error.
 
 mod agent;
 mod chat;

@@ -24,7 +24,7 @@ const MARGIN: Duration = Duration::from_millis(100);
 /// The retry policy for a request that got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retry {
-    /// Retry, because executing the request twice is harmless.
+    /// Retry, because executing the request twice is harmless, or a session deduplicates it.
     Freely,
     /// Do not retry.
     Never,
@@ -146,7 +146,8 @@ impl Link {
     }
 
     /// Runs `attempt` on each server in turn, until it succeeds, fails permanently or the call
-    /// times out. With `Retry::Never`, also stops once an attempt may have taken effect.
+    /// times out. A permanent error while connecting ends the call only once every server has
+    /// failed permanently. With `Retry::Never`, also stops once an attempt may have taken effect.
     pub(crate) fn retry<T>(
         &mut self,
         call: &mut Call,

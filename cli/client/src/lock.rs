@@ -34,7 +34,7 @@ impl Txn {
 
 impl Store {
     /// Acquires the lock at `key`, or returns `None` if the key exists. The lock expires `ttl`
-    /// after its last renewal.
+    /// after it was acquired or last renewed.
     pub fn try_lock(
         &mut self,
         key: impl AsRef<[u8]>,

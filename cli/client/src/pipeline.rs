@@ -1,5 +1,5 @@
-//! How threads share a connection. There is no background thread: the caller with the oldest request
-//! sends and receives for all, until it has its own reply.
+//! How threads share a connection. There is no background thread: the caller with the oldest
+//! request sends and receives for all, until it has its own reply.
 
 use crate::connection::{Connection, Service};
 use crate::link::{Call, Link, Retry};
@@ -133,7 +133,9 @@ impl Pipeline {
         })
     }
 
-    /// Makes one attempt. With `must_drain`, it sends nothing while replies are outstanding.
+    /// Sends and receives for all callers on one connection, until the request `id` has its
+    /// outcome. With `must_drain`, it sends nothing while replies are outstanding, because only an
+    /// idle connection can be checked for whether its server still leads.
     fn exchange(
         &self,
         connection: &mut Connection,

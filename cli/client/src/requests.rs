@@ -134,6 +134,7 @@ impl Requests {
     }
 
     /// Returns the bytes to send now, and records in the connection which replies they will get.
+    /// Fails if the oldest request may have taken effect, and this server has no sessions.
     pub(crate) fn encode(&mut self, connection: &mut Connection) -> Result<Vec<u8>, Error> {
         if connection.expected.is_empty() {
             // Whatever is marked as in flight was sent on an earlier connection.

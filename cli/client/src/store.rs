@@ -229,7 +229,7 @@ impl Store {
         Watch::new(self.pipeline.for_watcher(), prefix.as_ref(), after)
     }
 
-    /// Sends a raw command in the client's session, so that it takes effect once, and returns the
+    /// Sends a raw command in a client session, so that it takes effect once, and returns the
     /// reply. `words` may contain any bytes. Keys and values in the reply are length-prefixed, as
     /// in `5-hello`.
     pub fn command(&mut self, words: &[&[u8]]) -> Result<Vec<u8>, Error> {

@@ -5,7 +5,7 @@ use crate::words::{Words, command, frame};
 use crate::{Error, ErrorCode};
 use std::time::{Duration, Instant};
 
-/// How long `poll` waits for a change, as a server does for a plain `watch`.
+/// How long `poll` waits for a change, as a server of `--protocol kv` does for a plain `watch`.
 const LONG_POLL: Duration = Duration::from_secs(1);
 /// The longest that a server is asked to wait, or three times the client's timeout if that is less.
 /// A longer wait makes an idle watch cheaper, but a server that hangs is noticed only after the
@@ -33,8 +33,8 @@ pub struct Change {
 ///
 /// The iterator blocks until the next change. It stays usable after
 /// [`Unavailable`](crate::ErrorCode::Unavailable), and ends after other errors.
-/// [`Expired`](crate::ErrorCode::Expired) means that the next revision was compacted: scan again,
-/// and start a new watch.
+/// [`Expired`](crate::ErrorCode::Expired) means that the next revision was compacted, or that the
+/// store was restored or has lost its state: scan again, and start a new watch.
 #[derive(Debug)]
 pub struct Watch {
     link: Link,
@@ -63,7 +63,8 @@ impl Watch {
     }
 
     /// Returns the next changes, up to the end of a revision, or none if nothing changes for a
-    /// second. That wait does not count towards the client's timeout.
+    /// second. That wait does not count towards the client's timeout. A `kv` agent in a partly
+    /// upgraded grid can't wait, so there the call may return none sooner.
     pub fn poll(&mut self) -> Result<Vec<Change>, Error> {
         if self.received.len() > 0 {
             return Ok(self.received.by_ref().collect());
@@ -149,7 +150,7 @@ impl Watch {
     }
 
     /// Returns the revision up to which all changes were returned. Another watch can continue after
-    /// it.
+    /// it, and then repeats the changes of a revision that was returned only in part.
     #[must_use]
     pub fn revision(&self) -> u64 {
         let next = self.received.as_slice().first();

@@ -135,7 +135,8 @@ impl AgentTables {
         self.agents.is_empty()
     }
 
-    /// Returns whether both files define the same agents in the same zones, ignoring line numbers.
+    /// Returns whether both files define the same agents, ignoring line numbers. If there are any
+    /// agents, the servers' zones and `removed` flags must be equal too.
     pub(crate) fn equals(&self, other: &Self) -> bool {
         let has_agents = !(self.is_empty() && other.is_empty());
         self.agents == other.agents

@@ -5,14 +5,15 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The descriptors kept for data files, listeners, pollers and requests for metrics.
 const OWN: usize = 160;
-/// The number of clients is never lowered below this. Under so low a limit, connections share what
-/// there is, and the driver still keeps some descriptors for files and dials.
+/// The number of clients is never lowered below this. Under so low a limit, clients and peers
+/// compete for descriptors, and the I/O driver still keeps some for files and outgoing connections.
 const MIN_CLIENTS: usize = 32;
-/// The soft limits to try. The first is enough for any configuration; macOS may refuse more than the
-/// second, whatever its hard limit says.
+/// The soft limits to try. The first is enough for any configuration; macOS may refuse more than
+/// the second, whatever its hard limit says.
 const WANTED: [u64; 2] = [1 << 18, 10_240];
 
-/// Raises the soft limit as far as the hard limit allows, and returns it.
+/// Raises the soft limit to 262,144, or as far towards that as the system allows, and returns it.
+/// Never lowers it.
 pub(crate) fn raise_limit() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let mut limit = current.unwrap_or(u64::MAX);

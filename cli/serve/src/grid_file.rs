@@ -205,8 +205,8 @@ impl GridFile {
         !self.agents.is_empty()
     }
 
-    /// Returns whether `other` defines the same agents and, if there are any, puts the servers in
-    /// the same zones.
+    /// Returns whether `other` defines the same agents and, if there are any, gives the servers the
+    /// same zones and `removed` flags.
     pub(crate) fn has_agents_of(&self, other: &Self) -> bool {
         self.agents.equals(&other.agents)
     }

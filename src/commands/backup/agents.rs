@@ -59,8 +59,8 @@ impl Interruption {
 }
 
 /// Runs `begin` and then `transfer` at one server after the other. Gives up after an error that is
-/// not transient, if `begin` has succeeded at no server within `timeout`, or after [`ATTEMPTS`]
-/// transfers.
+/// not transient, or after [`ATTEMPTS`] transfers. Also gives up if `begin` keeps failing for
+/// `timeout`, but not before it has tried every server.
 fn with_failover<T>(
     config: &Config,
     timeout: Duration,
@@ -120,7 +120,7 @@ fn report(summary: &str, notes: &[String]) -> Result<ExitCode, Failure> {
 }
 
 /// Describes the data that would be lost if the `new` backup replaced the one `before` it. Returns
-/// `None` if no loss is apparent.
+/// `None` if no loss is apparent. An agent that only `before` has does not count as a loss.
 fn loss(new: &Manifest, before: &Contents) -> Option<String> {
     let mut empty = new.agents.iter().filter(|agent| !agent.has_data);
     if !before.has_data() {

@@ -4,8 +4,8 @@
 //!   version 2 the snapshot is binary.
 //! - Version 3 holds agents (named, replicated state machines), as a sequence of blocks: one with
 //!   the manifest that lists the agents, one for each *part* (chunk) of their state, and an empty
-//!   one that marks the end. A block begins with its length and the checksum of all blocks so far,
-//!   as two little-endian `u32`.
+//!   one that marks the end. `WORD` is `agents`. A block begins with its length and the CRC-32C of
+//!   the contents of all blocks up to and including this one, as two little-endian `u32`.
 
 use super::draft::Draft;
 use chatroom_agents::backup::Manifest;

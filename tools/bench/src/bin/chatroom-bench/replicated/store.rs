@@ -99,7 +99,8 @@ impl Store {
         }
     }
 
-    /// Returns whether this is a key-value store that syncs each write on a majority of three servers.
+    /// Returns whether this is a key-value store that syncs each write on a majority of three
+    /// servers.
     pub(crate) fn is_like_etcd(&self) -> bool {
         match self.kind {
             Kind::Ours { durability, .. } => durability == "disk",
