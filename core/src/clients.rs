@@ -40,7 +40,8 @@ const OVERHEAD: usize = 64;
 /// How many bytes of input or output a client may buffer without being paused, even if it has sent
 /// no valid command or memory is short.
 pub(crate) const SMALL_BUFFER: usize = 4 << 10;
-/// Up to this many clients, visiting or copying for each costs less than avoiding it.
+/// Up to this many clients, the node uses simple methods whose cost grows with their number: it
+/// copies a published line for each subscriber, and scans all clients instead of a selection.
 pub(crate) const FEW_CLIENTS: usize = 32;
 /// How many items an empty reply queue keeps room for.
 const IDLE_CAPACITY: usize = 8;
@@ -113,7 +114,8 @@ pub(crate) struct Client {
     slot_deadline: Option<Instant>,
     /// Why the client is closed once its queued output is sent.
     dismissed: Option<CloseReason>,
-    /// When the client last sent or read bytes, or when its reply queue last became non-empty.
+    /// When the client last sent or read bytes, or when the driver was last told to send to it.
+    /// Output that is deferred in a fan-out does not count until then.
     last_active: Instant,
     pub(crate) watching: bool,
     queued: VecDeque<Item>,

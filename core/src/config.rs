@@ -76,7 +76,8 @@ pub const GRACE: Duration = Duration::from_millis(10);
 /// new client.
 pub const IDLE: Duration = Duration::from_millis(10_000);
 /// How long a new client waits for a free connection slot before it is rejected. Also how long a
-/// rejected or evicted client has to read its error before it is closed.
+/// rejected or evicted client has to read its error before it is closed, and how long the holder of
+/// a reserved slot must be inactive before it can be evicted.
 pub const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a new link holds back broadcasts after the peer's first `ping`, waiting for the `hello`
 /// line that says where to resume.
@@ -282,10 +283,10 @@ pub struct Limits {
     /// labs call a client a *master*.) Defaults to 16,384, and can be up to 65,536.
     ///
     /// A client takes a slot with its first valid command. If none is free, a client that has been
-    /// idle for [`IDLE`] is evicted (a subscriber only if it leaves its output unread). Failing
-    /// that, the new client waits for up to [`PLACE_TIMEOUT`] and is then rejected with an `error`
-    /// line. Each client costs a descriptor, and its buffers count towards one
-    /// [memory budget](crate::Node::with_client_memory).
+    /// idle for [`IDLE`] is evicted (a subscriber, or a client that waits for a reply, only if it
+    /// leaves its output unread). Failing that, the new client waits for up to [`PLACE_TIMEOUT`]
+    /// and is then rejected with an `error` line. Each client costs a descriptor, and its buffers
+    /// count towards one [memory budget](crate::Node::with_client_memory).
     pub masters: usize,
     /// The maximum number of connections that each listener accepts per second, not counting those
     /// that identify themselves or that the other side closes. Defaults to 50,000, and can be up to
@@ -312,13 +313,16 @@ pub struct Limits {
     /// requests. Defaults to 256 KiB.
     ///
     /// Reading resumes when the queue has drained to half of this. A higher limit allows deeper
-    /// pipelining, but lets each slow client hold more memory.
+    /// pipelining, but lets each slow client hold more memory. The limit is at most 4 KiB for a
+    /// client without a connection slot, and while the buffers of all clients take more than a
+    /// quarter of their memory budget.
     pub replies: usize,
     /// The maximum number of bytes queued for a subscribed client, not counting a single line that
     /// alone exceeds the limit. Defaults to 8 MiB.
     ///
     /// A subscriber that lags further is disconnected, so that it never slows the server down. A
-    /// higher limit tolerates longer pauses, but costs up to this much memory per subscriber.
+    /// higher limit tolerates longer pauses, but costs up to this much memory per subscriber. The
+    /// memory budget for all clients may disconnect a subscriber earlier.
     pub watch: usize,
 }
 

@@ -179,7 +179,8 @@ pub enum CloseReason {
     DialTimeout,
     /// The connection was still unidentified, and was evicted to make room for new ones.
     Crowded,
-    /// The other side read too slowly, and its send queue exceeded the limit.
+    /// The other side read too slowly: its send queue exceeded its limit or the memory budget for
+    /// clients, or referred to data that the protocol has discarded.
     FellBehind,
     /// A line exceeded its length limit.
     TooLong,
@@ -209,7 +210,7 @@ pub enum CloseReason {
     Http,
     /// A TLS client connected to the clients' listener, which has no TLS.
     Tls,
-    /// All connection slots for clients were in use.
+    /// All connection slots for clients were in use, or the memory budget for clients was exceeded.
     Full,
     /// An idle client was evicted to free its connection slot.
     Idle,

@@ -64,7 +64,8 @@ impl Framer {
         all.take(count).copied().collect()
     }
 
-    /// Accepts longer lines from now on. Returns whether `max` is more than before.
+    /// Accepts lines and frames of up to `max` bytes from now on. Returns whether `max` is more
+    /// than before.
     pub(crate) fn extend(&mut self, max: usize) -> bool {
         let before = self.max;
         self.max = before.max(max);

@@ -81,8 +81,9 @@ pub trait Protocol: Sized {
     const VOLUMES: &'static [Volume] = &[];
 
     /// Whether a client may use frames instead of lines: `LENGTH-BYTES`, with the length in decimal
-    /// and at most [`longest_command`](Self::longest_command). A client uses frames if its first
-    /// byte is a digit; the node then frames the lines that it sends to the client, too.
+    /// and at most [`longest_command`](Self::longest_command) or `longest_frame`, whichever is
+    /// more. A client uses frames if its first byte is a digit and `begins_frames` agrees; the node
+    /// then frames the lines that it sends to the client, too.
     const FRAMES: bool = false;
 
     /// Whether messages between servers may contain any bytes, instead of one line of UTF-8.
@@ -149,9 +150,9 @@ pub trait Protocol: Sized {
         false
     }
 
-    /// Returns the maximum length of a client's line or frame in bytes. A longer one is answered
-    /// with an error. If a command contains a payload to [broadcast](Context::broadcast), that can
-    /// have at most [`Limits::text`] bytes.
+    /// Returns the maximum length of a client's line in bytes, and of its frame unless
+    /// `longest_frame` is more. A longer one is answered with an error. If a command contains a
+    /// payload to [broadcast](Context::broadcast), that can have at most [`Limits::text`] bytes.
     fn longest_command(limits: &Limits) -> usize;
 
     /// Returns the maximum length of a [published](Context::publish) line in bytes: at most
@@ -182,7 +183,8 @@ pub trait Protocol: Sized {
     }
 
     /// Returns whether a connection uses frames, given its first bytes, which begin with a digit.
-    /// Called only if [`FRAMES`](Self::FRAMES) is set. For protocols whose lines may begin so too.
+    /// Called only if [`FRAMES`](Self::FRAMES) is set. Override it if a line may also begin with a
+    /// digit.
     fn begins_frames(&self, first_bytes: &[u8]) -> bool {
         let _ = first_bytes;
         true
@@ -328,7 +330,8 @@ pub trait Protocol: Sized {
     }
 
     /// Reports that a client's connection is closed, so that the protocol can drop what it keeps
-    /// for that client. The call comes at the end of the event that closed the connection.
+    /// for that client. The call comes at the end of the event that closed the connection, after
+    /// any `flush`, and causes no further one.
     fn client_closed(&mut self, client: Conn) {
         let _ = client;
     }
@@ -408,14 +411,16 @@ pub trait Protocol: Sized {
     }
 
     /// Returns whether the protocol's queue is full. A client that sends something while it is full
-    /// is not read from until there is room again. All input from one read is handled before this
-    /// is checked.
+    /// is not read from until there is room again. This is checked only after all input from one
+    /// read is handled, unless such input has already added up to an eighth of the memory budget
+    /// for clients: input above 4 KiB then waits unhandled.
     fn is_full(&self) -> bool {
         false
     }
 
     /// Returns whether the protocol will still reply to a client. If the client closes its sending
-    /// side, its connection stays open until then.
+    /// side, its connection stays open until then. A client that has not closed it, and has no
+    /// unread output, is not evicted as idle while it is owed a reply.
     fn owes(&self, client: Conn) -> bool {
         let _ = client;
         false
@@ -706,8 +711,9 @@ impl<E> Context<'_, E> {
     /// [`Protocol::flush`] is called when the queue has drained to half the limit, if `FLUSHES` is
     /// set.
     ///
-    /// Also returns true for every client, for at most a second, once unsent replies take half of
-    /// the [memory budget](crate::Node::with_client_memory). A flush follows that too.
+    /// The limit drops to 4 KiB while clients use more than a quarter of their [memory
+    /// budget](crate::Node::with_client_memory). Once unsent replies take half of it, this returns
+    /// true for every client, for at most a second at a time. A flush follows that too.
     #[must_use]
     pub fn is_backpressured(&self, client: Conn) -> bool {
         self.clients.backpressured(client) || self.clients.budget.holds_replies()
@@ -721,7 +727,8 @@ impl<E> Context<'_, E> {
     }
 
     /// Returns why a client may not send `command`, which needs the role `needed`, or `None` if it
-    /// may. For commands whose role [`Protocol::needed_role`] can't tell without the protocol's state.
+    /// may. Use it if the role depends on the protocol's state, which [`Protocol::needed_role`]
+    /// can't see.
     #[must_use]
     pub fn refusal(&self, client: Conn, needed: Role, command: &[u8]) -> Option<String> {
         let known = self
@@ -744,7 +751,8 @@ impl<E> Context<'_, E> {
     }
 
     /// Declares that the [shared](Protocol::shared) bytes before the offset `first` are gone, and
-    /// closes the clients whose unsent replies begin there.
+    /// closes every client with a queued range that begins before `first`, even if that part of the
+    /// range was already sent.
     pub fn discard_shared(&mut self, first: u64) {
         self.clients.discard_shared(self.out, first);
     }

@@ -45,7 +45,7 @@ pub(crate) enum Timer {
 }
 
 /// The first timer that does not act on a connection's inactivity. Before any earlier variant
-/// fires, the driver must read all connections and retry blocked writes.
+/// fires, the driver must read the connections that it may close, and retry their blocked writes.
 const FIRST_ROUTINE: Timer = Timer::Heartbeat;
 
 impl Timer {

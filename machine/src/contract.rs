@@ -294,9 +294,9 @@ pub trait Machine {
     fn poll_timeout(&self) -> Option<Timeout>;
 
     /// Reports, once each, the connections that a timeout may now close for being silent or
-    /// stalled, and returns true. A driver then has to serve only these before
-    /// [`Timeout::suspects_at`], and not thousands of idle clients. By default it reports nothing
-    /// and returns false, which means that any connection may be closed.
+    /// stalled, and returns true. Before a timeout at or after [`Timeout::suspects_at`], a driver
+    /// then has to read from and write to only these, and not thousands of idle clients. By default
+    /// it reports nothing and returns false, which means that any connection may be closed.
     #[must_use]
     fn suspects(&self, report: &mut dyn FnMut(Conn)) -> bool {
         let _ = report;

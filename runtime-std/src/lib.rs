@@ -4,15 +4,17 @@
 //! handles timeouts, all in a single wait. It also reads from every connection that is not busy, so
 //! a connection that is closed early, or sends only heartbeats, costs no thread.
 //!
-//! A busy connection gets its own reader thread, and keeps it. The reader blocks until there is
-//! input, then reads it and executes everything that follows from it under one lock; writes never
-//! block. Readers wake the polling thread only if the next deadline has become earlier. If the
-//! system cannot start another thread, the polling thread continues to read from connections
-//! without one, and the listeners pause for a moment the first time that each busy connection is
-//! denied a thread.
+//! A busy connection gets its own reader thread, and keeps it even when it becomes idle. The reader
+//! blocks until there is input, then reads it and executes everything that follows from it under
+//! one lock; writes never block. Readers wake the polling thread only if the next deadline has
+//! become earlier. If the system cannot start another thread, the polling thread continues to read
+//! from connections without one, and the listeners pause for a moment the first time that each busy
+//! connection is denied a thread.
 //!
-//! There are at most 16 readers. While more connections than that are busy at once, the polling
-//! thread reads all of them, with one wait for many requests.
+//! There are at most 16 readers, and the polling thread reads any further busy connections. For a
+//! second after one of its waits has found more than 16 sockets ready, no reader is started, and a
+//! reader that wakes up returns its connection to the polling thread and exits. One wait then
+//! serves many requests.
 //!
 //! While write batches are small, a reader thread also syncs the records that its input produced,
 //! which saves a thread switch. If that takes more than 50 ms, the polling thread takes over the

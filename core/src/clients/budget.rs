@@ -3,8 +3,9 @@
 //! Backpressure comes first, and connections are closed only if it does not help:
 //!
 //! - Above a quarter of the budget, memory is *short*. Clients with large unfinished requests take
-//!   turns, so that a few requests complete instead of all growing together. A client with unsent
-//!   replies must read them before its next request is handled.
+//!   turns, so that a few requests complete instead of all growing together. A client that gets a
+//!   reply then, and has more than 4 KiB of unsent output, must read some of it before its next
+//!   request is handled.
 //! - While replies take more than half, the protocol is asked to hold back further ones. If that
 //!   lasts for [`TIMEOUT`], the clients with the most unsent output are closed.
 //! - Above the whole budget, the clients that hold the most are closed at once.

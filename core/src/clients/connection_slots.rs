@@ -21,8 +21,9 @@ use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
 use core::cmp::Reverse;
 
-/// While this many clients wait for a slot, further ones are refused at once. Waiting clients would
-/// otherwise pause the listener, and operators would queue behind them.
+/// While this many clients wait for a slot, further ones are refused at once, unless they send an
+/// operator's command or an idle client can be evicted. Waiting clients would otherwise pause the
+/// listener, and operators would queue behind them.
 const MAX_WAITING: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

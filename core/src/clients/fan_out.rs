@@ -28,7 +28,8 @@ impl Clients {
         }
     }
 
-    /// Hides the output that is queued next for a client, unless the driver is already sending to it.
+    /// Hides a client's output from the driver until that client's turn in the fan-out, unless the
+    /// driver is already sending to it.
     pub(super) fn defer_output(&mut self, out: &mut Outputs, conn: Conn) {
         if let Some(client) = self.get_mut(conn)
             && !client.sending

@@ -215,8 +215,8 @@ impl<'p> AnyNode<'p> {
             self.clients.needs_another_pass = false;
             self.resume_clients();
             self.flush();
-            // Repeat if the flush unthrottled a client, since there may be no later event to resume
-            // it.
+            // Repeat if a client was unthrottled or a turn to upload has ended, since there may be
+            // no later event to resume the clients that wait for that.
             if !self.clients.needs_another_pass || self.phase != Phase::Running {
                 break;
             }

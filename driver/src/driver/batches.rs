@@ -1,8 +1,9 @@
 //! Serves the sockets that one wait found ready as a batch.
 //!
 //! Requests of many clients cause output for the same few peers or subscribers. The first write to
-//! a connection in a batch happens at once, which keeps the latency low, and all further ones are
-//! combined at its end.
+//! a connection in a batch happens at once, which keeps the latency low, and so does the first
+//! after each read from that connection. Those that later events cause are combined at the batch's
+//! end.
 //!
 //! The *machine* is the server's logic without I/O. A *round* is one pass of the driver over the
 //! actions that the machine has queued.

@@ -7,8 +7,9 @@ use alloc::collections::{BTreeMap, VecDeque};
 /// The maximum number of decided slots buffered beyond a gap. Further ones are dropped, and fetched
 /// later by catch-up.
 const MAX_AHEAD: usize = 4_096;
-/// How many bytes of decided values a follower buffers beyond a gap. They are all applied at once
-/// when the gap closes.
+/// Once a follower has this many bytes of decided values beyond a gap, it ignores the leader's
+/// further `Decide` messages beyond that gap, and fetches those slots by catch-up. The limit bounds
+/// a pause: all buffered values are applied at once when the gap closes.
 const MAX_BYTES_AHEAD: usize = 512 << 10;
 
 /// Decided slots, except those that are only in a snapshot.

@@ -7,8 +7,9 @@
 //! cannot have a slot of its own: a failover could turn that slot into a no-op and still decide the
 //! next one.
 //!
-//! A log that began without the prefix gets no first id, so earlier releases can still read it. They
-//! reject a value or snapshot that has the prefix, rather than compute different ids.
+//! A log that began without the prefix gets no first id, so earlier releases can still read it
+//! until it switches to new rules (see `upgrade`). They reject a value or snapshot that has the
+//! prefix, rather than compute different ids.
 
 use crate::rules::Rules;
 use crate::upgrade::NO_FIRST_ID;
@@ -38,7 +39,8 @@ pub(crate) fn encode(first_id: Option<u64>) -> Vec<u8> {
     prefix
 }
 
-/// Removes a valid prefix from `bytes`, and returns its first id.
+/// Removes a valid prefix from `bytes`, and returns its number: a first id, or `NO_FIRST_ID` if the
+/// prefix only switches the rules.
 pub(crate) fn take(bytes: &mut &[u8]) -> Option<u64> {
     let mut rest = bytes.strip_prefix(b"#")?;
     let first_id = number(&mut rest)

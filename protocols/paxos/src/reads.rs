@@ -131,7 +131,8 @@ pub enum Query {
     Alive,
     /// `status`: the status of this server.
     Status,
-    /// An invalid line. The answer says what was wrong with it.
+    /// A request that was refused, as `CODE REASON`. It is queued like a query, so that the error
+    /// keeps its position among the replies.
     Refused(String),
     /// `add`, `remove` or `replace`: a change of the members, which begins by reading the current
     /// ones.
@@ -214,8 +215,9 @@ impl Read {
         self.waits_until.min(self.arrived + DEFAULT_WAIT)
     }
 
-    /// Returns whether this query is a long poll that should keep waiting for a change. The state
-    /// machine may rewrite the query, which changes its size.
+    /// Returns whether this query is a long poll that should keep waiting for a change outside the
+    /// watch index, which it may for up to a second after its arrival. The state machine may
+    /// rewrite the query, which changes its size.
     fn awaits_change(&mut self, now: Instant, machine: &impl StateMachine) -> bool {
         let may_wait = now < self.short_deadline();
         match &mut self.query {

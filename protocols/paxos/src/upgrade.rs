@@ -4,8 +4,9 @@
 //! Any value with the prefix `#NUMBER ` makes the switch, so a log whose first value has the prefix
 //! to set its *first id* (the start of its session ids, lease ids and revisions) has the new rules
 //! from the start. Earlier releases reject the prefix rather than diverge. A log that they began
-//! stays readable for them until a command wants the new rules: the leader then adds the prefix `#0
-//! `, if all members support it.
+//! stays readable for them until a command wants the new rules: the leader then adds the prefix
+//! `#0 `, if it has seen every member and every connected peer run a release that supports it. So a
+//! member that has been down since the leader started delays the switch.
 
 use crate::rules::Rules;
 use crate::value::{Batch, Entries};
