@@ -398,7 +398,8 @@ impl Turn<'_> {
         self.attributes.get(name).map(|value| &**value)
     }
 
-    /// Replies to the sender of the current message. A client receives the reply as a line.
+    /// Replies to the sender of the current message. A client receives the reply as a line, or as a
+    /// length-prefixed frame if it sends such frames.
     ///
     /// If the agent does not reply to a client, the client receives nothing. But if the agent
     /// clones or serializes the [sender](Self::sender)'s address without replying, it owes one

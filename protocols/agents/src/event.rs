@@ -66,9 +66,9 @@ pub enum AgentsEvent {
         /// The number of the shard.
         shard: u32,
     },
-    /// A client of this server sent a request to an agent. Like `Answered` and `Handled`, this is
-    /// emitted only with [`Config::observe`](chatroom_core::Config::observe) or while a client
-    /// [traces](crate::Order::Trace).
+    /// A client of this server sent a request that goes through an agent's log. Like `Answered` and
+    /// `Handled`, this is emitted only with [`Config::observe`](chatroom_core::Config::observe) or
+    /// while a client [traces](crate::Order::Trace).
     Asked {
         /// The client.
         client: Conn,
@@ -90,8 +90,9 @@ pub enum AgentsEvent {
         /// The answer without its last newline, or the reason for the error.
         text: Vec<u8>,
     },
-    /// A replica on this server answered a read from its own state, without the log. Emitted only
-    /// with [`Config::observe`](chatroom_core::Config::observe), and not included in traces.
+    /// A client of this server had a read answered without the log, by a replica on this server or
+    /// by the leader. Emitted only with [`Config::observe`](chatroom_core::Config::observe), and
+    /// not included in traces.
     Read {
         /// The client.
         client: Conn,

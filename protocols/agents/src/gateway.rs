@@ -421,8 +421,8 @@ impl Gateway {
         self.complete(request, reply)
     }
 
-    /// Queues the result of a local read behind the client's open requests. Returns the read's
-    /// request number, and the replies that are ready to send.
+    /// Queues the result of a read that bypassed the log behind the client's open requests. Returns
+    /// the read's request number, and the replies that are ready to send.
     pub(crate) fn answer(&mut self, conn: Conn, text: Vec<u8>) -> (u64, Replies) {
         let request = self.begin(Some(conn), None, 0);
         (request, self.complete(request, Reply::text(text)))

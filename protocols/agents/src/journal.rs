@@ -70,7 +70,8 @@ pub(crate) struct Journal {
     /// The format version of the records. Every checkpoint begins with it, so that an earlier
     /// release refuses the log.
     pub(crate) format: Format,
-    /// Checkpoints are requested only once this many bytes of records follow them.
+    /// Checkpoints are requested to free space only once at least this many bytes of records follow
+    /// them.
     slack: usize,
     /// The costs of all records, from the position `first` on. `size` and `messages` are the sums.
     costs: VecDeque<Cost>,
@@ -411,10 +412,10 @@ impl Journal {
         (counts, from.map(|from| from - 1))
     }
 
-    /// Returns the groups that should write a checkpoint now, if too much of the log is obsolete:
-    /// the group with the oldest records, and the next oldest ones if they are small enough to
-    /// share its sync. Returns none while that group is being deleted, or has a checkpoint that is
-    /// postponed or not yet durable.
+    /// Returns the groups that should write a checkpoint now, if too much of the log is obsolete or
+    /// a restart would replay too many messages: the group with the oldest records, and the next
+    /// oldest ones if they are small enough to share its sync. Returns none while that group is
+    /// being deleted, or has a checkpoint that is postponed or not yet durable.
     pub(crate) fn oldest(&self) -> Vec<Owner> {
         let compaction = Compaction {
             min_log: self.slack + self.needed_size,

@@ -102,7 +102,8 @@ type Cx<'a> = Context<'a, AgentsEvent>;
 ///
 /// Each line from a client is a request to the agent that it last selected with `agent NAME`, or
 /// else to the first agent. The agents' replies come in request order. Lines that begin with
-/// `@grid` are [administrative commands](Order).
+/// `@grid` are for the server: [administrative commands](Order), and those for client sessions,
+/// backups and the format of replies.
 #[derive(Debug)]
 pub struct Agents {
     id: u32,
@@ -114,7 +115,8 @@ pub struct Agents {
     times: Times,
     /// [`Limits::lag`], from which the bounds of flow control derive.
     lag: usize,
-    /// The maximum size in bytes of a client's message to an agent other than a key-value store.
+    /// The maximum size in bytes of a message in a client's frame. From format 2 on, it does not
+    /// apply to key-value stores.
     max_message: usize,
     /// [`Limits::high_water`] in bytes, which scales the bounds on outboxes, timers and snapshot
     /// chunks.
@@ -210,7 +212,8 @@ struct Peer {
 pub enum Command<'a> {
     /// `agent NAME`: sends the connection's further requests to this agent.
     Choose(&'a str),
-    /// A request to the selected agent, or the line `@grid lines`.
+    /// A request to the selected agent, which may open or use a client session. Also `@grid lines`,
+    /// `@grid backup` and `@grid restore`.
     Message(&'a str),
     /// An administrative command, which begins with `@grid`.
     Order(Order<'a>),

@@ -4,10 +4,10 @@
 //! A *bucket* is one instance of an agent's state. A sharded agent hashes its keys to buckets, and
 //! any other agent has one.
 //!
-//! A reconfiguration takes three versions of the table. Each is committed once enough replicas have
-//! durably completed the previous one. A version describes a desired state rather than an action,
-//! so a new leader can resume after a crash, and a new reconfiguration can replace an unfinished
-//! one.
+//! A reconfiguration has three stages, each of which begins with a new version of the table. A
+//! stage ends once enough replicas have durably completed it. A version describes a desired state
+//! rather than an action, so a new leader can resume after a crash, and a new reconfiguration can
+//! replace an unfinished one.
 //!
 //! 1. [`Stage::Preparing`]: new groups bootstrap. They have no data and get no messages yet.
 //! 2. [`Stage::Moving`]: each group commits its new [`Assignment`] in its own log, then changes its

@@ -10,7 +10,7 @@ use alloc::borrow::Cow;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Returns whether `bytes` need no escaping, which is the usual case. They are ASCII then.
+/// Returns whether `bytes` are ASCII and need no escaping, which is the usual case.
 fn is_plain(bytes: &[u8]) -> bool {
     // Without an early exit, the compiler vectorises the loop.
     bytes.iter().fold(true, |plain, &byte| {

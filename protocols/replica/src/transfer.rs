@@ -6,8 +6,8 @@ use chatroom_consensus::MAX_ANSWER;
 use core::ops::Range;
 use core::sync::atomic::{AtomicUsize, Ordering};
 
-/// How many large snapshots a server sends at a time, and how many it receives. Each takes memory,
-/// and more would only share the same disk and network.
+/// How many large snapshots a server with many replica groups sends at a time, and how many it
+/// receives. Each takes memory, and more would only share the same disk and network.
 pub const MAX_TRANSFERS: usize = 2;
 
 /// A position in a snapshot.

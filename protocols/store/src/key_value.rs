@@ -51,7 +51,8 @@ const EXPECTED: &str = "expected put K V, get K, cas K OLD NEW, delete K, scan P
 /// largest pair of a backup fits.
 const RESTORE_SLACK: usize = 96;
 
-/// A key-value store. Keys and values are arbitrary bytes, up to 40 MiB in total.
+/// A key-value store. Keys and values are arbitrary bytes. As a `StateMachine` it holds up to
+/// 40 MiB; as an agent it has that agent's quota.
 ///
 /// A key is a word. In keys and values, `%XX` stands for any byte; a value may contain spaces.
 /// Clients that send frames write both unescaped, after their lengths. `cas` replaces a value if it
@@ -68,8 +69,9 @@ pub struct KeyValue {
     base_revision: u64,
     /// The [size](Rules::pair_size) of all pairs, in bytes.
     size: usize,
-    /// Whether a transaction, lease, revision or restore command was ever applied. Until then, the
-    /// state consists only of pairs, and earlier releases can read its snapshots.
+    /// Whether a transaction, lease, revision or restore command was ever applied, or the store has
+    /// switched to `Rules::V1`. Until then, the state consists only of pairs, and earlier releases
+    /// can read its snapshots.
     is_upgraded: bool,
     history: History,
     leases: Leases,
@@ -348,8 +350,8 @@ impl StateMachine for KeyValue {
             .into()
     }
 
-    /// Asks for the new rules if the command requires them, and also shortly before the old rules
-    /// would refuse a command that the new ones allow.
+    /// Asks for the new rules if the command requires them, and also once the store is within 10 %
+    /// of the old rules' limit on bytes or on leases.
     fn wanted_rules_version(&self, command: &[u8]) -> u32 {
         let is_near = |used: usize, limit: usize| used > limit / 10 * 9;
         let is_tight = is_near(self.used() + "%XX".len() * command.len(), MAX_SIZE)

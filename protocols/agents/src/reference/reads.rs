@@ -1,5 +1,5 @@
-//! Checks local reads: each shows a state that the agent has had, and a client's states never go
-//! back.
+//! Checks reads that bypass the log: each shows a state that the agent has had, and a client's
+//! states never go back.
 
 use super::{Fault, Gateway, History, KEPT, Reference, Request, check, echo};
 use crate::agent::{BucketAddress, Origin};
@@ -66,8 +66,8 @@ impl Gateway {
 }
 
 impl Reference {
-    /// Computes the expected reply to a local read. The reply goes unchecked if the model lacks the
-    /// state: it is too old, or from before the agent had local reads.
+    /// Computes the expected reply to a read that bypassed the log. The reply goes unchecked if the
+    /// model lacks the state: it is too old, or from before the agent had local reads.
     pub(super) fn read(
         &mut self,
         step: u64,

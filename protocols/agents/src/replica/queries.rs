@@ -16,6 +16,7 @@ use chatroom_replica::watches::{ChangeLog, Watch, Watches};
 use chatroom_store::KeyValue;
 
 /// The size in bytes of queued queries and held results above which further queries are declined.
+/// Watches that wait for a change do not count.
 const MAX_QUEUED: usize = 16 << 20;
 /// How long a query may be queued before it is declined.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(30_000);

@@ -34,7 +34,7 @@ macro_rules! injected_bugs {
         }
 
         impl $bugs {
-            /// All injected bugs.
+            /// All variants of this enum.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
             /// Returns the bug's name on the command line.

@@ -5,9 +5,9 @@
 //! to a read index, as in Raft.
 //!
 //! The log is the fallback, with its retransmissions, timeouts and routing of key buckets that move
-//! between shards. The log takes the reads that a replica declines or leaves unanswered. It also
-//! takes those that are still open when their client sends a write, which keeps the order without
-//! delaying the write.
+//! between shards. The log takes the reads that a replica declines or leaves unanswered, except for
+//! watches and scans over shards, which are retried. It also takes the reads that are still open
+//! when their client sends a write, which keeps the order without delaying the write.
 
 mod scans;
 mod watches;

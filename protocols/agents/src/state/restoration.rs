@@ -254,7 +254,8 @@ impl State {
     }
 
     /// Discards what an earlier attempt has loaded. The message streams to and from servers, which
-    /// carry clients' requests and replies, are kept.
+    /// carry clients' requests and replies, are kept. If the agent is restored by itself, so are
+    /// those to and from other agents.
     fn clear(&mut self, scope: Scope<'_>, step: Step<'_>, effects: &mut Effects) {
         self.epoch = epoch_from(step.first_id, scope.group.id);
         let kind = self.kind(scope);

@@ -10,8 +10,8 @@ use alloc::sync::Arc;
 
 /// The size of the retained changes in bytes, above which the oldest revisions are compacted away.
 const MAX_SIZE: usize = 4 << 20;
-/// This many revisions are retained beyond `MAX_SIZE` while the quota has room for them. Otherwise
-/// five large values in a row would overrun every watcher.
+/// Under `Rules::V1`, this many revisions are retained beyond `MAX_SIZE` while the quota has room
+/// for them. Otherwise five large values in a row would overrun every watcher.
 const MIN_REVISIONS: u64 = 64;
 /// The bytes that a change counts in addition to its key and value.
 const OVERHEAD: usize = 18;

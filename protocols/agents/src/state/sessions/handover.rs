@@ -4,7 +4,8 @@
 //! A session keeps only its last request, but a delayed copy of an earlier one may still be on its
 //! way to any bucket. So the receiving group needs all sessions. The first bucket that moves to it
 //! takes the whole table of sessions along, and later buckets take only the sessions that were used
-//! since the previous handover.
+//! since the previous handover. At the receiver, all sessions up to the highest id that the sender
+//! has evicted expire, even those that are still in use.
 
 use super::{ISSUING_BUCKET, Outcome, Sessions, Waiters, read_session, write_session};
 use crate::codec::{Read, Write};
