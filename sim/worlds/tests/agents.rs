@@ -135,7 +135,7 @@ fn each_flaw_is_found() {
         let (_, property) = DEFECTS
             .iter()
             .find(|(listed, _)| *listed == defect)
-            .expect(defect.name());
+            .unwrap_or_else(|| panic!("no plan for {}", defect.name()));
         (
             defect.name(),
             WithBackups::new(defective_servers(defect), Some(defect)),
