@@ -578,6 +578,11 @@ impl Clients {
         client.is_some_and(|client| client.framed == Some(true))
     }
 
+    /// Returns whether a client holds a connection slot, which it gets with its first valid command.
+    pub(crate) fn has_slot(&self, conn: Conn) -> bool {
+        self.get(conn).is_some_and(|client| client.slot.is_some())
+    }
+
     pub(crate) fn is_silent(&self, conn: Conn) -> bool {
         let client = self.at(conn.slot()).filter(|client| client.conn == conn);
         client.is_some_and(|client| client.framed.is_none() && !client.finished)

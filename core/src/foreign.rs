@@ -15,6 +15,12 @@ pub(crate) fn is_tls(bytes: &[u8]) -> bool {
 /// How much of a line that is too long is needed to recognize an HTTP request.
 pub(crate) const HTTP_PREFIX: usize = 64;
 
+/// Returns whether a line is the whole first line of an HTTP request, as a browser sends it.
+pub(crate) fn is_request_line(line: &[u8]) -> bool {
+    let version = line.len().saturating_sub(" HTTP/1.1".len());
+    line[version..].starts_with(b" HTTP/") && is_http_request(line)
+}
+
 /// Returns whether a line begins like an HTTP request, or like the one header that every request
 /// has.
 pub(crate) fn is_http_request(line: &[u8]) -> bool {

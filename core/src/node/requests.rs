@@ -185,6 +185,12 @@ impl AnyNode<'_> {
     /// Handles one line or frame of a client. Returns false if the client must get a connection
     /// slot first.
     fn handle_request(&mut self, conn: Conn, input: Input<'_>, rights: Option<Rights>) -> bool {
+        // Some protocols take any line as a command, and would go on to run the request's body.
+        if !self.clients.has_slot(conn) && foreign::is_request_line(input.bytes()) {
+            self.clients
+                .end(&mut self.out, conn, CloseReason::Http, false);
+            return true;
+        }
         if input.bytes() == b"status" {
             if let Some(reason) =
                 rights.and_then(|rights| rights.refusal(Role::Read, input.bytes()))

@@ -69,6 +69,17 @@ fn clients_behind_a_long_queue_are_refused_at_once() {
 }
 
 #[test]
+fn a_web_page_cannot_command_a_protocol_that_takes_any_line() {
+    let mut server = Server::start(Node::new(Config::new(0, 1)).unwrap());
+    let watcher = server.crowd(1, "watch\n")[0];
+    let browser = server.crowd(1, "POST / HTTP/1.1\r\nAccept: */*\r\n\r\nsay forged\n")[0];
+    assert!(server.closed.contains(&browser));
+    // From a client that has sent a command, such a line is a message like any other.
+    server.send(watcher, "GET / HTTP/1.1\n");
+    assert_eq!(server.read_all(watcher), "ok\n");
+}
+
+#[test]
 fn subscribers_share_published_lines() {
     let mut server = Server::with_budget(32 * LONGEST);
     let (lines, frames) = (server.crowd(100, "watch\n"), server.crowd(100, "5-watch"));
