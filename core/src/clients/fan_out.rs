@@ -36,6 +36,8 @@ impl Clients {
             && !client.is_deferred
         {
             client.is_deferred = true;
+            // Output that the client could not read yet must not make it look stalled.
+            client.last_active = out.now;
             self.deferred.push_back(conn);
             out.timers.set_at_latest(Timer::FanOut, out.now + PAUSE);
         }
