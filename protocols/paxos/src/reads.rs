@@ -605,6 +605,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     /// would have no bound.
     fn run_held(&mut self, cx: &mut Cx<'_>, client: Conn, mut held: VecDeque<Held>) {
         while let Some(Held(command, arrived)) = held.pop_front() {
+            // The previous command may be a watch, which this one must not overtake.
+            self.unpark_watch(cx.now(), client);
             if let Some(blocked) = self.reads.blocked.get_mut(&client)
                 && !blocked.admits(&command)
             {

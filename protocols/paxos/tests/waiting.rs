@@ -116,6 +116,22 @@ fn long_answers_are_given_in_turns() {
 }
 
 #[test]
+fn a_request_behind_a_held_watch_is_answered_after_it() {
+    let mut store = Server::<KeyValue>::alone();
+    let client = store.accept();
+    store.send(client, "put a 1\nrevision\n");
+    let replies = store.text(client);
+    let revision = replies.trim_end().rsplit(' ').next().expect("a word");
+    // The first two hold back the others.
+    let watch = format!("wait 600000 watch {revision} quiet");
+    store.send(client, &format!("get a\nadd 0\n{watch}\nget a\n"));
+    store.pass(Duration::from_millis(2_000));
+    let replies = store.text(client);
+    let expected = format!("changes {revision} 0\nvalue 1\n");
+    assert!(replies.ends_with(&expected), "{replies}");
+}
+
+#[test]
 fn pipelined_commands_are_refused_together() {
     let (mut store, mut chat) = (Server::<KeyValue>::new(), Server::<OrderedChat>::new());
     let client = store.accept();
