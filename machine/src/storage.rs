@@ -44,4 +44,4 @@ impl fmt::Display for VolumeId {
 }
 
 /// The maximum size of a record in bytes. A driver may treat a longer one like a full disk.
-pub const RECORD_MAX: usize = 64 << 20;
+pub const RECORD_MAX: usize = 256 << 20;

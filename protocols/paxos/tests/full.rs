@@ -23,7 +23,26 @@ fn full_service_still_has_a_snapshot() {
         fill::<ChatRoom>(|index, value| format!("{index} {value}")),
         fill::<OrderedChat>(|_, value| value.into()),
     ] {
-        // Sessions and the state of the log itself need a part of the rest.
-        assert!((39 << 20..RECORD_MAX - (8 << 20)).contains(&size), "{size}");
+        // Release 502d186 reads records of 64 MiB, of which sessions and the state of the log
+        // itself need a part.
+        assert!((39 << 20..56 << 20).contains(&size), "{size}");
     }
+}
+
+#[test]
+fn store_of_tiny_pairs_keeps_its_room_and_has_a_snapshot_under_the_new_rules() {
+    const PAIRS: usize = 10_000;
+    let mut store = KeyValue::default();
+    for index in 0..PAIRS as u64 {
+        store.apply(Origin { index, server: 0 }, &format!("put {index:04} "));
+    }
+    let before = store.usage().expect("it has a quota");
+    store.set_rules_version(1);
+    let after = store.usage().expect("it has a quota");
+    assert!(after.used <= before.used, "{after:?}, was {before:?}");
+
+    // A revision adds up to 9 bytes to each pair. Each session may keep an error of 256 bytes.
+    let pairs = (snapshot_of(&store).len() + 9 * PAIRS) * after.quota.div_ceil(after.used);
+    let (history, sessions) = (4 << 20, 65_536 * (256 + 4 * 21) + (1 << 20));
+    assert!(pairs + history + sessions < RECORD_MAX, "{pairs}");
 }

@@ -6,8 +6,9 @@ use super::KeyValue;
 use chatroom_replica::escape::escaped_len;
 
 /// The minimum number of bytes that a pair counts against the quota, which bounds the memory and
-/// snapshot size of tiny pairs.
-const MIN_PAIR_SIZE: usize = 16;
+/// snapshot size of tiny pairs. Under `Rules::V0`, a key of three bytes counts this much too, so
+/// the switch to `Rules::V1` does not push a store of many small pairs over its quota.
+const MIN_PAIR_SIZE: usize = 5;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Rules {
