@@ -91,8 +91,31 @@ impl Style {
         } else if self.has_store_codes {
             Some(KeyValue::error_code(reason))
         } else {
-            (ErrorCode::split(reason).is_none() && !reason.contains('\n'))
-                .then_some(ErrorCode::Rejected)
+            // A session repeats the agent's reply to every retry, so its code must not invite one.
+            let is_final = |(code, _)| {
+                !self.in_session || ![ErrorCode::Unavailable, ErrorCode::Uncertain].contains(&code)
+            };
+            let stays = ErrorCode::split(reason).is_some_and(is_final) || reason.contains('\n');
+            (!stays).then_some(ErrorCode::Rejected)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_agents_error_in_a_session_invites_no_retry() {
+        let code = |in_session, reason| {
+            let style = Style {
+                in_session,
+                ..Style::default()
+            };
+            style.error_code(reason)
+        };
+        assert_eq!(code(true, "unavailable closed"), Some(ErrorCode::Rejected));
+        assert_eq!(code(true, "full of tea"), None);
+        assert_eq!(code(false, "unavailable closed"), None);
     }
 }
