@@ -57,6 +57,7 @@ impl Service {
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: Stream,
+    pub(crate) address: String,
     pub(crate) service: Service,
     /// The replies that the server owes to pipelined requests, in order.
     pub(crate) expected: VecDeque<Expected>,
@@ -90,6 +91,7 @@ impl Connection {
         let began = Instant::now();
         let mut new = Self {
             stream: Stream::new(Socket::connect(address, deadline)?, tls)?,
+            address: address.into(),
             service: service.clone(),
             expected: VecDeque::new(),
             has_sessions: true,

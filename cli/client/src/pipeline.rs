@@ -168,7 +168,14 @@ impl Pipeline {
                 connection.wait_until(deadline.min(Instant::now() + linger));
             }
             if !connection.read_more()? && Instant::now() >= deadline {
-                return Err(io::Error::from(ErrorKind::TimedOut).into());
+                if !matches!(self.service, Service::Agent(_)) || call.left().is_zero() {
+                    return Err(io::Error::from(ErrorKind::TimedOut).into());
+                }
+                // An agent may answer late, and through another agent that knows only this
+                // attempt's address. So stay for as long as the server greets a new connection.
+                let tls = self.config.tls.as_ref();
+                Connection::open(&connection.address, tls, &self.service, call.attempt())?;
+                deadline = call.attempt();
             }
         }
     }

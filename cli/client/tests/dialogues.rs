@@ -58,8 +58,15 @@ fn serve(socket: TcpStream, script: &Mutex<Script>) -> Option<()> {
         {
             "(closes)" => return None,
             "(silence)" | "(nothing)" => continue,
-            reply if is_framed => format!("{}-{reply}", reply.len()),
-            reply => format!("{reply}\n"),
+            reply => reply,
+        };
+        let reply = if reply == "(ok after 1.5 s)" {
+            thread::sleep(Duration::from_millis(1_500));
+            "ok\n".into()
+        } else if is_framed {
+            format!("{}-{reply}", reply.len())
+        } else {
+            format!("{reply}\n")
         };
         // In two chunks, as a network may deliver it.
         let (first, rest) = reply.as_bytes().split_at(1);

@@ -155,6 +155,11 @@ class Link:
         self._connect_by = None
         self._server = (self._server + 1) % len(self._servers)
 
+    def probe(self) -> Steps[None]:
+        """Raises an error unless the current server greets another connection within an attempt."""
+        other = yield from self._dialers[self._server].open(self.call.attempt())
+        other.channel.close()
+
     def server(self) -> Steps[str]:
         """Connects if necessary, and returns the server's address."""
 

@@ -98,7 +98,12 @@ class Pipeline(Core):
             until = now + max(_LINGER, (now - began) / 8) if self.is_shared else deadline
             has_input = yield from connection.read_more(min(until, deadline))
             if (now if has_input else monotonic()) >= deadline:
-                raise UnavailableError("timed out")
+                if self.link.service.is_store or not self.link.call.left():
+                    raise UnavailableError("timed out")
+                # An agent may answer late, and through another agent that knows only this
+                # attempt's address. So stay for as long as the server greets a new connection.
+                yield from self.link.probe()
+                deadline = self.link.call.attempt()
 
     def _encode(self, connection: Connection, own: Request) -> bytes:
         """Returns the bytes to send now, and records in the connection which replies they get."""

@@ -77,8 +77,8 @@ class WatchCore(StreamCore[Change]):
                 break
             if self._received or monotonic() >= ends:
                 return
-        # A short wait finds a server that works within the time limit. Agents answer a plain
-        # `watch` at once, and earlier releases of `--protocol kv` know no other.
+        # A short wait finds a server that works within the time limit. Agents of release
+        # 502d186 answer a plain `watch` at once, and earlier releases of `--protocol kv` know no other.
         if self.link.service.agent is not None:
             try:
                 self._handle((yield from self.link.ask(self._request(b"wait 1000 watch"), Repeat.FREELY)))

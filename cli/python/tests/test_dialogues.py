@@ -46,6 +46,9 @@ class Handler(socketserver.StreamRequestHandler):
                 reply = self.server.answer(request.decode().strip())
                 if reply == "(closes)":
                     return
+                if reply == "(ok after 1.5 s)":
+                    time.sleep(1.5)
+                    reply = "ok"
                 if reply not in {"(silence)", "(nothing)"}:
                     for char in f"{len(reply)}-{reply}" if is_framed else reply + "\n":
                         self.wfile.write(char.encode())
