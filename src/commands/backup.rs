@@ -10,7 +10,7 @@ mod progress;
 
 use super::client_options::{ClientOptions, failure};
 use chatroom_cli::failure::Failure;
-use chatroom_client::{Config, Error, ErrorCode, Store};
+use chatroom_client::{Config, Error, ErrorCode, Frames, Store};
 use chatroom_paxos::{KeyValue, Sessions, StateMachine};
 use chatroom_serve::output::{print, print_error};
 use clap::Args;
@@ -18,14 +18,17 @@ use file::Contents;
 use progress::Progress;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// The maximum number of attempts. A backup starts over if its server fails.
 const ATTEMPTS: usize = 5;
+/// How long each server may take to tell whether it runs agents.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Save the key-value store, or all agents of a grid, to a file while they run.
 ///
 /// The backup is a consistent point-in-time snapshot with every write that was acknowledged before
-/// it began. An existing file is replaced only once the new one is complete and synced to disk.
+/// it began, unless you use --alone. An existing file is replaced only once the new one is complete and synced to disk.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 EXAMPLE
@@ -108,7 +111,18 @@ impl From<Failure> for NoSnapshot {
 }
 
 fn runs_agents(error: &Error) -> bool {
-    error.code == ErrorCode::Invalid && error.message.contains("the server runs agents")
+    error.message.contains("the server runs agents")
+}
+
+/// Returns whether the first server that answers promptly lists agents in its status. The store's
+/// client would find that out only at its timeout if another server is down.
+fn lists_agents(config: &Config) -> bool {
+    let status = config.each_server().find_map(|(_, server)| {
+        let mut frames = Frames::connect(&server.timeout(PROBE_TIMEOUT)).ok()?;
+        frames.send("status", b"").ok()?;
+        frames.reply().ok()
+    });
+    status.is_some_and(|status| String::from_utf8_lossy(&status).contains(" leads="))
 }
 
 /// Downloads a snapshot. Returns `None` if the connection was lost meanwhile, or the server
@@ -204,7 +218,9 @@ impl Backup {
 
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         let config = self.client.config()?;
-        let copy = if self.alone {
+        let copy = if lists_agents(&config) {
+            Err(NoSnapshot::RunsAgents)
+        } else if self.alone {
             download_newest(&config)
         } else {
             copy(config.clone(), &[b"backup"])

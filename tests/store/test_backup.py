@@ -14,6 +14,7 @@ from kit import ENVIRONMENT, ROOT, Master, Servers, until
 
 STORE = '[agent.store]\ntype = "kv"\n'
 SHARDED = STORE + 'shards = 3\nwithout = ["scan"]\n'
+LOCKS = '[agent.doors]\ntype = "locks"\n'
 RELEASED = Path(ROOT) / "tests/released/502d186/backup"
 
 
@@ -27,7 +28,8 @@ class Backups(unittest.TestCase):
         self.addCleanup(grid.close)
         grid.write("" if agents else 'protocol = "kv"', agents)
         grid.start_all("--state", "state", "--log", "off", *options)
-        until(lambda: grid.ask(0, "get absent") == "none", "the store")
+        probe = "get absent" if not agents.startswith(LOCKS) else "agent store\nget absent"
+        until(lambda: grid.ask(0, probe) == "none", "the store")
         return grid
 
     def expect(self, grid: Servers, status: int, text: str, *words: object) -> None:
@@ -94,6 +96,12 @@ class Backups(unittest.TestCase):
             self.expect(grid, 0, "backup: ", "backup", "--force", file)
             self.assertNotEqual(file.read_bytes(), good)
             self.expect(grid, 0, "backup: ", "backup", file)
+
+    def test_a_backup_needs_only_a_majority_whatever_the_first_agent_is(self) -> None:
+        grid = self.grid(LOCKS + "voters = 3\n" + STORE + "voters = 3\n", 3)
+        self.assertIn("token", grid.ask(0, "lock front 600000"))
+        grid.kill(0)
+        self.expect(grid, 0, "2 agents", "backup", grid.folder / "backup")
 
     def test_a_server_that_is_full_of_watchers_still_takes_a_backup(self) -> None:
         for agents in "", STORE:
