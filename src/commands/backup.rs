@@ -198,12 +198,20 @@ fn download_newest(config: &Config) -> Result<Snapshot, NoSnapshot> {
 
 impl Backup {
     /// Refuses to replace an earlier backup, if `loss` says what the new one lacks in comparison.
-    /// Does not refuse with `--force`, or if the existing file can't be read as a backup.
-    fn protect(&self, loss: impl FnOnce(&Contents) -> Option<String>) -> Result<(), Failure> {
+    /// `loss` gets `None` for a file that can't be read, which may be the backup of another user or
+    /// of a later release. Does not refuse with `--force`.
+    fn protect(
+        &self,
+        loss: impl FnOnce(Option<&Contents>) -> Option<String>,
+    ) -> Result<(), Failure> {
         if !self.force
-            && self.file.is_file()
-            && let Ok(before) = file::read(&self.file)
-            && let Some(loss) = loss(&before)
+            && self
+                .file
+                .metadata()
+                .is_ok_and(|file| file.is_file() && file.len() > 0)
+            && let before = file::read(&self.file).ok()
+            && before.as_ref().is_none_or(Contents::has_data)
+            && let Some(loss) = loss(before.as_ref())
         {
             return Err(Failure::denied(
                 format!(
@@ -243,7 +251,7 @@ impl Backup {
             ));
         }
         if copy.store.size().0 == 0 {
-            self.protect(|before| before.has_data().then(|| "the store is empty".into()))?;
+            self.protect(|_| Some("the store is empty".into()))?;
         }
         file::write(&self.file, &copy.store)?;
         let (keys, commands) = (count(copy.store.size().0, "key"), copy.commands);

@@ -97,6 +97,20 @@ class Backups(unittest.TestCase):
             self.assertNotEqual(file.read_bytes(), good)
             self.expect(grid, 0, "backup: ", "backup", file)
 
+    def test_a_good_backup_is_safe_from_wiped_and_other_grids(self) -> None:
+        old, wiped, other = self.grid(LOCKS + STORE), self.grid(LOCKS + STORE), self.grid(STORE)
+        file, unreadable = old.folder / "backup", old.folder / "of a later release"
+        self.assertIn("token", old.ask(0, "lock front 600000"))
+        self.expect(old, 0, "2 agents", "backup", file)
+        good = file.read_bytes()
+        unreadable.write_bytes(b"chatroom-backup 99\n")
+        self.assertIn("session", wiped.ask(0, "@grid session"))
+        self.expect(wiped, 1, "all agents are empty", "backup", file)
+        self.expect(wiped, 1, "--force", "backup", unreadable)
+        self.assertEqual(other.ask(0, "put a 1"), "ok")
+        self.expect(other, 1, "other agents", "backup", file)
+        self.assertEqual(file.read_bytes(), good)
+
     def test_a_backup_needs_only_a_majority_whatever_the_first_agent_is(self) -> None:
         grid = self.grid(LOCKS + "voters = 3\n" + STORE + "voters = 3\n", 3)
         self.assertIn("token", grid.ask(0, "lock front 600000"))

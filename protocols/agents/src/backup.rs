@@ -51,7 +51,7 @@ pub struct SavedAgent {
     /// The saved buckets, each with the bytes that it counts against a store's quota.
     pub(crate) buckets: BTreeMap<u16, u64>,
     /// Whether the agent is durable and not empty. A store is empty without keys and leases, and
-    /// any other agent without a saved bucket.
+    /// any other agent if it has no timers, and its snapshot is that of a new agent.
     pub has_data: bool,
 }
 

@@ -120,28 +120,36 @@ fn report(summary: &str, notes: &[String]) -> Result<ExitCode, Failure> {
 }
 
 /// Describes the data that would be lost if the `new` backup replaced the one `before` it. Returns
-/// `None` if no loss is apparent. An agent that only `before` has does not count as a loss.
-fn loss(new: &Manifest, before: &Contents) -> Option<String> {
-    let mut empty = new.agents.iter().filter(|agent| !agent.has_data);
-    if !before.has_data() {
-        None
-    } else if new.has_gaps {
-        Some("some agents or shards have no replica that is up".into())
-    } else if empty.clone().count() == new.agents.len() {
-        Some("all agents are empty".into())
-    } else if let Contents::Agents(old, _) = before {
-        let emptied = empty.find(|agent| {
-            old.agents
-                .iter()
-                .any(|old| old.has_data && old.name == agent.name)
-        })?;
-        Some(format!(
-            "the agent {} is empty",
-            escape_untrusted(&emptied.name)
-        ))
-    } else {
-        None
+/// `None` if no loss is apparent. A missing agent may have been deleted on purpose, and counts as a
+/// loss only if all are missing.
+fn loss(new: &Manifest, before: Option<&Contents>) -> Option<String> {
+    if new.has_gaps {
+        return Some("some agents or shards have no replica that is up".into());
     }
+    if !new.agents.iter().any(|agent| agent.has_data) {
+        return Some("all agents are empty".into());
+    }
+    let Some(Contents::Agents(old, _)) = before else {
+        return None;
+    };
+    let had_data = |name: &str| {
+        old.agents
+            .iter()
+            .any(|old| old.has_data && old.name == name)
+    };
+    let mut kept = new
+        .agents
+        .iter()
+        .filter(|agent| had_data(&agent.name))
+        .peekable();
+    if kept.peek().is_none() {
+        return Some("this grid has other agents".into());
+    }
+    let emptied = kept.find(|agent| !agent.has_data)?;
+    Some(format!(
+        "the agent {} is empty",
+        escape_untrusted(&emptied.name)
+    ))
 }
 
 impl Backup {

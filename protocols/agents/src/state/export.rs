@@ -37,6 +37,8 @@ pub(crate) struct Inventory {
     pub(crate) undecided: u64,
     /// The highest number from which lock tokens, lease ids and revisions count in any bucket.
     pub(crate) first_id: u64,
+    /// Whether any bucket differs from a new one. Even a request that changes nothing creates one.
+    pub(crate) has_data: bool,
     pub(crate) buckets: Vec<Holding>,
 }
 
@@ -62,6 +64,7 @@ impl Inventory {
         ] {
             out.number(number);
         }
+        out.push(self.has_data.into());
         out.list(&self.buckets, |out, holding| {
             out.number(holding.bucket.into());
             out.number(holding.rank.0);
@@ -76,6 +79,7 @@ impl Inventory {
             progress: (from.number()?, from.number()?),
             undecided: from.number()?,
             first_id: from.number()?,
+            has_data: from.flag()?,
             buckets: from.list(|from| {
                 Some(Holding {
                     bucket: from.small()?,
@@ -126,6 +130,7 @@ impl Export {
         let first_ids = state.buckets.values().map(|bucket| first_id(bucket.epoch));
         Inventory {
             first_id: first_ids.fold(first_id(state.epoch), u64::max),
+            has_data: state.has_data(scope),
             buckets: (0..scope.table_entry.homes.len() as u16)
                 .filter_map(holding)
                 .collect(),

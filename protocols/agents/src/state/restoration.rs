@@ -162,7 +162,7 @@ impl State {
         }
     }
 
-    fn has_data(&self, scope: Scope<'_>) -> bool {
+    pub(super) fn has_data(&self, scope: Scope<'_>) -> bool {
         let kind = self.kind(scope);
         if kind.is_store() {
             return self.used() > 0;

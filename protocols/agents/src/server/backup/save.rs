@@ -144,6 +144,7 @@ impl Save {
         for index in directory.names().filter_map(|name| directory.find(name)) {
             let (agent, entry) = (&directory.agents[index], &directory.table.agents[index]);
             let mut holdings: Vec<(Source, Holding)> = Vec::new();
+            let mut has_data = false;
             for (shard, group) in entry.groups.iter().enumerate() {
                 let copies = copies.remove(&group.id).unwrap_or_default();
                 let Some((server, newest)) = copies.iter().max_by_key(|(_, copy)| copy.progress)
@@ -157,6 +158,7 @@ impl Save {
                         .map(|holding| ((group.id, *server), *holding)),
                 );
                 manifest.first_id = manifest.first_id.max(newest.first_id);
+                has_data |= newest.has_data;
                 let name = entry.name_of(shard);
                 if is_alone && copies.len() < group.hosts().count() {
                     manifest.notes.push(format!("may be missing: what {name} decided while server {server} was down, cut off or behind"));
@@ -200,10 +202,7 @@ impl Save {
                 id: agent.id,
                 kind: entry.spec.kind.clone(),
                 is_sharded: agent.is_sharded,
-                has_data: agent.durable
-                    && buckets
-                        .values()
-                        .any(|used| *used > 0 || !agent.kind.is_store()),
+                has_data: agent.durable && has_data,
                 buckets,
             });
         }
