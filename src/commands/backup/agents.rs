@@ -200,6 +200,15 @@ impl Backup {
 
 const RESTORE_HINT: &str = "a restore needs empty agents like those in the backup. If it was interrupted, run it again: they serve no client until it has completed";
 
+/// Begins an attempt to restore, and returns whether the data has yet to be uploaded. It has not if
+/// an earlier attempt of this command (`is_retry`) was completed, and only its reply was lost.
+fn begin_restore(frames: &mut Frames, manifest: &Manifest, is_retry: bool) -> Result<bool, Error> {
+    match ask(frames, "@grid restore begin ", &manifest.to_bytes()) {
+        Err(error) if is_retry && error.message.contains("already been restored") => Ok(false),
+        reply => reply.map(|_| true),
+    }
+}
+
 fn upload(
     frames: &mut Frames,
     size: u64,
@@ -249,11 +258,20 @@ impl Restore {
             size += part.len() as u64;
             progress.add(part.len());
         }
+        let mut is_retry = false;
+        let begin = |frames: &mut Frames| {
+            let needs_upload = begin_restore(frames, &manifest, is_retry)?;
+            is_retry = true;
+            Ok(needs_upload)
+        };
         let restored = with_failover(
             &self.client.config()?,
             self.client.timeout,
-            |frames| Ok(ask(frames, "@grid restore begin ", &manifest.to_bytes())?),
-            |frames, _| {
+            begin,
+            |frames, needs_upload| {
+                if !needs_upload {
+                    return Ok(());
+                }
                 parts.rewind()?;
                 upload(
                     frames,
@@ -271,18 +289,21 @@ impl Restore {
 
     /// Restores the backup of a store of `--protocol kv` into the agent `name`.
     pub(super) fn import(&self, store: &KeyValue, name: &str) -> Result<ExitCode, Failure> {
+        let mut is_retry = false;
         let begin = |frames: &mut Frames| {
             let is_sharded = ask(frames, "@grid restore shards ", name.as_bytes())? != b"shards 0";
             let (manifest, parts) = import(store, name, is_sharded);
-            ask(frames, "@grid restore begin ", &manifest.to_bytes())?;
-            Ok((manifest, parts))
+            let needs_upload = begin_restore(frames, &manifest, is_retry)?;
+            is_retry = true;
+            Ok((manifest, needs_upload.then_some(parts)))
         };
         let restored = with_failover(
             &self.client.config()?,
             self.client.timeout,
             begin,
-            |frames, (manifest, parts)| {
-                upload(frames, manifest.store_size(), parts.iter().cloned().map(Ok))
+            |frames, (manifest, parts)| match parts {
+                Some(parts) => upload(frames, manifest.store_size(), parts.iter().cloned().map(Ok)),
+                None => Ok(()),
             },
         );
         let (manifest, _) = restored.map_err(|why| why.into_failure(RESTORE_HINT))?;
