@@ -97,6 +97,19 @@ class Backups(unittest.TestCase):
             self.assertNotEqual(file.read_bytes(), good)
             self.expect(grid, 0, "backup: ", "backup", file)
 
+    def test_an_emptied_agent_is_restored_only_by_itself(self) -> None:
+        old, new = self.grid(LOCKS + STORE), self.grid(LOCKS + STORE)
+        file = old.folder / "backup"
+        self.assertEqual(old.ask(0, "agent store\nput a 1"), "ok")
+        self.expect(old, 0, "2 agents", "backup", file)
+        self.expect(new, 0, "restored 2 agents", "restore", file)
+        for agents, options in (LOCKS, ["--delete"]), (LOCKS + STORE, []):
+            new.write(tail=agents)
+            subprocess.run([new.program, "grid", "apply", *options, new.file], check=True, capture_output=True)
+        self.expect(new, 1, "only some agents are empty", "restore", file)
+        self.expect(new, 0, "restored 1 agent", "restore", "--agent", "store", file)
+        self.assertEqual(new.ask(0, "agent store\nget a"), "value 1")
+
     def test_a_good_backup_is_safe_from_wiped_and_other_grids(self) -> None:
         old, wiped, other = self.grid(LOCKS + STORE), self.grid(LOCKS + STORE), self.grid(STORE)
         file, unreadable = old.folder / "backup", old.folder / "of a later release"

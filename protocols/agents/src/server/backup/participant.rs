@@ -103,7 +103,10 @@ impl Agents {
                     state
                         .check_restorable(Scope::new(&self.directory, group), step)
                         .map_err(Declined::Refused)?;
-                    Ok([state.has_restored(step.backup).into()].into())
+                    let is_new = self.is_stored(group)
+                        && !state.is_restoring()
+                        && !state.has_restored(step.backup);
+                    Ok([state.has_restored(step.backup).into(), is_new.into()].into())
                 })
             }
             Call::Pause { .. } | Call::Resume | Call::Restore { .. } => {

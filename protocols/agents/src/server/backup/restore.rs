@@ -218,9 +218,25 @@ impl Agents {
     pub(super) fn prepare_restore(&mut self, cx: &mut Cx<'_>, restore: &mut Restore) -> Progress {
         let results = core::mem::take(&mut self.backups.round.results);
         let table = &self.directory.table;
+        // A check's result says whether the group has completed this restore, and whether it is
+        // durable and has not even begun it.
+        let count = |flags: [u8; 2]| {
+            results
+                .iter()
+                .filter(|(_, result)| *result == flags)
+                .count()
+        };
+        let (complete, new) = (count([1, 0]), count([0, 1]));
         match restore.stage {
-            Stage::Checking if results.iter().all(|(_, is_complete)| *is_complete == [1]) => {
+            Stage::Checking if complete == results.len() => {
                 return rejected("this backup has already been restored here, completely");
+            }
+            // No interruption leaves this, since all groups begin before any completes. The complete
+            // ones have gone on, and would take the others' next messages for duplicates.
+            Stage::Checking if complete > 0 && new > 0 && !restore.manifest.is_isolated => {
+                return rejected(
+                    "this backup was restored here before, and only some agents are empty again: restore each of those with --agent NAME",
+                );
             }
             Stage::Checking => {
                 self.send_step_to_all(cx, restore, Action::Begin);
