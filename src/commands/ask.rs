@@ -20,7 +20,7 @@ EXAMPLE
     chatroom ask --server 10001 stock take tea
 
 EXIT STATUS
-    0  every message was answered
+    0  every message was handled
     1  an answer begins with `error`, or no server answers
     2  the command line or the grid's file is wrong")]
 pub(crate) struct Ask {
