@@ -118,7 +118,7 @@ fn many_leases_need_one_alarm_and_leave_nothing() {
     }
     assert_eq!(
         (&*ask(&mut store, "scan"), store.used()),
-        ("pairs 1 of 1 1 kept", 16)
+        ("pairs 1 of 1 1 kept", 5)
     );
 }
 
