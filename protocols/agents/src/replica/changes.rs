@@ -331,7 +331,10 @@ impl Replica {
         let endpoints = streams.flat_map(|state| state.outbox.keys());
         self.touched
             .extend(endpoints.map(|endpoint| (bucket, *endpoint)));
-        let held = (bucket, self.state.moves.count(bucket));
-        outputs.acquired.entry(env.group).or_default().push(held);
+        // The same value may have sent the bucket on, and that move's number is its next holder's.
+        if self.state.holds(env.scope, bucket) {
+            let held = (bucket, self.state.moves.count(bucket));
+            outputs.acquired.entry(env.group).or_default().push(held);
+        }
     }
 }
