@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 import unittest
@@ -129,6 +130,16 @@ class Backups(unittest.TestCase):
         self.assertIn("token", grid.ask(0, "lock front 600000"))
         grid.kill(0)
         self.expect(grid, 0, "2 agents", "backup", grid.folder / "backup")
+
+    def test_an_idle_agent_is_backed_up_after_a_disk_is_replaced(self) -> None:
+        grid = self.grid(LOCKS + "voters = 3\n" + STORE + "voters = 3\n", 3)
+        self.assertIn("token", grid.ask(0, "lock front 600000"))
+        for server in 0, 1, 2, 0, 1, 2:
+            grid.kill(server)
+            shutil.rmtree(grid.folder / f"state/test-agents-{server}")
+            grid.start(server, "--state", "state", "--log", "off")
+            until(partial(says, grid, server, "status", r"lacking=\[\](?!.*unready)"), "readiness")
+            self.expect(grid, 0, "2 agents", "backup", grid.folder / "backup")
 
     def test_a_server_that_is_full_of_watchers_still_takes_a_backup(self) -> None:
         for agents in "", STORE:

@@ -23,6 +23,13 @@ impl Replica {
             }
     }
 
+    /// Makes a leader propose a value if it has not settled. After a change of voters, an idle leader
+    /// would not ask the new ones for their promises until the next request.
+    pub(crate) fn settle(&mut self) {
+        let is_settled = self.consensus().is_none_or(|log| log.has_settled());
+        self.proposals.wants_time |= self.leads() && !is_settled;
+    }
+
     /// Stops proposing for the backup that `server` coordinates. The pause is aborted if it has not
     /// ended by `until`. This aborts the pause of any other backup.
     pub(crate) const fn pause(&mut self, server: u32, until: Instant) {

@@ -92,6 +92,12 @@ impl Agents {
         call: &Call<'_>,
     ) {
         let key = (coordinator, id);
+        if let Some(group) = self.directory.find_group(id)
+            && let Some(replica) = &mut self.replicas[group]
+        {
+            replica.settle();
+            self.dirty.insert(group);
+        }
         let outcome = match *call {
             Call::Close => return self.forget_coordinator(coordinator),
             Call::Locate { version } => self.led_group(id, version).map(|_| Vec::new()),

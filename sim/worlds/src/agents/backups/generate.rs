@@ -217,7 +217,12 @@ pub(super) fn backups(seed: u64, profile: Profile) -> Plan {
     let operator = connect(&mut plan, choice, OPERATOR, 17_000, script("@grid backup"));
     if survives_one_failure(&plan) {
         let other = Host((operator.host.0 + 1) % plan.hosts);
-        plan.push(at(12_000), Change::Kill(other, CrashMode::Rst));
+        if choice.on("is replaced").chance(500) {
+            plan.push(at(12_000), Change::Disk(other, DiskFault::Lose));
+            start(&mut plan, other, 12_500);
+        } else {
+            plan.push(at(12_000), Change::Kill(other, CrashMode::Rst));
+        }
     }
     plan
 }
