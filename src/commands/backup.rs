@@ -114,15 +114,17 @@ fn runs_agents(error: &Error) -> bool {
     error.message.contains("the server runs agents")
 }
 
-/// Returns whether the first server that answers promptly lists agents in its status. The store's
-/// client would find that out only at its timeout if another server is down.
-fn lists_agents(config: &Config) -> bool {
-    let status = config.each_server().find_map(|(_, server)| {
+/// Returns whether the first server that answers promptly runs agents, or `None` if none answers.
+/// The store's client would find that out only at its timeout if another server is down.
+fn has_agents(config: &Config) -> Option<bool> {
+    config.each_server().find_map(|(_, server)| {
         let mut frames = Frames::connect(&server.timeout(PROBE_TIMEOUT)).ok()?;
-        frames.send("status", b"").ok()?;
-        frames.reply().ok()
-    });
-    status.is_some_and(|status| String::from_utf8_lossy(&status).contains(" leads="))
+        frames.send("@grid lines", b"").ok()?;
+        match frames.reply() {
+            Ok(_) => Some(true),
+            Err(error) => (error.code == ErrorCode::Invalid).then_some(false),
+        }
+    })
 }
 
 /// Downloads a snapshot. Returns `None` if the connection was lost meanwhile, or the server
@@ -226,7 +228,7 @@ impl Backup {
 
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
         let config = self.client.config()?;
-        let copy = if lists_agents(&config) {
+        let copy = if has_agents(&config) == Some(true) {
             Err(NoSnapshot::RunsAgents)
         } else if self.alone {
             download_newest(&config)
@@ -278,7 +280,15 @@ impl Backup {
 
 impl Restore {
     pub(crate) fn run(self) -> Result<ExitCode, Failure> {
-        let backup = match (file::read(&self.file)?, &self.agent) {
+        let contents = file::read(&self.file)?;
+        let needs_agents = self.agent.is_some() || matches!(contents, Contents::Agents(..));
+        if needs_agents && has_agents(&self.client.config()?) == Some(false) {
+            return Err(Failure::denied(
+                "the servers run no agents: nothing was restored",
+                "a backup of agents, and --agent, need a grid's file with agents",
+            ));
+        }
+        let backup = match (contents, &self.agent) {
             (Contents::Agents(manifest, parts), _) => return self.restore_agents(manifest, parts),
             (Contents::Store(store), Some(name)) => return self.import(&store, name),
             (Contents::Store(store), None) => store,

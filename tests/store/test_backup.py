@@ -141,6 +141,14 @@ class Backups(unittest.TestCase):
             until(partial(says, grid, server, "status", r"lacking=\[\](?!.*unready)"), "readiness")
             self.expect(grid, 0, "2 agents", "backup", grid.folder / "backup")
 
+    def test_a_backup_of_the_wrong_kind_is_refused(self) -> None:
+        store, agents = self.grid(), self.grid(STORE)
+        file = agents.folder / "backup"
+        self.expect(agents, 1, "add --agent NAME", "restore", RELEASED / "kv.backup")
+        self.assertEqual(agents.ask(0, "put a 1"), "ok")
+        self.expect(agents, 0, "1 agent", "backup", file)
+        self.expect(store, 1, "run no agents", "restore", file)
+
     def test_a_server_that_is_full_of_watchers_still_takes_a_backup(self) -> None:
         for agents in "", STORE:
             grid = self.grid(agents, 1, "--max-clients", "4")

@@ -13,7 +13,7 @@ use crate::reply::Style;
 use crate::request::{Header, Request, is_session_command};
 use crate::state::ISSUING_BUCKET;
 use crate::trace;
-use crate::types::FRAMED;
+use crate::types::{FRAMED, unframe};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -94,6 +94,12 @@ impl Agents {
                 message = to_text(&message[1..]).into_owned().into();
             }
             request.message = message.into();
+        }
+        // The restore of `--protocol kv` would bypass this host's checks of quotas and backups.
+        if is_store && unframe(&request.message).0 == b"restore" {
+            return Err(invalid(
+                "the server runs agents: expected `chatroom restore --agent NAME`".into(),
+            ));
         }
         if is_framed && (is_escaped || !is_store) {
             self.check_frame(&request.message)?;
