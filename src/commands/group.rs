@@ -92,7 +92,14 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    pub(crate) fn new(members: Vec<Member>) -> Self {
+    /// Leaves out the servers that were removed from the grid and do not answer.
+    pub(crate) fn new(mut members: Vec<Member>) -> Self {
+        let removed = members.iter().flat_map(|member| member.list("removed"));
+        let removed: Vec<u32> = removed.filter_map(|id| id.parse().ok()).collect();
+        members.retain(|member| {
+            matches!(member.answer, Some(Ok(_)))
+                || member.id.is_none_or(|id| !removed.contains(&id))
+        });
         let linked = Reports::new(&members, "linked-s");
         Self { members, linked }
     }
@@ -135,6 +142,7 @@ impl Group {
             "slowest link",
             behind,
             "certificate until",
+            "quota",
             "",
         ];
         let rows = self.members.iter().map(|member| {
@@ -159,6 +167,7 @@ impl Group {
                 slowest.map(|(peer, micros)| format!("{} to {peer}", round_trip(micros))),
                 lag.map(|lag| lag.to_string()),
                 text("certificate-until"),
+                text("quota").map(|levels| levels.trim_matches(['[', ']']).to_owned()),
                 self.problem(member).map(|problem| format!("! {problem}")),
             ]
             .map(Option::unwrap_or_default)
@@ -298,6 +307,17 @@ id  address          version  sees   newest link  slowest link  bytes behind
 3   192.0.2.3:10000  -        -      5 s to 0     -             96            ! no answer, but seen by 0: timed out
 4   -                -        -      -            -             -             ! not seen by 0,1"
         );
+    }
+
+    #[test]
+    fn a_quota_is_shown_and_a_removed_server_is_not() {
+        let group = Group::new(vec![
+            member(0, Some(Ok("id=0 removed=[1] quota=[store:full]"))),
+            member(1, Some(Err("refused"))),
+        ]);
+        assert!(group.is_complete());
+        let table = "id  address          quota\n0   192.0.2.0:10000  store:full";
+        assert_eq!(group.table(), table);
     }
 
     #[test]

@@ -34,6 +34,7 @@ COLUMNS
     slowest link              its longest round trip, measured when the link came up
     bytes behind              the most data that a peer has yet to deliver to this server
     slots behind              the same for a replicated log, in slots
+    quota                     whether its store or ordered chat is nearly full, or full
     !                         why the server did not answer, who does not see it, or why it is
                               not ready, for example because its group has no quorum
 

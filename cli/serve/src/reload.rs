@@ -101,7 +101,7 @@ pub(crate) fn follow(
                     if has_other_agents {
                         tracing::warn!(
                             server,
-                            "the file has other agents now: `chatroom grid apply` runs them"
+                            "the file has other agents or servers now: `chatroom grid apply` puts that into effect"
                         );
                     }
                 }

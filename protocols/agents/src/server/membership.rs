@@ -102,11 +102,26 @@ impl Agents {
         is_moving.then(|| "the table of agents does not have all its voters yet".into())
     }
 
+    /// Returns the servers that were removed from the grid, and have no replicas left.
+    fn removed_servers(&self) -> impl Iterator<Item = u32> {
+        let table = &self.directory.table;
+        (0..table.zones.len() as u32)
+            .filter(|id| !table.has_server(*id) && !self.membership.hosts.contains(id))
+    }
+
+    /// Returns the status field ` removed=[ID,…]`, or nothing if no server was removed.
+    pub(super) fn describe_removed(&self) -> String {
+        let ids = Vec::from_iter(self.removed_servers().map(|id| id.to_string()));
+        if ids.is_empty() {
+            String::new()
+        } else {
+            format!(" removed=[{}]", ids.join(","))
+        }
+    }
+
     /// Returns the metric that tells alerts which peers may stay down.
     pub(super) fn removed_peers(&self) -> NamedGauge {
-        let table = &self.directory.table;
-        let removed = (0..table.zones.len() as u32)
-            .filter(|id| !table.has_server(*id) && !self.membership.hosts.contains(id));
+        let removed = self.removed_servers();
         NamedGauge {
             name: "peer_removed",
             help: "1 for each server that was removed from the grid, and has no replicas left",

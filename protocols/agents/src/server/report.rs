@@ -56,12 +56,13 @@ impl Agents {
         };
         let receiving = self.describe_downloads();
         format!(
-            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{receiving}{}",
+            "agents={} table={} leads=[{}] follows=[{}] lacking=[{}]{lost}{receiving}{}{}",
             self.directory.names().count(),
             self.directory.table.version,
             names(true),
             names(false),
             lacking.join(","),
+            self.describe_removed(),
             self.describe_usage(MAX_NAMES)
         )
     }
