@@ -295,10 +295,15 @@ impl Gateway {
                 .get(&address.agent)
                 .is_some_and(|size| *size > self.budget / 2)
         };
+        // Reads and barriers throttle a client without a request, so the latest may be another's.
+        let is_own = self
+            .requests
+            .get(request)
+            .is_some_and(|(owner, _)| *owner == Some(conn));
         self.clients.get(&conn).is_some_and(|client| {
             !client.pipeline.has_room()
                 || !self.has_room_for_reads(conn)
-                || self.waits_at(request).is_some_and(is_backlogged)
+                || is_own && self.waits_at(request).is_some_and(is_backlogged)
                 || client.barrier.is_some() && client.pipeline.has_in_flight()
         })
     }
