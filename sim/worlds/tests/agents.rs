@@ -178,7 +178,7 @@ fn found_violations_stay_fixed() {
         let name = entry.expect("it is readable").file_name();
         let name = name.to_string_lossy();
         let judged = judge(
-            &AgentServers::default(),
+            &WithBackups::new(AgentServers::default(), None),
             &read_plan(&format!("found/{name}")),
         );
         let violation = judged.expect("it is in bounds").verdict.violation;

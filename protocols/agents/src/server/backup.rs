@@ -114,6 +114,7 @@ impl Agents {
             return Err((ErrorCode::Invalid, why));
         };
         self.abandon_idle_job(cx);
+        self.replace_departed_job(cx, client);
         let job = self.backups.job.get_or_insert_with(|| Job {
             client,
             requests: VecDeque::new(),
@@ -139,6 +140,23 @@ impl Agents {
         };
         if let Some(mut job) = self.backups.job.take_if(is_over) {
             self.end_work(cx, &mut job.work);
+        }
+    }
+
+    /// Abandons the job of another client that has closed its sending side, and so has probably
+    /// exited. Its last requests could otherwise keep the server busy until they time out.
+    fn replace_departed_job(&mut self, cx: &mut Cx<'_>, successor: Conn) {
+        let has_departed = |job: &mut Job| {
+            let reads = self.gateway.reads(job.client);
+            job.client != successor && reads.is_some_and(|reads| reads.is_finished)
+        };
+        if let Some(mut job) = self.backups.job.take_if(has_departed) {
+            self.end_work(cx, &mut job.work);
+            let (code, why) = out_of_order();
+            let fail = |(number, _)| (self.incarnation, number, Reply::Error(code, why.clone()));
+            let answers = job.requests.into_iter().map(fail).collect();
+            let replies = self.gateway.handle_answers(answers);
+            self.reply(cx, replies);
         }
     }
 
