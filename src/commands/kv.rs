@@ -305,7 +305,7 @@ impl WriteOptions {
         condition: Condition<'_>,
         value: &[u8],
     ) -> Result<bool, Stop> {
-        // The first release has no transactions.
+        // Release 01babe3 has no transactions.
         let is_plain = self.ttl.is_none() && self.if_revision.is_none() && !self.print_revision;
         let mut txn = match condition {
             Condition::Any if is_plain => return Ok(store.put(key, value).map(|()| true)?),

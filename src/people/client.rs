@@ -77,7 +77,8 @@ impl Client {
         }
     }
 
-    /// Handles expired timeouts and sends the output. Returns the time until the next call.
+    /// Handles expired timeouts and sends the output. Returns how long to wait at most before
+    /// calling this again.
     pub(crate) fn tick(&mut self) -> Duration {
         self.app.session.handle_timeout(now());
         self.handle_session_events();

@@ -30,7 +30,7 @@ pub(crate) struct Merged {
 /// The alignment of a recording's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Aligned {
-    /// The time in the picture at which the recording's clock was zero, in microseconds.
+    /// The time in the merged run at which the recording's clock was zero, in microseconds.
     pub(crate) zero: i128,
     /// The maximum error of `zero` relative to the group's first recording, in microseconds; `None`
     /// if messages bound it on one side only.
@@ -192,7 +192,8 @@ impl<'a> Merge<'a> {
         heads.min().map(|(_, _, at)| at)
     }
 
-    /// Returns the time of an event in the picture.
+    /// Returns the time of an event in the merged run, before any delay that makes it follow its
+    /// cause.
     fn moment(&self, at: usize, event: &TimedEvent) -> u64 {
         let moment = i128::from(event.at.as_micros()) + self.aligned[at].zero;
         u64::try_from(moment.max(0)).unwrap_or(u64::MAX)
@@ -248,8 +249,8 @@ impl<'a> Merge<'a> {
         self.amend(None);
     }
 
-    /// Removes the incarnation of the last record, which a recording does not contain, and replaces
-    /// its text if one is given.
+    /// Removes the incarnation (which run of its server it is) from the last record, because a
+    /// recording does not tell it, and replaces the record's text if one is given.
     fn amend(&mut self, text: Option<String>) {
         if let Some(record) = self.recorder.records.last_mut() {
             record.incarnation = None;

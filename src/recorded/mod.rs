@@ -14,8 +14,8 @@ pub(crate) use reading::{Recording, read};
 
 use chatroom_sim::plan::MAX_HOSTS;
 
-/// The maximum number of recordings in one picture.
+/// The maximum number of recordings in one merged run.
 pub(crate) const MAX_RECORDINGS: usize = MAX_HOSTS as usize;
-/// The maximum size of all recordings in one picture, in bytes. They are kept in memory, which
+/// The maximum size of all recordings in one merged run, in bytes. They are kept in memory, which
 /// takes some fifty times as much if all records are short.
 pub(crate) const MAX_BYTES: u64 = 32 << 20;

@@ -59,7 +59,8 @@ pub(crate) struct TimedEvent {
     pub(crate) kind: EventKind,
 }
 
-/// The kind of an event. Numbers are indices into [`Recording::connections`].
+/// The kind of an event. A `usize` is an index into [`Recording::connections`], and a range selects
+/// bytes that this connection received or sent.
 #[derive(Clone, Debug)]
 pub(crate) enum EventKind {
     Started,
@@ -269,7 +270,8 @@ impl Reader {
         self.push(kind);
     }
 
-    /// Handles a misuse: the last call had no effect, so its events are replaced by a remark.
+    /// Handles a call that the server rejected as a misuse of its API. That call had no effect, so
+    /// its events are replaced by a remark.
     fn handle_misuse(&mut self, text: String) {
         for _ in 0..std::mem::take(&mut self.added) {
             let event = self.recording.events.pop();

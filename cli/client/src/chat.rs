@@ -64,7 +64,8 @@ impl Chat {
         parsed.ok_or_else(|| Error::unexpected(ids.as_bytes()))
     }
 
-    /// Returns the last `past` events and all further ones, on a connection of their own.
+    /// Returns up to `past` of the most recent events and all further ones, on a connection of
+    /// their own.
     pub fn watch(&self, past: u32) -> Result<Events, Error> {
         let mut link = self.0.for_watcher();
         let received = subscribe(&mut link, past)?;

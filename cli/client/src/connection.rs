@@ -128,7 +128,7 @@ impl Connection {
             error
         })?;
         new.has_codes = first == b"codes";
-        // The first release does not know `codes`.
+        // Release 01babe3 does not know `codes`.
         if !new.has_codes && !first.starts_with(b"error ") {
             return Err(Error::unexpected(&first));
         }

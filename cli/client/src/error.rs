@@ -22,7 +22,7 @@ impl Error {
         Self { code, message }
     }
 
-    /// Parses what follows `error` in a reply. Servers of the first release send no codes, and an
+    /// Parses what follows `error` in a reply. Servers of release 01babe3 send no codes, and an
     /// agent's own reply need not have one.
     pub(crate) fn parse(text: &str, has_codes: bool) -> Self {
         let begins = |words| !has_codes && text.starts_with(words);

@@ -1,4 +1,4 @@
-//! Handles the commands of IRC clients.
+//! Handles the commands of IRC clients. A `slot` is the index of a client's connection.
 
 use crate::gateway::Gateway;
 use crate::line::{Line, plain};

@@ -1,5 +1,7 @@
 //! The gateway's state machine, with the connections of its IRC clients and the one to a chat
 //! server.
+//!
+//! The *session* is the gateway's client of the chat, through which all its IRC users speak.
 
 use crate::client::Client;
 use crate::conns::Conns;
@@ -16,7 +18,7 @@ use std::fmt;
 /// The listener for IRC clients.
 pub const CLIENTS: ListenerId = ListenerId(0);
 /// The maximum number of clients. At the limit, a new client replaces the oldest one that has not
-/// signed in. If there is none, the new client is refused.
+/// completed its IRC registration. If there is none, the new client is refused.
 pub const MAX_CLIENTS: usize = 256;
 
 /// The maximum number of unsent bytes per client. A client that exceeds it is disconnected.
@@ -26,7 +28,8 @@ const MAX_UNSENT: usize = 1 << 20;
 const MAX_SERVER_LINE: usize = 64 << 10;
 /// The time limit for IRC registration (`NICK` and `USER`), counted from the accept.
 const SIGN_IN_TIMEOUT: Duration = Duration::from_millis(30_000);
-/// A client is sent a `PING` after this much silence, and is disconnected after `PING_TIMEOUT`.
+/// A client is sent a `PING` after this much silence, and is disconnected after `PING_TIMEOUT` of
+/// silence in all.
 const PING_AFTER: Duration = Duration::from_millis(60_000);
 const PING_TIMEOUT: Duration = Duration::from_millis(120_000);
 /// The maximum time until the session's timeouts are handled, in milliseconds. While connected, the

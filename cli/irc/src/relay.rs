@@ -33,8 +33,8 @@ fn prefix(nick: &str, person: &Person) -> String {
 }
 
 /// Returns a line's IRC `msgid`: the sender's timestamp and a checksum. A person's message has the
-/// same id on every gateway. A program may send the same payload twice, so the id of its message
-/// also depends on the line's number.
+/// same id on every gateway. A program, which broadcasts bare text without a name or a timestamp,
+/// may send the same payload twice, so the id of its message also depends on the line's number.
 fn message_id(line: &Line) -> String {
     let Line { room, text, .. } = line;
     let whole = match &line.name {

@@ -9,13 +9,13 @@ const MAX_DELAY: u64 = 60_000;
 /// A lower bound on the payload that fits into one IRC line, in bytes.
 const MIN_CHUNK: u64 = 256;
 
-/// The timestamps of the lines in the session's history.
+/// The timestamps of the lines (chat messages) in the gateway's copy of the history.
 ///
 /// Timestamps increase strictly, with one millisecond for each IRC line of a long message. So a
 /// client can request any message by its timestamp, and a sender's wrong clock hides no messages.
 #[derive(Debug, Default)]
 pub(crate) struct Times {
-    /// The number of the first line.
+    /// The sequence number of the line to which the first of `times` belongs.
     first: u64,
     times: VecDeque<Time>,
     /// The earliest time for the next line.

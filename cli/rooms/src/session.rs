@@ -35,7 +35,7 @@ impl fmt::Display for Full {
 impl core::error::Error for Full {}
 
 /// Returns whether an error reply says that a message was too long. This is for servers of release
-/// 0.1.0, which send no error codes. Pass the reply without its leading word `error`. The
+/// 01babe3, which send no error codes. Pass the reply without its leading word `error`. The
 /// connection stays usable after such an error.
 #[must_use]
 pub fn is_too_long(error: &str) -> bool {

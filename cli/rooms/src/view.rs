@@ -1,4 +1,6 @@
 //! A client's view of a grid: who is in which room, and what was said.
+//!
+//! A broadcast that does not have the form of a person's message counts as sent by a *program*.
 
 use crate::{Line, MAX_TEXT_LEN, Message, Name, Person, Room, Text, Time, Verb};
 use alloc::boxed::Box;
@@ -150,7 +152,7 @@ impl View {
             .flat_map(|presence| presence.rooms.keys())
     }
 
-    /// Returns all rooms with people in them, and the number of people.
+    /// Returns all rooms with people in them, each with its number of people.
     #[must_use]
     pub fn rooms(&self) -> BTreeMap<&Room, usize> {
         let mut rooms = BTreeMap::new();

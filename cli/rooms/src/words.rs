@@ -46,7 +46,7 @@ impl Name {
         ))
     }
 
-    /// Returns the name under which the texts of programs are shown.
+    /// Returns the name under which broadcasts that are not a person's message are shown.
     pub(crate) fn program() -> Self {
         Self("program".into())
     }

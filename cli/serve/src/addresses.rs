@@ -7,8 +7,8 @@ use crate::site::{Site, apply_routes};
 use chatroom_tls::NodeNames;
 use std::net::SocketAddr;
 
-/// The lowest client port in the form `serve ID N PORT`. Lower ports are reserved for the links of
-/// the largest grid.
+/// The lowest client port in the form `serve ID N PORT` (the server's id, the number of servers,
+/// and the client port). Lower ports are reserved for the links of the largest grid.
 const MIN_CLIENT_PORT: u16 = 10_000;
 
 impl Serve {

@@ -12,7 +12,8 @@ pub(crate) struct ServerInfo {
 }
 
 /// Returns how often a reason must occur within a window to justify a hint; `None` if it never
-/// does. `session` is whether the connection had a session with a peer.
+/// does. `session` is whether the connection is attributed to a peer: it was that peer's
+/// established link (its *session*), or it claimed that peer's id while the peer was up.
 pub(crate) const fn threshold(reason: CloseReason, session: bool) -> Option<u64> {
     match (reason, session) {
         (

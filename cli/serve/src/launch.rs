@@ -141,8 +141,8 @@ impl Serve {
             runtime: self.options.runtime.name(),
             access: self.access(&site),
             non_default,
-            // In the chain replication lab, N is only an upper bound for the ids of future
-            // replicas.
+            // In the chain replication lab, the number of servers is only an upper bound for the
+            // ids of future replicas.
             expects_all: self.options.protocol != Choice::Chain || self.file.is_some(),
         };
         let reporter = Reporter::new(server_info, grid, metrics);

@@ -1,8 +1,9 @@
 //! Turns the events of a server into log lines and metrics.
 //!
 //! - Events of the same kind, reason and peer are logged five times in 10 s, then only counted, so
-//!   nobody can fill the disk.
-//! - A probable mistake, such as another N or an id that is used twice, is explained once a minute.
+//!   nobody can fill the disk. Debug events are never limited.
+//! - A probable mistake, such as a peer whose id is outside the cluster, or an id that is used
+//!   twice, is explained at most once a minute for each reason and peer.
 
 use crate::grid::{PeerTracker, StartConfig};
 use crate::hints::{self, ServerInfo};
@@ -20,7 +21,8 @@ use std::sync::Arc;
 const BURST: u64 = 5;
 /// How long suppressed events are counted before their number is logged.
 const WINDOW: Duration = Duration::from_millis(10_000);
-/// How long close reasons are counted for hints. Each hint is logged at most once in that time.
+/// How long close reasons are counted for hints. A hint is logged at most once in that time for
+/// each reason and peer.
 const HINT_WINDOW: Duration = Duration::from_millis(60_000);
 /// The number of kinds that are counted separately: two for each peer of the largest grid.
 const KINDS: usize = 2048;

@@ -95,7 +95,8 @@ impl Serve {
 
     /// Returns the grid's file, if one is used, and the id of this server in it.
     ///
-    /// ID, N and PORT on the command line take precedence over a file from the environment.
+    /// The positional arguments (the id, the number of servers and the client port) take precedence
+    /// over a file from the environment.
     ///
     /// # Errors
     /// The file cannot be read, is invalid, or has no such server.

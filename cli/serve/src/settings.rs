@@ -13,15 +13,15 @@ use std::str::FromStr;
 /// earlier releases, such as [`WITHOUT_LIMITS`].
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+budget");
 
-/// The suffix of the version whose servers announced their limits, but had no memory budget for
-/// clients and no connection slots for operators.
+/// The version suffix of release 502d186, whose servers announced their limits, but had no memory
+/// budget for clients and no connection slots for operators.
 pub(crate) const WITHOUT_BUDGET: &str = "+limits";
 
 /// The name of the memory budget for clients, as an option and in the header of a recording.
 pub(crate) const CLIENT_MEMORY: &str = "max-client-memory";
 
-/// The version of the release whose servers did not announce their limits to peers. A replay of its
-/// recordings must leave out that announcement too.
+/// The version in the recordings of release 01babe3, whose servers did not announce their limits to
+/// peers. A replay of its recordings must leave out that announcement too.
 pub const WITHOUT_LIMITS: &str = "0.1.0";
 
 /// The maximum of every timeout and interval, in milliseconds. The core has the same bound.
@@ -149,8 +149,8 @@ macro_rules! settings {
         /// Returns the header of a recording, from which a replay rebuilds the server: the
         /// program's name and version, then one `NAME VALUE` per line, with times in microseconds.
         ///
-        /// Version 0.1.0 accepts exactly these lines, in this order. So a setting that it does not
-        /// know belongs at the end, and only if it differs from its default.
+        /// Release 01babe3 accepts exactly these lines, in this order. So a setting that it does
+        /// not know belongs at the end, and only if it differs from its default.
         #[must_use]
         pub fn header(config: &Config) -> String {
             header_of(config, &config.protocol)

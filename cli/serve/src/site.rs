@@ -59,8 +59,9 @@ pub(crate) struct Site {
     pub(crate) links: SocketAddr,
     /// The address on which this server accepts clients.
     pub(crate) clients: SocketAddr,
-    /// The prefix of the name of this server's state directory: `HOST/BASE` or the grid's name. It
-    /// keeps the grids on one machine apart.
+    /// The prefix of the name of this server's state directory: the grid's name or, without one,
+    /// the values of `--host` and `--base-port` as `HOST/BASE`. It keeps the grids on one machine
+    /// apart.
     pub(crate) state_prefix: String,
 }
 

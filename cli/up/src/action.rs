@@ -16,9 +16,9 @@ pub(crate) enum Action {
     Continue(usize),
     /// Starts a server, after killing it if it is running.
     Restart(usize),
-    /// Blocks everything from one server to another.
+    /// Blocks all traffic from the first server to the second.
     Cut(usize, usize),
-    /// Unblocks the traffic from one server to another.
+    /// Unblocks the traffic from the first server to the second.
     Repair(usize, usize),
     /// Delays everything from one server to another; zero ends the delay.
     Lag {

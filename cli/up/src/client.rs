@@ -72,7 +72,8 @@ pub(crate) async fn run_client(
     }
 }
 
-/// Watches one server for as long as the program runs.
+/// Runs the web UI's client for a server that was not started here, for as long as the program
+/// runs.
 pub(crate) async fn watch(grid: Rc<Grid>, id: usize) {
     let protocol = grid.settings.protocol;
     let begin = if protocol == Protocol::Chat {

@@ -148,7 +148,7 @@ impl Grid {
         self.report(None, "done", "all faults healed");
     }
 
-    /// Returns the plan of all actions so far, as text.
+    /// Returns the plan of the actions recorded so far, as text.
     pub(crate) async fn plan(&self) -> String {
         let mut plan = self.actions.borrow().plan(self.settings.servers);
         let protocol = self.settings.protocol;

@@ -21,7 +21,8 @@ struct Log {
     /// The next slot to apply.
     next: u64,
     streams: Streams,
-    /// The ids of the lab's messages. A second message with the same id has no effect.
+    /// The ids that clients gave their messages, with `--protocol paxos`. A second message with the
+    /// same id has no effect.
     ids: BTreeSet<String>,
     entries: Vec<LogEntry>,
 }
@@ -84,8 +85,8 @@ fn parse(event: &str) -> (Option<u64>, Option<Value>) {
     decided.map_or((None, None), |(slot, value)| (Some(slot), Some(value)))
 }
 
-/// Returns a command of the key-value store as its client sent it: without `=`, or `@` and two
-/// numbers, which say whether it belongs to a session.
+/// Returns a command of the key-value store as its client sent it: without the prefix, which is `@`
+/// and two numbers for a command in a client session, and `=` otherwise.
 fn without_session(command: &str) -> &str {
     let in_session = || command.strip_prefix('@')?.splitn(3, ' ').nth(2);
     let alone = command.strip_prefix('=');

@@ -62,7 +62,7 @@ impl Grid {
     }
 
     /// Records the user's messages that occur in relayed bytes, and returns their number. Any other
-    /// line counts as a heartbeat.
+    /// non-empty line counts as a heartbeat.
     pub(crate) fn find_messages(&self, direction: &LinkDirection, bytes: &[u8]) -> u64 {
         let said = self.links.said.borrow();
         let mut count = 0;

@@ -1,4 +1,6 @@
 //! The state that all of the web UI's tasks share: servers, links and recent events.
+//!
+//! A *frame* is one of the periodic JSON updates for the browser.
 
 use crate::agents::shop_server::ShopServers;
 use crate::agents::state::AgentsState;
@@ -73,7 +75,8 @@ pub(crate) struct Grid {
     pub(crate) replayed_at: Cell<Option<Duration>>,
     /// The duration of a frame.
     pub(crate) step: Cell<Duration>,
-    /// The client port and the base port of each server that is started here.
+    /// The client port and the base port of each server that is started here. A server accepts its
+    /// peers at its base port plus its id. Third-party servers have the base port 0.
     pub(crate) ports: Vec<(u16, u16)>,
     /// The address on which each server accepts clients, as `HOST:PORT`.
     pub(crate) addresses: Vec<String>,

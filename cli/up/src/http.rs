@@ -275,7 +275,8 @@ async fn handle_request(grid: &Rc<Grid>, site: &Site, socket: &Async<TcpStream>)
     }
 }
 
-/// Sends frames: first `about`, then the kept frames, then new ones.
+/// Sends the browser a description of the grid (`about`), then the kept frames (JSON updates of the
+/// grid's state), then new ones.
 async fn frames(grid: &Rc<Grid>, stream: &Stream, socket: &Async<TcpStream>) -> io::Result<()> {
     let new_frames = grid.history.borrow_mut().subscribe();
     let (mut reading, about) = FrameReader::new(grid);

@@ -3,8 +3,9 @@
 //! or it can be a past run, from recordings or the trace of a simulation.
 //!
 //! One thread runs the relays between the servers, the connections to the servers, and the web
-//! server. The web UI gets a frame with the changes (`history`) ten times a second, and frames are
-//! limited in size, so the browser's load is bounded at any rate of messages.
+//! server. The web UI gets a *frame*, a JSON object with the changes (see `history`), ten times a
+//! second, and frames are limited in size, so the browser's load is bounded at any rate of
+//! messages.
 #![cfg(unix)]
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]

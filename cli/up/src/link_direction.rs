@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-/// The number of message kinds that a frame distinguishes per direction. Further kinds count as the
-/// last one.
+/// The number of message kinds that a frame (one update of the web UI) distinguishes per direction.
+/// Further kinds count as the last one.
 const KINDS: usize = 4;
 /// The maximum length of a message's text in the web UI, in bytes.
 const MAX_TEXT: usize = 120;
@@ -108,8 +108,9 @@ impl LinkDirection {
         }
     }
 
-    /// Takes the traffic since the last call, as `[FROM, TO, KIND, COUNT, TEXT, AGO]`, where AGO is
-    /// the age in milliseconds. Heartbeats have the kind `ping`.
+    /// Takes the traffic since the last call, as `[FROM, TO, KIND, COUNT, TEXT, AGO]`, one for each
+    /// kind of message. `TEXT` and `AGO`, an age in milliseconds, are those of its first message.
+    /// Heartbeats have the kind `ping`, and the count 1 however many there were.
     pub(crate) fn take_traffic(&self, from: usize, to: usize, now: Instant, into: &mut Vec<Value>) {
         let mut traffic = self.traffic.borrow_mut();
         if std::mem::take(&mut traffic.heartbeats) > 0 {

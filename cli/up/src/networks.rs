@@ -90,7 +90,8 @@ pub(crate) fn adopt_orphans() {
     system::adopt_orphans();
 }
 
-/// Kills the adopted processes. Some servers leave their process group, and would run forever.
+/// Kills all remaining child processes, including the adopted ones. Some servers leave their
+/// process group, and would run forever.
 pub(crate) fn kill_orphans() {
     system::kill_orphans();
 }

@@ -24,7 +24,8 @@ const SCRIPTS: [&str; 7] = [
     include_str!("page/page.js"),
 ];
 
-/// The number of frames from one key frame to the next.
+/// The number of frames (JSON updates for the browser) from one key frame, which has the complete
+/// state, to the next.
 const KEY: u32 = 50;
 /// The maximum number of message entries in a frame. Messages beyond it are only counted.
 const MAX_MESSAGES: usize = 80;
@@ -106,11 +107,11 @@ impl Grid {
     ///
     /// - `t`: the milliseconds since the start
     /// - `k`: present only in a key frame, which has the complete state
-    /// - `s`: `[STATUS, INCARNATION, LEADS]` for each server; if it is not ready, also the reason
-    ///   and whether it lacks a quorum
+    /// - `s`: `[STATUS, INCARNATION, LEADS]` for each server, where `LEADS` is a label for a leader
+    ///   and otherwise null; if it is not ready, also the reason and whether it lacks a quorum
     /// - `w`: a digit for each link direction: the sum of 1 if the receiver hears the sender, 2 if
     ///   the direction is blocked, and 4 if it is delayed
-    /// - `g`: the link delays
+    /// - `g`: the link delays, as `[FROM, TO, MILLISECONDS]`
     /// - `m`: the peer messages, as `LinkDirection::take_traffic` returns them
     /// - `x`: log entries, as `[ID, SENDER, TEXT]`
     /// - `l`: the tails of the logs, as `[SERVER, LENGTH, IDS]`

@@ -14,7 +14,7 @@ const REST: Duration = Duration::from_millis(3_500);
 /// two.
 const MAX_ACTIONS: usize = 90_000;
 
-/// All actions, each with its time since the start in microseconds.
+/// The recorded actions, each with its time since the start in microseconds.
 #[derive(Debug, Default)]
 pub(crate) struct ActionLog {
     changes: Vec<(u64, Change)>,

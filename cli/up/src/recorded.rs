@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The target number of frames in a run. A short run has fewer and a long one more, because a frame
-/// lasts from `MIN_FRAME` to [`FRAME`].
+/// The target number of frames (updates of the web UI) in a run. A short run has fewer and a long
+/// one more, because a frame lasts from `MIN_FRAME` to [`FRAME`].
 const FRAMES: u32 = 2_000;
 /// The minimum duration of a frame.
 const MIN_FRAME: Duration = Duration::from_millis(1);

@@ -5,7 +5,8 @@ use smol::channel::Sender;
 use std::collections::VecDeque;
 use std::process::Child;
 
-/// The maximum number of entries of each log in a key frame.
+/// The maximum number of entries of each log in a key frame, an update for the browser that has the
+/// complete state.
 pub(crate) const TAIL: usize = 60;
 
 /// The state of a server. The web UI uses the same numbers.
@@ -54,13 +55,13 @@ pub(crate) struct Server {
     pub(crate) new_entries: usize,
     /// Whether a request for its log is pending.
     pub(crate) log_requested: bool,
-    /// Whether it is still replaying its history.
+    /// Whether it is still sending the past chat events that the web UI asked for on connecting.
     pub(crate) is_replaying: bool,
     /// The number of status requests since its last reply. For a third-party server: the poll
     /// intervals for which `question` has been unanswered.
     pub(crate) unanswered: u32,
-    /// For third-party servers: the unanswered poll. `asked` is the last poll, and `answer` the
-    /// last reply to `get`.
+    /// For third-party servers: the unanswered poll. `asked` is the last poll, and `answer` the log
+    /// in the last reply to `get` or `get chatLog`.
     pub(crate) question: Option<&'static str>,
     pub(crate) asked: &'static str,
     pub(crate) answer: String,

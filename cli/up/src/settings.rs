@@ -50,7 +50,7 @@ pub struct Started {
 #[derive(Clone, Debug)]
 pub struct Foreign {
     /// The absolute path of the servers' working directory. The executable `process` in it is run
-    /// with the arguments `ID N PORT`.
+    /// with three arguments: the server's id, the number of servers, and its port for clients.
     pub directory: PathBuf,
     /// A network namespace for each server. With `None`, the servers share the host's network, and
     /// the web UI can neither show nor cut their links.

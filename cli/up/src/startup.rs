@@ -111,7 +111,7 @@ impl Grid {
     }
 }
 
-/// Adds a frame to the history at every interval.
+/// Adds a frame (an update for the browser) to the history once per `FRAME`.
 async fn frames(grid: Rc<Grid>) {
     loop {
         Timer::after(FRAME).await;

@@ -8,7 +8,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Progress {
     verb: &'static str,
     done: u64,
-    /// An estimate of all bytes. It is shown until it turns out to be too low.
+    /// An estimate of the total number of bytes. It is shown until it turns out to be too low.
     expected: u64,
     reported_at: Instant,
 }

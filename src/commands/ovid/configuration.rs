@@ -1,5 +1,9 @@
 //! Reads GoOvid's configurations: `{"ID": {"type": T, "box": "IP:PORT", "attrs": {…},
 //! "routes": {"VIRTUAL": {"PHYSICAL": PORT}}}}`.
+//!
+//! `ID` names an agent, and `T` is its type. A route maps `VIRTUAL`, an id to which the agent
+//! sends, to the ids of actual agents (`PHYSICAL`). The `PORT` in a route is not a TCP port: it
+//! numbers the input on which that agent receives.
 
 use super::limits::{self, abridge};
 use chatroom_agents::MAX_AGENTS;
@@ -20,7 +24,7 @@ pub(super) struct Configuration(pub(super) Vec<(String, AgentConfig)>);
 pub(super) struct AgentConfig {
     #[serde(rename = "type")]
     pub(super) kind: String,
-    /// The address of its box.
+    /// The address of its box, the server process that hosts it.
     #[serde(rename = "box", deserialize_with = "address")]
     pub(super) at: SocketAddr,
     #[serde(default)]

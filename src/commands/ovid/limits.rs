@@ -1,7 +1,7 @@
-//! The limits of a configuration, and of the errors about it.
+//! The limits of a GoOvid configuration file, and of the errors about it.
 //!
-//! A value of two bytes in the file takes hundreds in a running box, so the file's size alone does
-//! not bound the memory. A first pass therefore measures the JSON without keeping any of it.
+//! A value of two bytes in the file takes hundreds in a running server, so the file's size alone
+//! does not bound the memory. A first pass therefore measures the JSON without keeping any of it.
 
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::fmt;

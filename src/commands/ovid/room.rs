@@ -1,4 +1,5 @@
-//! The chat of boxes, which know each other by their addresses.
+//! The chat among boxes (the server processes of a GoOvid configuration), which know each other by
+//! their addresses.
 
 use chatroom_chat::{Chat, ChatEvent};
 use chatroom_core::{CloseReason, Config, Context, Limits, Protocol, Receipt};

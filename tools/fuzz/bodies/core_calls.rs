@@ -1,5 +1,5 @@
 //! Calls one server in any order, correctly and incorrectly: it never panics, keeps its side of the
-//! contract, and exceeds no limit.
+//! contract of the trait `Machine`, and exceeds no limit.
 
 use chatroom_chat::*;
 use chatroom_machine::*;

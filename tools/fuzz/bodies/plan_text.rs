@@ -1,5 +1,6 @@
-//! Any text as a plan for the engine or a path of the explorer: it is parsed or rejected. Writing a
-//! parsed plan and parsing it again gives the same plan, with its events in order of time.
+//! Any text as a plan (a script of requests and faults for the simulator) or a path (a sequence of
+//! steps for the model checker): it is parsed or rejected. Writing a parsed plan and parsing it
+//! again gives the same plan, with its events in order of time.
 
 use chatroom_sim::explore::Path;
 use chatroom_sim::plan::{Plan, PlanError};

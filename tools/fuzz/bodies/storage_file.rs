@@ -1,6 +1,6 @@
-//! Any bytes as the file of a volume: they are read or rejected, and records that were read survive
-//! being written and read again. A truncated file yields a prefix of its records, and a flipped bit
-//! is detected.
+//! Any bytes as the file of a volume (a server's durable sequence of records): they are read or
+//! rejected, and records that were read survive being written and read again. A truncated file
+//! yields a prefix of its records, and a flipped bit is detected.
 
 use chatroom_machine::{Volume, VolumeKind};
 use chatroom_storage::{BLOCK_SIZE, Damage, Scan, encode_batch, encode_header, encode_record};

@@ -1,5 +1,6 @@
 //! Hostile clients of a soak: connections that send malformed input, and clients that do not read.
-//! None of them impersonates a peer: any process of the machine could, and the contract allows it.
+//! None of them impersonates a peer: any process of the machine could, and the chat's guarantees do
+//! not cover that.
 
 use fastrand::Rng;
 use std::io::{Read, Write};

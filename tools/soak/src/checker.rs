@@ -1,5 +1,6 @@
 //! Checks the log of one incarnation (one run of a server), entry by entry and in bounded memory,
-//! for the properties of the contract that a single log can break.
+//! for those of the chat's guarantees (docs/GUARANTEES.md) that a single log can break. A *session*
+//! between two servers lasts as long as one connection between them.
 //!
 //! The simulator's checker cannot be used: it follows every link from both ends, which only the
 //! simulator can see, and remembers each broadcast of a run. Here each message identifies its
@@ -15,7 +16,8 @@ pub(crate) struct Checker {
     incarnation: u32,
     peers: Vec<Peer>,
     digest: Digest,
-    /// Gaps between the messages of a first `get`, from sessions that were not watched.
+    /// The number of gaps between the messages of the first `get`. They arrived before the watch
+    /// began, so it is unknown whether a new session explains them.
     pub(crate) unwatched_gaps: u64,
 }
 

@@ -28,7 +28,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a checkpoint waits for the servers to converge. It is long enough that a slow machine
 /// does not explain a timeout.
 const CONDITION_LIMIT: Duration = Duration::from_secs(60);
-/// If messages are still missing after this time, more are sent: a session may have broken.
+/// If messages are still missing after this time, more are sent: a connection between two servers
+/// may have broken.
 const RESEND_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a server may take to release the descriptors of hostile clients.
 const RELEASE_LIMIT: Duration = Duration::from_secs(20);

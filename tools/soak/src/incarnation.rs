@@ -1,5 +1,5 @@
-//! One incarnation of a server: its process, and the client connection that sends it commands and
-//! watches it to the end.
+//! One incarnation (one run) of a server: its process, and the client connection that sends it
+//! commands and watches it to the end.
 
 use crate::checker::{Checker, Digest};
 use crate::ledger::Ledger;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// The number of requests that may be queued for a server that is slow or stopped.
 const MAX_QUEUED: usize = 64;
-/// The number of bytes written at one time.
+/// The size of the read buffer, and the number of buffered bytes at which broadcasts are written.
 const CHUNK: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// How long after a fault of either side the loss of a session is attributed to it.
 pub(crate) const AFTERMATH: Duration = Duration::from_secs(3);
-/// The contract's time limit for noticing a death, and for a pair to have a session again.
+/// The time limit for noticing a death, and for a pair to have a session again.
 pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(1);
 /// The number of violations and suspicions that are kept as text; all are counted.
 const MAX_TEXTS: usize = 40;
@@ -40,7 +40,7 @@ pub struct Histogram {
     pub count: u64,
     /// The longest duration.
     pub max: Duration,
-    /// Durations longer than a second.
+    /// The number of durations longer than a second.
     pub late: u64,
 }
 
@@ -121,7 +121,7 @@ pub struct Ledger {
     pub stops: Histogram,
     /// Times from when two servers were able to connect until each reported the other as up.
     pub reunions: Histogram,
-    /// Peers that had not noticed a stop of more than a second when it ended.
+    /// How often a peer had not noticed a stop of more than a second when it ended.
     pub undetected_stops: u64,
     /// When sessions were lost without a fault of either side; bounded.
     unexplained: Vec<Instant>,
@@ -134,13 +134,13 @@ pub struct Ledger {
     pub violations: u64,
     /// Descriptions of the first violations.
     pub violation_texts: Vec<String>,
-    /// Gaps in log entries that a server delivered before the soak began to watch it. Whether a
-    /// lost connection explains them is unknown.
+    /// The number of gaps in log entries that a server delivered before the soak began to watch it.
+    /// Whether a lost connection explains them is unknown.
     pub unwatched_gaps: u64,
     /// The number of log entries that were checked.
     pub entries: u64,
-    /// Replies to `get` that were checked: an incarnation's first entry by entry, later ones by
-    /// their hash.
+    /// The number of replies to `get` that were checked. An incarnation's first reply is checked
+    /// entry by entry, and later ones by their hash.
     pub replies: u64,
 }
 

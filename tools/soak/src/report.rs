@@ -6,7 +6,7 @@ use crate::{Runtimes, Settings};
 use std::fmt;
 use std::time::Duration as StdDuration;
 
-/// The number of samples at which every second one of a server is dropped.
+/// When a server has this many samples, every second one is dropped.
 const MAX_SAMPLES: usize = 256;
 
 /// How often each action was performed.

@@ -18,7 +18,8 @@ use std::time::Duration;
 
 /// The timeout for a server's reply. It is longer than the server's own request timeout.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of the simulated client that reconfigures agents in an exported plan.
+/// The number of the simulated client that reconfigures agents in an exported plan, the script with
+/// which the simulator repeats the user's actions.
 const OPERATOR: u8 = 3;
 
 impl Grid {

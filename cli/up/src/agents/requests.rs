@@ -42,7 +42,9 @@ pub(super) struct Request {
     message: String,
     /// Whether it was sent from the web UI.
     is_own: bool,
-    /// `[FROM, AGENT, SHARD, SERVER, MESSAGE, SENT, HANDLED]`, with times since the request.
+    /// One `[FROM, AGENT, SHARD, SERVER, MESSAGE, SENT, HANDLED]` for each message that an agent
+    /// handled for this request. `FROM` is the sending agent, `client` or `timer`. `SENT` and
+    /// `HANDLED` are times since the request.
     hops: Vec<Value>,
     /// The reply: its latency, its payload, and whether it is an error.
     answer: Option<(i64, String, bool)>,

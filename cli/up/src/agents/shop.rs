@@ -26,9 +26,10 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The interval between two requests of the traffic, in the whole grid.
+/// The mean interval between two generated requests, over all servers.
 const TRAFFIC: Duration = Duration::from_millis(20);
-/// The number of the simulated client that sends the generated requests in an exported plan.
+/// The number of the simulated client that sends the generated requests in an exported plan, the
+/// script with which the simulator repeats this run.
 const CUSTOMER: u8 = 1;
 /// How long to search for a simulator seed that reproduces a violation of the real servers. The
 /// search appends `MORE_TRAFFIC` requests to the plan.

@@ -1,4 +1,5 @@
-//! The server processes of the demo shop, which report each event to the web UI's checker.
+//! The server processes of the demo shop, the sample application of
+//! `chatroom up --protocol agents`. They report each event to the web UI's checker.
 
 use chatroom_agents::flaws::{Flaw, Flawed, Options};
 use chatroom_agents::{Agents, AgentsEvent, Composition};

@@ -67,7 +67,9 @@ impl AgentsState {
         }
     }
 
-    /// Returns the groups as `[NAME, LEADER, HOSTS, VOTERS, IS_CHANGING]`.
+    /// Returns up to `MAX_SHOWN` replication groups, each as
+    /// `[NAME, LEADER, HOSTS, VOTERS, IS_CHANGING]`. `HOSTS` are the ids of the servers with a
+    /// replica.
     pub(super) fn groups(&self, servers: &[Server]) -> Vec<Value> {
         let mut known = BTreeMap::<&str, (Option<usize>, Vec<usize>)>::new();
         for (id, server) in servers.iter().enumerate() {

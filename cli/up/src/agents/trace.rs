@@ -1,4 +1,5 @@
-//! Reads the stream of agent events (`@grid trace`) from each server, and adds them to the frames.
+//! Reads the stream of agent events (`@grid trace`) from each server, and adds them to the
+//! *frames*, the periodic JSON updates for the browser.
 
 use super::checker::Checker;
 use super::proposal::Proposal;

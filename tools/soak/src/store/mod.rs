@@ -67,39 +67,39 @@ pub struct Settings {
 pub struct Report {
     /// Descriptions of the violations.
     pub violations: Vec<String>,
-    /// Operations that were answered.
+    /// The number of operations that were answered.
     pub answered: u64,
-    /// Operations that were not answered, and may have taken effect.
+    /// The number of operations that were not answered, and may have taken effect.
     pub unanswered: u64,
-    /// Operations that failed with the promise that they had no effect.
+    /// The number of operations that failed with the promise that they had no effect.
     pub refused: u64,
-    /// The longest call of a client library.
+    /// The duration of the longest call of a client library.
     pub longest: Duration,
-    /// Writes that a watcher saw, summed over the watchers.
+    /// The number of writes that a watcher saw, summed over the watchers.
     pub watched: u64,
-    /// Keys whose history was found linearizable.
+    /// The number of keys whose history was found linearizable.
     pub judged: u64,
-    /// Keys for which the linearizability search gave up.
+    /// The number of keys for which the linearizability search gave up.
     pub unjudged: u64,
-    /// Servers killed one at a time.
+    /// How often a single server was killed.
     pub kills: u64,
     /// How often all servers were killed at once.
     pub all_at_once: u64,
     /// How often all servers were restarted one after the other.
     pub rolling: u64,
-    /// Servers paused with SIGSTOP.
+    /// How often a server was paused with SIGSTOP.
     pub stops: u64,
-    /// Directions of links that were cut or slowed.
+    /// How often one direction of a link was cut or slowed.
     pub cuts: u64,
-    /// Reconfigurations of agents that the grid accepted.
+    /// The number of reconfigurations of agents that the grid accepted.
     pub changes: u64,
-    /// Locks that passed to a second client after expiring neither early nor late.
+    /// The number of locks that passed to a second client after expiring neither early nor late.
     pub locks: u64,
-    /// Leases whose key became free neither early nor late.
+    /// The number of leases whose key became free neither early nor late.
     pub leases: u64,
     /// The longest that a lock or lease was still held after its TTL, under faults too.
     pub overdue: Duration,
-    /// The number of checkpoints.
+    /// The number of checkpoints at which every server made progress in time.
     pub checkpoints: u64,
     /// The longest time from the repair of all faults until every server had committed a request.
     pub slowest: Duration,

@@ -4,7 +4,7 @@
 
 use super::client::Outcome;
 
-/// Flags of a write. Each of the five bits above them says that a watcher saw it.
+/// Flags of a write. `SEEN` and the four bits above it each say that one watcher saw it.
 const ACKNOWLEDGED: u8 = 1;
 const REFUSED: u8 = 2;
 const SEEN_TWICE: u8 = 4;

@@ -21,8 +21,8 @@ const QUIET: Duration = Duration::from_millis(300);
 /// The time limit for a run.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Returns how many broadcasts make a grid deliver `deliveries` messages, within half a GiB of
-/// logs.
+/// Returns how many broadcasts make a grid deliver `deliveries` messages, within half a GiB of logs
+/// over all servers.
 pub(crate) fn broadcasts(case: Case, deliveries: usize) -> usize {
     let most = (512 << 20) / (case.n * (case.bytes + 1));
     let count = (deliveries / case.n).min(most);

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// The default heartbeat interval.
 const HEARTBEAT: Duration = Duration::from_millis(450);
 
-/// How long a starved grid is left alone between two failures.
+/// How long a grid on an overloaded machine is left alone between two failures.
 const FAULT_INTERVAL: Duration = Duration::from_secs(5);
 
 fn at<'a>(section: &'static str, subject: &'a str, n: usize) -> Entry<'a> {

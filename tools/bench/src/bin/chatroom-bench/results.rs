@@ -4,7 +4,7 @@
 
 use serde::Serialize;
 
-/// The conditions of a figure. Zero means "not applicable".
+/// The conditions of a figure. `n` is the number of servers. Zero means "not applicable".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Case {
     pub(crate) n: usize,
@@ -14,7 +14,7 @@ pub(crate) struct Case {
     pub(crate) all: bool,
 }
 
-/// One quantity of one subject, with a value for each run.
+/// One quantity of one subject, with every value that was measured for it.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Figure {
     pub(crate) section: &'static str,

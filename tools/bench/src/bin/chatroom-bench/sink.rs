@@ -7,7 +7,7 @@ use chatroom_machine::{PAGES_SIZE, Pages};
 use std::io::Read;
 use std::net::TcpStream;
 
-/// Bytes of each write and each read.
+/// The size of each read, and the approximate size of each write, in bytes.
 pub(crate) const BATCH: usize = 64 * 1024;
 
 /// Bytes in huge pages, or on the heap if there are none.

@@ -48,8 +48,9 @@ impl Subject {
         Some(Self { name, how })
     }
 
-    /// Parses `NAME=DIR` or `DIR`. The folder has an executable `process ID N PORT`, which must
-    /// become the server by `exec`, since its process is the one that is measured.
+    /// Parses `NAME=DIR` or `DIR`. The folder has an executable `process`, whose arguments are the
+    /// server's id, the number of servers and the client port. It must become the server by `exec`,
+    /// since its process is the one that is measured.
     pub(crate) fn foreign(text: &str) -> Self {
         let (name, dir) = match text.split_once('=') {
             Some((name, dir)) => (name.to_owned(), PathBuf::from(dir)),

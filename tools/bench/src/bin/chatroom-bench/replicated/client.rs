@@ -11,7 +11,8 @@ pub(crate) trait Client: Send {
     /// Submits `count` more records.
     fn submit(&mut self, count: usize) -> Res<()>;
 
-    /// Waits for decisions and returns their number, or 0 if there is none within `patience`.
+    /// Waits until submitted records are acknowledged as committed. Returns how many were, or 0 if
+    /// none is within `patience`.
     fn wait_for_decisions(&mut self, patience: Duration) -> Res<usize>;
 }
 

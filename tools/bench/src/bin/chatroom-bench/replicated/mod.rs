@@ -24,9 +24,9 @@ use store::Group;
 pub(crate) use store::SERVERS;
 pub(crate) use store::Store;
 
-/// Bytes of a record.
+/// The size of a record in bytes.
 const BYTES: usize = 64;
-/// Records in flight, over all clients.
+/// The number of records in flight, over all clients.
 const OPEN: usize = 1_000;
 /// How many sequential writes are measured before switching to the baseline.
 const TURN: usize = 200;
