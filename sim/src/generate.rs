@@ -2,6 +2,9 @@
 //! at which all faults end, and a quiet period in which the servers must recover. Host and network
 //! faults are generated in the same way for every protocol; the protocol's [`Commands`] define the
 //! client workload.
+//!
+//! A *plan* is the schedule of one simulated run, and a *profile* selects the *families*, or kinds,
+//! of faults in it. A *host* is a simulated computer.
 
 mod profile;
 

@@ -14,8 +14,8 @@ impl Sometimes {
         Self(BTreeMap::new())
     }
 
-    /// Creates a counter at zero unless it exists. A sweep in which it stays at zero has missed
-    /// that case.
+    /// Creates a counter at zero unless it exists. A sweep (a run of many seeds) in which it stays
+    /// at zero has missed that case.
     pub fn expect(&mut self, name: &'static str) {
         self.0.entry(name).or_insert(0);
     }

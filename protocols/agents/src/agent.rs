@@ -158,7 +158,7 @@ pub(crate) enum Origin {
 /// [`BUCKETS`](crate::BUCKETS) of them, and any other agent has only bucket 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BucketAddress {
-    /// The agent's id in the table of agents.
+    /// The agent's id in the cluster metadata.
     pub(crate) agent: u64,
     pub(crate) bucket: u16,
 }
@@ -231,8 +231,9 @@ impl Address {
     }
 }
 
-/// Prints the released name `Place`. An agent may put the `Debug` text of an [`Address`] or a
-/// [`TurnId`] into its outputs, and a replay of its log must produce the same bytes.
+/// Prints `Place`, the name that this type had in earlier releases. An agent may put the `Debug`
+/// text of an [`Address`] or a [`TurnId`] into its outputs, and a replay of its log must produce
+/// the same bytes.
 impl fmt::Debug for BucketAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Place")
@@ -261,14 +262,15 @@ impl BucketAddress {
 /// outputs only after the message is committed and, for a durable agent, on disk.
 #[derive(Debug)]
 pub struct Turn<'a> {
-    /// The format version in force at this position of the log.
+    /// The version of the rules for applying entries that is in force at this position of the log.
     pub(crate) format: Format,
-    /// The bucket that handles the message, and the epoch in which its state began.
+    /// The bucket that handles the message, and the epoch in which its state began. An agent starts
+    /// a new epoch whenever it loses its state.
     pub(crate) address: BucketAddress,
     pub(crate) epoch: u64,
     pub(crate) index: u64,
     pub(crate) now: Duration,
-    /// For a store, how many bytes of the shard's quota its other buckets use.
+    /// For a key-value store, how many bytes of the shard's quota its other buckets use.
     pub(crate) used_by_others: usize,
     pub(crate) port: &'a str,
     pub(crate) sender: &'a Address,
@@ -582,9 +584,9 @@ impl AgentType {
         }
     }
 
-    /// Makes lock tokens, lease ids and revisions count from 0, so that `grid what-if` prints the
-    /// same ids in every run. Real servers must not use this: they would reuse ids after a state
-    /// loss.
+    /// Makes lock tokens, lease ids and revisions count from 0, so that `grid what-if`, which
+    /// replays recorded requests in the simulator, prints the same ids in every run. Real servers
+    /// must not use this: they would reuse ids after a state loss.
     #[doc(hidden)]
     #[must_use]
     pub const fn counting_ids_from_zero(self) -> Self {

@@ -85,7 +85,8 @@ impl Backlog {
     }
 
     /// Returns whether so much undroppable traffic has piled up that the link should be closed. The
-    /// bound allows for a single response or table, which may be far larger than a small `lag`.
+    /// bound allows for a single response or table, which may be far larger than a small `lag`, the
+    /// limit in bytes on the link's send queue.
     pub(crate) const fn has_overflowed(&self, lag: usize) -> bool {
         self.bytes / 2 > lag + PEER_TEXT
     }

@@ -48,7 +48,7 @@ pub struct SavedAgent {
     pub(crate) id: u64,
     pub(crate) kind: String,
     pub(crate) is_sharded: bool,
-    /// The saved buckets, each with the bytes that it counts against a store's quota.
+    /// The saved buckets, each with the number of bytes that it counts against a store's quota.
     pub(crate) buckets: BTreeMap<u16, u64>,
     /// Whether the agent is durable and not empty. A store is empty without keys and leases, and
     /// any other agent if it has no timers, and its snapshot is that of a new agent.

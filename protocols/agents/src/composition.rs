@@ -51,6 +51,8 @@ pub struct AgentSpec {
     /// [`Turn::attribute`](crate::Turn::attribute).
     pub attributes: BTreeMap<String, String>,
     /// The receivers of each of the agent's routes, each written as `AGENT` or `AGENT.PORT`.
+    /// `AGENT` is the receiver's name, and `PORT` is a label by which the receiver tells its inputs
+    /// apart.
     pub routes: BTreeMap<String, Vec<String>>,
     /// The number of replicas of the agent, or of each shard. Unless they form a chain, a majority
     /// of them must be up.

@@ -23,7 +23,7 @@ pub(crate) struct Envelope {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
     /// An encoded [`Entry`](crate::message::Entry) for the receiver's log: a message, a chunk of a
-    /// bucket, or a migration probe.
+    /// bucket, or the probe that detects the end of a key-value store's key migration.
     Entry(Vec<u8>),
     /// The endpoint `by` has applied the messages from this envelope's receiver up to position
     /// `at`.
@@ -36,7 +36,8 @@ pub(crate) enum Content {
         after: u64,
         outgoing: OutboxEntry,
     },
-    /// The destination of a move has committed `arrived` bytes. `moved` is (bucket, move number).
+    /// The group to which a bucket is moving has committed `arrived` bytes of it. `moved` is
+    /// (bucket, move number), and the move number grows with each move of the bucket.
     ChunkAck { moved: (u16, u64), arrived: u64 },
     /// A read that bypasses the log.
     Query { id: QueryId, query: Query },

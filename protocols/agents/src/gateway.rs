@@ -90,7 +90,7 @@ pub(crate) struct Gateway {
     pub(crate) unsent: Vec<BucketAddress>,
     /// The position of the last reply received from each bucket, for deduplication.
     answered: BTreeMap<BucketAddress, Position>,
-    /// The bytes of waiting requests, by agent id. Agents without any have no entry.
+    /// The total size in bytes of waiting requests, by agent id. Agents without any have no entry.
     backlogs: BTreeMap<u64, usize>,
     /// The size in bytes of a client's or an agent's backlog beyond which a client that adds to it
     /// is throttled.

@@ -52,7 +52,7 @@ pub struct Alone<A> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct TimerId {
     due: Duration,
-    /// The index of the turn that set it.
+    /// The index of the turn (the handling of one message) that set it.
     set_by: u64,
     /// How many timers that turn had already set for the same time.
     rank: u32,
@@ -69,7 +69,8 @@ impl<A: Agent> Alone<A> {
         self.handle("", client, message.as_bytes())
     }
 
-    /// Sends a message as another agent whose route leads to this port, and returns the answers.
+    /// Sends a message as another agent whose route leads to `port`, the label by which this agent
+    /// tells its inputs apart, and returns the answers.
     pub fn tell(&mut self, port: &str, message: &str) -> Vec<String> {
         let address = BucketAddress {
             agent: 1,

@@ -417,7 +417,8 @@ impl<'a> Entry<'a> {
 /// A message or reply that stays in a bucket's outbox until its receiver acknowledges it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OutboxEntry {
-    /// A message to an agent's `port`. `reply_port` is empty if no reply is expected.
+    /// A message to an agent's `port`, the label by which that agent tells its inputs apart.
+    /// `reply_port` is empty if no reply is expected.
     Message {
         port: Box<str>,
         reply_port: Box<str>,
@@ -444,7 +445,7 @@ pub(crate) enum OutboxEntry {
 
 impl OutboxEntry {
     /// Returns (server incarnation, request number, reply), unless the entry is addressed to an
-    /// agent.
+    /// agent. The incarnation identifies one run of the server's process.
     pub(crate) fn into_answer(self) -> Option<(u64, u64, Reply)> {
         match self {
             Self::Answer {

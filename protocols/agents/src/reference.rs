@@ -154,7 +154,7 @@ struct Sent {
 struct Message {
     step: u64,
     port: Box<str>,
-    /// The port at which the sender receives answers.
+    /// The port (the label of an agent's input) at which the sender receives answers.
     answers: Box<str>,
     body: Vec<u8>,
 }

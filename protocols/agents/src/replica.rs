@@ -147,7 +147,8 @@ pub(crate) struct Outputs {
     pub(crate) envelopes: Vec<Envelope>,
     /// Writes to the journal in order, each with the index of its group.
     pub(crate) records: Vec<(usize, ToStore)>,
-    /// Replies to this server's clients, as (server incarnation, request number, reply).
+    /// Replies to this server's clients, as (server incarnation, request number, reply). The
+    /// incarnation identifies one run of the server's process.
     pub(crate) answers: Vec<(u64, u64, Reply)>,
     pub(crate) events: Vec<AgentsEvent>,
     /// Groups whose replica has skipped messages, because it has installed a snapshot.

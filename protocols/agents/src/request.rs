@@ -12,7 +12,8 @@ use chatroom_replica::sessions::RequestId;
 
 /// The command that opens a session with any agent.
 const OPEN: &[u8] = b"@grid session";
-/// The prefix of a request in a session, before `ID NUMBER MESSAGE`.
+/// The prefix of a request in a session, before `ID NUMBER MESSAGE`: the session's id, the
+/// request's number in the session, and the message for the agent.
 const ONCE: &[u8] = b"@grid once ";
 /// The start of a logged request that has a [`Header`]. No request that was logged before version 2
 /// of the log format begins with these bytes: clients sent UTF-8, and servers sent varints in their

@@ -79,11 +79,13 @@ use versions::{Versions, owner};
 const LOG: VolumeId = VolumeId(0);
 /// The interval between ticks, which run only while work is pending.
 const TICK: Duration = Duration::from_millis(100);
-/// The command with which a client asks that each multi-line reply be preceded by `@lines COUNT`.
+/// The command with which a client asks that each multi-line reply be preceded by `@lines COUNT`,
+/// where `COUNT` is its number of lines.
 const COUNT_LINES: &str = "@grid lines";
 /// The size in bytes at which a frame to a peer is sent without waiting for more items.
 const FRAME: usize = 32 << 10;
-/// The maximum size of a client's frame in bytes: enough for a `cas` of two of the largest values.
+/// The maximum size of a client's frame in bytes: enough for a compare-and-set (`cas`) with two of
+/// the largest values.
 const MAX_CLIENT_FRAME: usize = (2 << 20) + (64 << 10);
 /// The first frame with which a client shows that it sends length-prefixed frames. It is needed
 /// unless the first agent is a key-value store, because a line for another agent may begin with a
@@ -91,7 +93,8 @@ const MAX_CLIENT_FRAME: usize = (2 << 20) + (64 << 10);
 const FRAMED_GREETING: &[u8] = b"5-codes";
 /// The pause between two chunks of a snapshot, which lets other work run.
 const SNAPSHOT_PAUSE: Duration = Duration::from_micros(100);
-/// The journal owners of the server's own records: its disk id and its table of agents.
+/// Each journal record has an owner id, which usually names the replica that wrote it. `DISK` and
+/// `TABLE_RECORD` are the ids for the server's own records: its disk id and its table of agents.
 const DISK: Owner = 0;
 const TABLE_RECORD: Owner = 1;
 
@@ -113,7 +116,8 @@ pub struct Agents {
     format: Format,
     is_ephemeral: bool,
     times: Times,
-    /// [`Limits::lag`], from which the bounds of flow control derive.
+    /// [`Limits::lag`], the limit in bytes on a link's send queue, from which the bounds of flow
+    /// control derive.
     lag: usize,
     /// The maximum size in bytes of a message in a client's frame. From format 2 on, it does not
     /// apply to key-value stores.

@@ -190,8 +190,9 @@ pub(crate) struct Stream {
 pub(crate) struct Effects {
     /// The server of the replica.
     pub(crate) server: u32,
-    /// Replies to this server's clients, as (server incarnation, request number, reply). The local
-    /// replica has computed these, so they don't go through the outbox.
+    /// Replies to this server's clients, as (server incarnation, request number, reply). The
+    /// incarnation identifies one run of the server's process. The local replica has computed
+    /// these, so they don't go through the outbox.
     pub(crate) answers: Vec<(u64, u64, Reply)>,
     /// The streams from agents that need an acknowledgement, as (bucket, sender, sender's epoch).
     pub(crate) acks: BTreeSet<(u16, Endpoint, u64)>,
@@ -232,7 +233,7 @@ pub(crate) struct Effects {
     pub(crate) batch: Option<Batch>,
     /// Whether a replay of the value would depend on the user's code.
     pub(crate) ran_user_code: bool,
-    /// The first mistake of the agent that is worth a line in the server's log.
+    /// A warning for the server's log about the agent's first mistake.
     pub(crate) warning: Option<String>,
 }
 
@@ -255,7 +256,7 @@ pub struct Observed {
     pub index: u64,
     /// The time that the agent saw as [`Turn::now`](crate::Turn::now).
     pub now: Duration,
-    /// The port at which the message arrived.
+    /// The port at which the message arrived: the label by which the agent tells its inputs apart.
     pub port: Box<str>,
     /// The sender of the message.
     pub sender: Address,

@@ -1,6 +1,7 @@
-//! The configuration manager of the lab's chain, which the paper calls the master. The lab has no
-//! separate process for it, so the tail does the job: it removes failed members, and admits new
-//! ones at the head. If the tail fails, its predecessor takes over.
+//! The configuration manager of the lab's chain, which van Renesse and Schneider's paper on chain
+//! replication calls the master. The lab has no separate process for it, so the tail does the job:
+//! it removes failed members, and admits new ones at the head. If the tail fails, its predecessor
+//! takes over.
 //!
 //! Each server broadcasts its [`Status`], and all decisions are derived from the latest ones.
 //! This is safe only if a lost connection means that the peer has crashed. A partition can produce

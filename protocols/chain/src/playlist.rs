@@ -53,7 +53,7 @@ pub(crate) struct Playlist {
     urls: BTreeMap<String, String>,
     /// The number of updates applied.
     pub(crate) applied: usize,
-    /// The bytes that the applied updates count against [`HISTORY_MAX`].
+    /// The number of bytes that the applied updates count against [`HISTORY_MAX`].
     pub(crate) cost: usize,
 }
 

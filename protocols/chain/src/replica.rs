@@ -7,7 +7,8 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::ops::Range;
 
-/// The replicas of a chain, as decided by a configuration manager (the paper's master).
+/// The replicas of a chain, as decided by a configuration manager (the master in van Renesse and
+/// Schneider's paper on chain replication).
 ///
 /// From one configuration to the next, the manager may remove any replicas and add new ones in
 /// front of the head. The others keep their order. The chain stays available as long as its tail

@@ -1,4 +1,6 @@
 //! The lab's server: connects a replica, its membership and the playlist with peers and clients.
+//!
+//! An update is *stable* once the tail has it. A replica's *history* is its sequence of updates.
 
 use crate::command::{self, Command, CrashPoint};
 use crate::event::ChainEvent;

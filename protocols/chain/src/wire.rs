@@ -9,7 +9,12 @@
 //! ```
 //!
 //! An `UPDATE` is a client's `add` or `delete` command. A `GEN` is a server's generation, as two
-//! numbers: its incarnation, and its attempt to join.
+//! numbers: its incarnation (one run of its process), and its attempt to join. `CONFIGURATION` is
+//! the number of the sender's configuration, and `NUMBER` an update's sequence number. `LENGTH` is
+//! how many updates the sender has, and `STABLE` how many of them the tail is known to have. `TAIL`
+//! is the id of the tail that the sender asks for admission. `VERSION` is the version of a tail's
+//! *view*, its list of members. Each member has an `ID`, and `SINCE` is the version that admitted
+//! it.
 
 use crate::command::{self, Command};
 use crate::membership::{Generation, Member, Role, Status, View};

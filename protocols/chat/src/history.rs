@@ -1,4 +1,5 @@
-//! The most recent lines sent to watchers, which a new watcher can request.
+//! The most recent lines sent to watchers (clients that have sent `watch`), which a new watcher can
+//! request.
 
 use crate::log::Log;
 use alloc::format;

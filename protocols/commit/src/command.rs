@@ -17,7 +17,8 @@ pub enum CrashPoint {
     AfterVote,
     /// `crashAfterAck`: once the acknowledgement of a pre-commit was sent.
     AfterAck,
-    /// `crashVoteREQ IDS`: as the coordinator, once the vote request was sent to these servers.
+    /// `crashVoteREQ IDS`: as the coordinator, once the vote request was sent to the servers whose
+    /// ids `IDS` lists.
     VoteReq(Servers),
     /// `crashPartialPreCommit IDS`: once the pre-commit was sent to these servers.
     PreCommit(Servers),

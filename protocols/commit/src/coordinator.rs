@@ -1,5 +1,8 @@
 //! The coordinator of three-phase commit, which runs clients' transactions one round at a time. The
 //! [termination protocol](crate::termination) reuses its pre-commit and decision steps.
+//!
+//! A *round* is the transactions that run together. A *slot* is a transaction's position in the
+//! global order.
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};

@@ -1,5 +1,7 @@
 //! Actions deferred until the log is durable, so that no message or `get` reveals state that a
 //! crash could undo.
+//!
+//! A *round* is the transactions that run together.
 
 use crate::message::{Message, Mode};
 use crate::playlist::Playlist;

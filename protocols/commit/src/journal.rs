@@ -1,5 +1,8 @@
 //! The write-ahead log of both commit protocols: buffers records so that they share a sync, tracks
 //! which are durable, and discards those that a snapshot replaces.
+//!
+//! A *round* is the transactions that run together. It is *committable* at a server that has its
+//! pre-commit.
 
 use crate::round::PendingRound;
 use crate::words::to_line;

@@ -8,6 +8,8 @@
 //! - `commit`, `abort`: a decision.
 //! - `up`: the servers known to be up, from which recovery determines the last to fail.
 //! - `state`: the whole playlist, which replaces all earlier records.
+//!
+//! A *rank* is a coordinator's epoch: its term, and a counter within that term.
 
 use crate::CommitEvent;
 use crate::journal::Journal;

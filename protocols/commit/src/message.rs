@@ -1,4 +1,7 @@
 //! Messages between servers, one line each.
+//!
+//! A *rank* is a coordinator's epoch: its term, and a counter within that term. A *round* is the
+//! transactions that run together. A *slot* is a transaction's position in the global order.
 
 use crate::round::{PendingRound, Report, Round};
 use crate::servers::Servers;

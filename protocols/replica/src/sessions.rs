@@ -17,8 +17,9 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Role};
 
-/// The capacity under the first version of the rules, and under later ones. Every snapshot includes
-/// the table, so long replies get little room.
+/// The capacity of the table of sessions under the first version of the service's rules for
+/// applying commands, and under later versions. Every snapshot includes the table, so long replies
+/// get little room.
 const CAPACITY_V0: Capacity = Capacity {
     sessions: 1_024,
     reply_bytes: usize::MAX,
@@ -31,9 +32,9 @@ const CAPACITY: Capacity = Capacity {
 /// Wraps a state machine with client sessions, so that a retried command takes effect only once.
 ///
 /// `session` opens one, and the reply is `session ID`. `@ID NUMBER COMMAND` is a command in that
-/// session. Numbers increase; a command that repeats the last number gets the same reply again.
-/// Commands without a session are applied every time they are sent, as are those whose reply is an
-/// `Unavailable` error or not a `Reply::Client`.
+/// session, where `NUMBER` is the command's sequence number. Numbers increase; a command that
+/// repeats the last number gets the same reply again. Commands without a session are applied every
+/// time they are sent, as are those whose reply is an `Unavailable` error or not a `Reply::Client`.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Sessions<S> {
     sessions: SessionTable<CachedReply>,

@@ -466,7 +466,8 @@ pub enum Reply {
     AllClients(String),
     /// Makes every server send `delivered SENDER COMMAND` to its watchers, at no cost if it has
     /// none. A server that skips commands by installing a snapshot sends `gap SENDER COUNT`
-    /// instead.
+    /// instead. `SENDER` is the id of the server that received the commands, and `COUNT` is how
+    /// many were skipped.
     ///
     /// `COMMAND` is the raw log entry, so this does not suit a service wrapped in
     /// [`Sessions`](crate::Sessions), which adds a header.

@@ -17,9 +17,9 @@ const FULL_PERCENT: u64 = 99;
 /// How much of its quota a service uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// The bytes that count against the quota.
+    /// The number of bytes that count against the quota.
     pub used: usize,
-    /// The bytes beyond which writes are refused.
+    /// The size in bytes beyond which writes are refused.
     pub quota: usize,
 }
 

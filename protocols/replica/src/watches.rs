@@ -16,7 +16,7 @@ use core::ops::Bound::{Included, Unbounded};
 /// How long a watch waits if its request has no prefix `wait MS`, or while it holds up later
 /// requests of its client.
 pub const DEFAULT_WAIT: Duration = Duration::from_millis(1_000);
-/// The largest `MS` of `wait MS`.
+/// The longest wait in milliseconds that the prefix `wait MS` may ask for.
 pub const MAX_WAIT_MILLIS: u64 = 600_000;
 /// Watches expire up to this much late, so that many share a timer and a read index.
 const EXPIRY_SLACK: Duration = Duration::from_millis(50);

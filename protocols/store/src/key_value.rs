@@ -55,15 +55,17 @@ const RESTORE_SLACK: usize = 96;
 /// 40 MiB; as an agent it has that agent's quota.
 ///
 /// A key is a word. In keys and values, `%XX` stands for any byte; a value may contain spaces.
-/// Clients that send frames write both unescaped, after their lengths. `cas` replaces a value if it
-/// equals OLD, where `-` means that there is none, and `%2d` is the value `-`.
+/// Clients that send frames write both unescaped, after their lengths. `cas KEY OLD NEW` replaces a
+/// key's value by `NEW` if it equals `OLD`, where `-` means that there is none, and `%2d` is the
+/// value `-`.
 ///
 /// The store also has transactions, leases whose keys are deleted on expiry, and watches that start
 /// from a revision. docs/REPLICATED.md lists the commands.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct KeyValue {
     rules: Rules,
-    /// Each pair's tag is the revision of its last write, less `base_revision`.
+    /// Each pair's tag, the number that is stored with it, is the revision of its last write, less
+    /// `base_revision`.
     pairs: Pairs,
     /// Keeps the tags short, and lets a restore raise the revisions of all keys at once.
     base_revision: u64,
@@ -246,7 +248,8 @@ impl StateMachine for KeyValue {
         }
     }
 
-    /// Writes each key and value as `LENGTH-BYTES`.
+    /// Writes each key and value as `LENGTH-BYTES`: its length in decimal, a hyphen, and its raw
+    /// bytes.
     fn frame(line: &str) -> Cow<'_, [u8]> {
         // How many words are copied unchanged at first, and how many words there are at most: a
         // value may contain spaces.

@@ -1,4 +1,6 @@
 //! The simulated servers of each protocol.
+//!
+//! The *explorer* is the model checker. A *driver* does the I/O for a server's logic.
 
 use crate::InjectedBug;
 use chatroom_cli::commit_by::CommitBy;

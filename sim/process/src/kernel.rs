@@ -1,4 +1,7 @@
 //! A simulated kernel: sockets with their buffers, between a driver and the engine's network.
+//!
+//! The *driver* is the production code that does a server's I/O, and the *engine* is the
+//! simulator's event loop. A *remote* is a server that can be dialled.
 
 use crate::disk::DriverDisk;
 use crate::event::DriverEvent;
@@ -13,7 +16,7 @@ use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::rc::Rc;
 
-/// The address of remote 0. The others follow it.
+/// The IPv4 address of remote 0, as a number. The other remotes have the following addresses.
 const REMOTES: u32 = 0x0a00_0000;
 /// The least and the most bytes that fit into each buffer of a socket. Each process draws its own
 /// size.

@@ -3,6 +3,8 @@
 //!
 //! A simulated *process* contains a *machine* (a server's logic without I/O) and the production
 //! *driver* that does its I/O. The *engine* is the simulator's event loop.
+//!
+//! A connection's *slot* is its index in a table of connections.
 
 use crate::event::{DriverDiskEvent, DriverEvent};
 use crate::process::Process;

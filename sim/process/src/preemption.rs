@@ -2,6 +2,9 @@
 //!
 //! The engine pauses a process only between two calls. Here one scenario runs once for each of its
 //! system calls, with a long pause before that call, during which clients connect and send.
+//!
+//! A *machine* is a server's logic without I/O, the *driver* is the production code that does its
+//! I/O, and the *engine* is the simulator's event loop.
 
 use crate::disk::DriverDisk;
 use crate::kernel::{Descriptor, Kernel};
@@ -111,7 +114,7 @@ impl Event for NoEvent {
 /// A machine that records what is wrong with the times that it is given.
 #[derive(Debug, Default)]
 struct Probe {
-    /// When each client was last heard, by slot.
+    /// When each client was last heard, by the index of its connection.
     heard: Vec<Instant>,
     actions: VecDeque<Action<NoEvent>>,
     last_timeout: Instant,

@@ -63,7 +63,8 @@ pub struct Process<M: Machine, const INJECTED_BUG: u8 = 0> {
     shared: Rc<Shared<M::Event>>,
     remotes: Remotes,
     disk: SimDisk,
-    /// The readiness that the process waits for on each connection, indexed by the machine's slot.
+    /// The readiness that the process waits for on each connection, by the connection's index in
+    /// the machine's table of connections.
     watched: Vec<Option<Watched>>,
     /// Whether each listener accepts connections.
     accepts: Vec<bool>,

@@ -13,7 +13,7 @@ use chatroom_sim::sometimes::Sometimes;
 use chatroom_sim::subject::Subject;
 use chatroom_sim::trace::Record;
 
-/// A world whose machines run in [`Process`]es.
+/// A world (the creator of a simulated run's servers) whose servers run in [`Process`]es.
 #[derive(Clone, Copy, Debug)]
 pub struct Processes<W, const INJECTED_BUG: u8 = 0>(W);
 

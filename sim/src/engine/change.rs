@@ -1,4 +1,5 @@
-//! The effects of the plan's changes.
+//! The effects of a plan's changes. A *plan* is the schedule of one simulated run, and a *change*
+//! is one fault, repair or client action in it.
 
 use super::{Flow, Run};
 use crate::net::direction::DirectionState;

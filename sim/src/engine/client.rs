@@ -1,4 +1,5 @@
-//! External clients: they connect to a listener, send what the plan says, and read.
+//! External clients: they connect to a listener, send what the plan (the run's schedule) says, and
+//! read.
 
 use super::{Flow, Run};
 use crate::names::Client;

@@ -1,4 +1,5 @@
-//! Reports breaches of the contract between a machine and its driver.
+//! Reports breaches of the contract between a *machine*, a server's logic without I/O, and the
+//! *driver* that does its I/O.
 
 use super::{Flow, Run};
 use crate::observer::Violation;

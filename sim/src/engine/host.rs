@@ -47,7 +47,7 @@ pub(super) struct HostState {
     pub(super) accept_failed: bool,
     /// Whether a shutdown was requested while it was paused.
     pub(super) stop: bool,
-    /// The connections of the machine's handles, by slot.
+    /// The connections of the machine's handles, by each handle's index (its slot).
     pub(super) slots: Vec<Option<Slot>>,
     pub(super) listeners: Vec<ListenerState>,
     pub(super) clock: Clock,

@@ -415,8 +415,8 @@ impl<'a> Run<'a> {
         self.change_at = event.min(heal);
     }
 
-    /// Applies the next change of the plan, or the heal, which comes before the changes of the same
-    /// moment.
+    /// Applies the next change of the plan, or the heal (the end of all faults), which comes before
+    /// the changes of the same moment.
     fn next_change(&mut self) -> Flow {
         self.now = self.change_at;
         if !self.healed && self.now == self.plan.phases.heal.as_micros() {

@@ -1,7 +1,9 @@
 //! Lets clients send ids that servers chose, which a plan cannot know in advance.
 //!
-//! In a plan with `note recall lease session`, `{lease 2/0}` in a `say` stands for the second word
-//! of the last reply to client 2/0 that began with `lease`. If there was none yet, nothing is sent.
+//! A *plan* is the schedule of one simulated run, in which `say` makes a client send bytes. In a
+//! plan with the line `note recall lease session`, `{lease 2/0}` in a `say` stands for the second
+//! word of the last reply to client 0 of host 2 that began with `lease`. If there was none yet,
+//! nothing is sent.
 
 use crate::names::Client;
 use crate::plan::Plan;

@@ -7,7 +7,8 @@ use chatroom_machine::{Checked, Instant, Machine, VolumeId, VolumeKind};
 use std::rc::Rc;
 
 impl<M: Model> State<M> {
-    /// Reports the durable records to a machine that is about to start.
+    /// Reports the durable records to a machine (a server's logic without I/O) that is about to
+    /// start.
     pub(super) fn recover(
         &mut self,
         host: u8,

@@ -1,5 +1,8 @@
 //! Breadth-first search through all states: the first violation found has one of the shortest
 //! paths.
+//!
+//! The search uses sleep sets: a step is *asleep* in a state if it need not be tried there, because
+//! another order of the same steps covers it.
 
 use super::state::{Budget, Shared, State};
 use super::step::Step;

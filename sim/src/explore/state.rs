@@ -190,7 +190,7 @@ pub(super) struct Budget {
 /// A state of the grid.
 pub struct State<M: Model> {
     pub(super) nodes: Vec<Node<M::Server, M::Memory>>,
-    /// Sorted by wire.
+    /// The connections, sorted by their ids (`Wire`).
     pub(super) links: Vec<Rc<Link<M::End>>>,
     /// Indexed by dialler and dialled server: the number of dials, and whether one was refused
     /// since either server last started.

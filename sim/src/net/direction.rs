@@ -31,7 +31,8 @@ impl DirectionState {
         }
     }
 
-    /// Returns whether a cut or a clog blocks the direction.
+    /// Returns whether a cut (which drops bytes) or a clog (which holds them back) blocks the
+    /// direction.
     pub(crate) const fn blocked(&self) -> bool {
         self.cut || self.clogged
     }

@@ -1,4 +1,5 @@
-//! One direction of a link: the bytes between the writer and the machine that reads them.
+//! One direction of a link: the bytes between the writer and the machine (a server's logic) that
+//! reads them.
 
 use crate::random::Choice;
 use std::collections::VecDeque;

@@ -146,7 +146,7 @@ impl DiskFamilies {
         flips: false,
     };
 
-    /// Returns the faults of a profile.
+    /// Returns the kinds of disk faults that a fault profile allows.
     #[must_use]
     pub fn of(profile: Profile, choice: Choice) -> Self {
         match profile {
@@ -213,8 +213,9 @@ pub fn add_old_disk(plan: &mut Plan, choice: Choice) {
 }
 
 /// Adds faults of a host's disk, with the deaths and starts that go with them, between the warm-up
-/// and the heal, and one more start after the heal. For worlds whose machines have volumes: for
-/// others a power cut is an ordinary death, and the other faults do nothing.
+/// and the heal (the end of all faults), and one more start after the heal. This is for servers
+/// that store data on disk: for others a power cut is an ordinary death, and the other faults do
+/// nothing.
 pub fn add_disk_faults(plan: &mut Plan, host: Host, families: DiskFamilies, choice: Choice) {
     let begin = plan.phases.warm_up.as_micros();
     let heal = plan.phases.heal.as_micros();

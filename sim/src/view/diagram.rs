@@ -1,5 +1,8 @@
 //! What both drawings share: the order of the lanes, and the arrows and bands derived from the
 //! records.
+//!
+//! The drawings are the HTML page and the SVG picture of a run. A *lane* is the timeline of one
+//! host, of one client or of the *plan*, the run's schedule. A *record* is one event.
 
 use crate::names::Host;
 use crate::plan::{Change, Connects, Direction, DiskFault, Plan};

@@ -1,5 +1,5 @@
-//! Renders a run as SVG, with a column for each lane, a row for each record with its text beside
-//! it, and time running downwards.
+//! Renders a run as SVG, with a column for each lane (the timeline of one host or client), a row
+//! for each record (event) with its text beside it, and time running downwards.
 
 use super::Page;
 use super::diagram::{Arrow, ArrowKind, Band, BandKind, Diagram, index_of};

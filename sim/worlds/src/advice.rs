@@ -1,5 +1,5 @@
-//! Warns about a plan that was written for another protocol. Its run would pass without testing
-//! anything.
+//! Warns about a plan (the schedule of one simulated run) that was written for another protocol.
+//! Its run would pass without testing anything.
 
 use chatroom_core::{Limits, MASTERS, Protocol};
 use chatroom_sim::names::Client;

@@ -31,8 +31,8 @@ pub const ARRIVAL: &str = "arrival";
 type Server = Node<Services>;
 type StoreServer = Paxos<Store, Broken>;
 
-/// The clients of the chat: one that talks during the faults, and one that talks and reads
-/// afterwards. Those of the store have lower numbers.
+/// The numbers of the chat's clients: one that talks during the faults, and one that talks and
+/// reads afterwards. Those of the store have lower numbers.
 const TALKER: u8 = 100;
 const READER: u8 = 101;
 

@@ -1,5 +1,8 @@
 //! Links and disks that stay slow for a whole run. They do not count as faults: a group must make
 //! progress with them, and only its deadlines are extended.
+//!
+//! A *plan* lists the requests and faults of one simulated run, and its *notes* are key-value
+//! settings.
 
 use chatroom_core::Times;
 use chatroom_machine::Duration;
@@ -14,7 +17,7 @@ const TIMES: (&str, &str) = ("times", "wan");
 const ORDINARY: u64 = 5 * MS;
 
 /// In one plan in four, makes the links, the disks or both slow for the whole run, and extends the
-/// run. Does nothing with the profile `bytes`.
+/// run. Does nothing with the fault profile `bytes`, which damages bytes in transit.
 pub(crate) fn draw(plan: &mut Plan, profile: Profile, choice: Choice) {
     let choice = choice.on("slow");
     let what = choice.on("what").below(16);

@@ -5,6 +5,8 @@
 //! address. Nobody can tell whether an answer will follow, so the request keeps its position for as
 //! long as that harms nobody: a long poll may last for hours. It times out only if it holds back a
 //! later reply, or the connection's input.
+//!
+//! A *tick* is one period of the server's timer, and is the unit in which these timeouts count.
 
 use crate::reply::{Reply, Style};
 use crate::window::find;
@@ -20,8 +22,8 @@ const MIN_REQUESTS: usize = 4_096;
 pub(crate) struct Pipeline {
     /// The open requests, in ascending order of request number.
     slots: VecDeque<Slot>,
-    /// The bytes reserved for the open requests and their replies. The pipeline is full when this
-    /// exceeds `budget`.
+    /// The number of bytes reserved for the open requests and their replies. The pipeline is full
+    /// when this exceeds `budget`.
     bytes: usize,
     budget: usize,
     /// How many open requests are [`State::Ready`].

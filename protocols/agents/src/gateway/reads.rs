@@ -36,7 +36,7 @@ pub(crate) struct Readers {
 pub(crate) struct Reads {
     /// Bounded by [`Gateway::has_room_for_reads`].
     pub(crate) queue: VecDeque<Read>,
-    /// The bytes of the requests in `queue`.
+    /// The total size in bytes of the requests in `queue`.
     size: usize,
     pub(crate) batch: Option<Batch>,
     /// Since when the watch or scan at the front has been retried without progress.

@@ -234,7 +234,8 @@ impl Replica {
     }
 
     /// Sends the next chunk of each outgoing bucket, unless one is already in flight. Sends nothing
-    /// until the leader's checksum has confirmed the outputs of the value that started a move.
+    /// until the outputs of the log value that started a move are known to match the leader's
+    /// checksum of them.
     pub(super) fn send_buckets(&mut self, env: ReplicaEnv<'_>, outputs: &mut Outputs) {
         self.claim_orphans(env, outputs);
         if self

@@ -25,7 +25,8 @@ pub(crate) enum ToReplica {
         slot: u64,
         offset: u64,
     },
-    /// The sender will fetch no more of the snapshot of `slot`. Needs format 2.
+    /// The sender will fetch no more of the snapshot of `slot`. Needs version 2 of the servers'
+    /// message format.
     DeclineSnapshot {
         slot: u64,
     },

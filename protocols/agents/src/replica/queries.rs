@@ -34,7 +34,7 @@ pub(crate) struct Queries {
     /// replies from the log, they wait until the leader's checksum of that slot's outputs is
     /// committed and matches, since this replica may have diverged.
     held: VecDeque<(u64, QueryId, QueryResult)>,
-    /// The bytes in `queue` and `held`.
+    /// The total size in bytes of `queue` and `held`.
     size: usize,
     /// The leader's log time, the clock with which it timestamps log entries, at the latest read
     /// index.

@@ -1,5 +1,6 @@
 //! The built-in types in groups of one replica, on a network that loses and reorders. Unlike the
-//! simulator, these tests choose when each group changes its format.
+//! simulator, these tests choose when each group changes its *format*, the version of the rules by
+//! which it applies its log.
 
 use super::{Outputs, Replica, ReplicaEnv};
 use crate::agent::{Address, Origin};
@@ -132,7 +133,8 @@ impl Grid {
         grid
     }
 
-    /// Installs a table. New groups must come last in it, and start in `format`.
+    /// Installs a version of the cluster metadata. New groups must come last in it, and start in
+    /// `format`.
     fn install(&mut self, table: Table, format: Format) {
         self.directory = Directory::new(table.into(), &composition(&[]).types).unwrap();
         self.formats.resize(self.directory.groups.len(), format);

@@ -66,9 +66,9 @@ impl Agents {
     }
 
     /// Returns the fields of the status for a client. A client of the standalone store
-    /// (`--protocol kv`) sends frames and selects no agent. Such a client looks for the leader by
-    /// the field `role`, and rejects a server whose status has the field `leads`, so it gets only
-    /// `role`.
+    /// (`--protocol kv`) sends length-prefixed frames and selects no agent. Such a client looks for
+    /// the leader by the field `role`, and rejects a server whose status has the field `leads`, so
+    /// it gets only `role`.
     pub(super) fn describe_for(&self, cx: &Cx<'_>, client: Conn) -> String {
         if !cx.is_framed(client)
             || self.gateway.agent_of(client).is_some()

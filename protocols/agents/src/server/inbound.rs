@@ -1,4 +1,6 @@
 //! Decodes the frames from peers, and passes each item to its handler.
+//!
+//! A *frame* is a batch of encoded messages, each of which is an *item*.
 
 use super::backup::Call;
 use super::{Agents, Cx};

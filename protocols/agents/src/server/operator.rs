@@ -29,9 +29,11 @@ const RESET: &str = "reset ";
 /// separated by tabs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order<'a> {
-    /// `@grid want WHAT`: adds `servers COUNT`, `remove SERVER`, `zone SERVER NAME`,
-    /// `agent SETTINGS` or `reset AGENT` to this connection's desired configuration, which the next
-    /// `plan` or `apply` consumes. `COUNT` defaults to that of the server's file. Has no reply.
+    /// `@grid want ITEM`: adds one of the items `servers COUNT`, `remove SERVER`,
+    /// `zone SERVER NAME`, `agent SETTINGS` or `reset AGENT` to this connection's desired
+    /// configuration, which the next `plan` or `apply` consumes. `COUNT` is the number of servers,
+    /// by default that in this server's configuration file. `SERVER` is a server's id, and
+    /// `SETTINGS` is an agent's name and settings, as in `stock type=kv voters=3`. Has no reply.
     Want(&'a str),
     /// `@grid plan`: replies `plan VERSION`, then the steps that lead from that table version to
     /// the desired configuration. Changes nothing.

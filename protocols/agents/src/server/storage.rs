@@ -16,8 +16,8 @@ pub(super) const MAX_STEP: usize = 3 << 20;
 /// overwritten value stays in memory.
 const CHECKPOINT_PACE: u64 = 8;
 /// The table of agents is stored again once the records since its last copy exceed this multiple of
-/// its size, or of `high_water` if that is larger. This bounds the memory of a restart, which must
-/// buffer the records that precede the first table in the journal.
+/// its size, or of the configured byte limit `high_water` if that is larger. This bounds the memory
+/// of a restart, which must buffer the records that precede the first table in the journal.
 const TABLE_INTERVAL: u64 = 16;
 
 /// What the background work remembers from its last round.
@@ -28,7 +28,7 @@ pub(super) struct Pacing {
     /// The same count when the table was last stored again.
     logged_at_table: u64,
     /// How many large snapshots are being sent to peers, and how many are being received. Each such
-    /// transfer holds a permit.
+    /// transfer holds one of a limited number of permits.
     permits: [usize; 2],
 }
 

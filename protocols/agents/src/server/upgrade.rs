@@ -1,8 +1,9 @@
-//! Decides when a grid adopts the latest [`Format`].
+//! Decides when a grid (a cluster of servers) adopts the latest [`Format`], the version of its
+//! stored records and messages.
 //!
 //! A server that sees all others support the format adopts it, and tells its peers before it sends
-//! them anything else. Links and the journal keep their order, so whoever holds data in the new
-//! format has already stored a record that earlier releases refuse.
+//! them anything else. Links and the write-ahead log keep their order, so whoever holds data in the
+//! new format has already stored a record that earlier releases refuse.
 
 use super::{Agents, Cx, DISK};
 use crate::event::AgentsEvent;

@@ -24,7 +24,8 @@ impl Agents {
     }
 
     /// Returns ` quota=[GROUP:LEVEL,…]` for up to `most` groups that are running out of room, or
-    /// nothing if none is.
+    /// nothing if none is. `GROUP` is a replica group's name, and `LEVEL` a word that says how full
+    /// it is.
     pub(super) fn describe_usage(&self, most: usize) -> String {
         let levels = self
             .usages()

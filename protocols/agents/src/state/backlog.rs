@@ -56,14 +56,14 @@ impl Bounds {
 /// outputs that are held back until they are confirmed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backlog {
-    /// The bytes of unacknowledged messages to agents.
+    /// The total size in bytes of unacknowledged messages to agents.
     outboxes: usize,
     pub(super) timers: usize,
     pub(super) replies: ReplySizes,
 }
 
-/// The bytes of replies, counted per server so that one that is down or busy does not hold up the
-/// others.
+/// The total size in bytes of replies, counted per server so that one that is down or busy does not
+/// hold up the others.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplySizes(BTreeMap<u32, usize>);
 

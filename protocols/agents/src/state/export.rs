@@ -49,7 +49,8 @@ pub(crate) struct Holding {
     /// The number of the bucket's last move, and whether this group holds the bucket rather than
     /// sends it. Of two copies of a bucket, the one with the higher rank is newer.
     pub(crate) rank: (u64, bool),
-    /// The bytes that count against a store's quota, or `None` if the bucket has no state.
+    /// The number of bytes that count against a store's quota, or `None` if the bucket has no
+    /// state.
     pub(crate) used: Option<u64>,
 }
 

@@ -139,8 +139,8 @@ impl State {
         })
     }
 
-    /// Returns whether there is room to handle a message from `senders`. `replied` has the bytes of
-    /// replies that the current value has already caused.
+    /// Returns whether there is room to handle a message from `senders`. `replied` counts the bytes
+    /// of replies that the current value has already caused.
     fn has_room(&self, senders: Senders, replied: &ReplySizes) -> bool {
         match senders {
             Senders::Agents => self.pressure() < Backpressure::Agents,

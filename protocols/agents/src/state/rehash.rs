@@ -34,8 +34,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The ports at which a store's buckets send each other key-value pairs, the names of conflicting
-/// keys, and forwarded requests.
+/// The ports (labels of an agent's inputs) at which a store's buckets send each other key-value
+/// pairs, the names of conflicting keys, and forwarded requests.
 const PAIR: &str = "pair";
 const CONFLICT: &str = "conflict";
 const FORWARDED: &str = "forwarded";

@@ -41,7 +41,8 @@ use waiters::Waiters;
 pub(crate) const ISSUING_BUCKET: u16 = 0;
 /// The start of the reply to [`Header::Verify`]. The range of issued ids follows as two varints.
 const ISSUED: &[u8] = b"issued ";
-/// A group holds one session for this many bytes of [`Limits::high_water`]: 65,536 by default.
+/// A group holds one session for this many bytes of [`Limits::high_water`], which makes 65,536
+/// sessions by default.
 const HIGH_WATER_PER_SESSION: usize = 16;
 /// The bound on the replies that sessions keep, as a multiple of [`Limits::high_water`].
 const MAX_REPLIES: usize = 16;

@@ -7,7 +7,7 @@ use chatroom_replica::StateMachine;
 use chatroom_replica::usage::Usage;
 
 impl Bucket {
-    /// Returns the bytes that count against the quota; 0 unless the agent is a store.
+    /// Returns how many bytes count against the quota; 0 unless the agent is a store.
     pub(super) fn used(&self) -> usize {
         self.agent_as::<Store>()
             .map_or(0, |store| store.key_value().used())

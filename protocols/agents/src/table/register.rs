@@ -21,13 +21,13 @@ const DISK_SIZE: usize = size_of::<u64>();
 
 /// The state of the metadata agent. It replies `applied VERSION` or `outdated` to the last
 /// [chunk](put) of a proposed table, and `table VERSION` or `replacement VERSION` to a [disk
-/// registration](register_disk).
+/// registration](register_disk). `VERSION` is the version number of its current table.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Register {
     /// The encoded current table, which starts with its version number.
     pub(crate) table: Vec<u8>,
-    /// Each server's partly uploaded table, by server id. The key `!id` holds that server's disk
-    /// ids.
+    /// Each server's partly uploaded table, by server id. The bitwise complement of a server's id
+    /// is the key for that server's disk ids.
     drafts: BTreeMap<u32, Vec<u8>>,
 }
 

@@ -132,9 +132,9 @@ impl<S: StateMachine + Send + Sync + fmt::Debug + 'static> Agent for Machine<S> 
 /// the commands that may concern several: `watch`, those of leases, and transactions of
 /// several keys. The attribute `quota` limits the size of each shard, to 2 GiB by default.
 ///
-/// All spellings of a key reach one shard. That holds for this type only: [`key`](Agent::key)
-/// returns the key as it is written, so the clients of a sharded type that wraps a store must spell
-/// keys as `scan` prints them.
+/// All spellings of a key, such as `a/b` and `a%2fb`, reach one shard. That holds for this type
+/// only: [`key`](Agent::key) returns the key as it is written, so the clients of a sharded type
+/// that wraps a store must spell keys as `scan` prints them.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Store(Machine<KeyValue>);
 

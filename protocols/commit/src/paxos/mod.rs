@@ -15,8 +15,8 @@
 //! 2. A participant sends its `vote` to every acceptor. This is phase 2a of a ballot that the
 //!    leader has won for all slots and leaves to the participants.
 //! 3. An acceptor that has a YES from every participant, or one NO, stores the outcome and reports
-//!    it to the leader. It thus accepts the paper's N instances of one transaction together, in one
-//!    record.
+//!    it to the leader. It thus accepts the paper's Paxos instances for one transaction, one per
+//!    participant, together, in one record.
 //! 4. With F + 1 of these reports the outcome is chosen. The leader sends it to all (`decided`),
 //!    and answers the client; after a commit, only once the servers that it reaches have applied
 //!    it.
@@ -208,7 +208,8 @@ impl<R: Rules> PaxosCommit<R> {
         (ballot % self.servers as u64) as u32
     }
 
-    /// Returns the number of acceptors, 2F + 1. They are the servers with the lowest ids.
+    /// Returns the number of acceptors: 2F + 1, if F may fail. They are the servers with the lowest
+    /// ids.
     const fn acceptors(&self) -> u32 {
         2 * self.faults + 1
     }

@@ -23,7 +23,8 @@ pub struct RequestId {
 }
 
 impl RequestId {
-    /// Removes `ID NUMBER ` from the start of a client's request.
+    /// Removes `ID NUMBER `, the session's id and the request's number, from the start of a
+    /// client's request.
     pub fn parse(request: &mut &[u8]) -> Option<Self> {
         let session = number(request).filter(|id| *id < u64::MAX)?;
         let number = number(request).filter(|number| (1..u64::MAX).contains(number))?;

@@ -1,5 +1,7 @@
 //! The store's revision counter and recent changes, which serve watches. Both are replicated state,
 //! so a client can resume a watch on any server.
+//!
+//! `Rules::V0` and `Rules::V1` are the old and the new version of what the store's commands do.
 
 use super::query::{PAGE, ReplyBuffer};
 use super::rules::Rules;

@@ -22,7 +22,7 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// Parses `scan [PREFIX [AFTER]]`.
+    /// Parses `scan [PREFIX [AFTER]]`, where `AFTER` is the key after which the page starts.
     #[must_use]
     pub fn parse(request: &[u8]) -> Option<Self> {
         let text = request.starts_with(b"scan").then(|| to_text(request))?;

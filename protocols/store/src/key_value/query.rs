@@ -17,7 +17,8 @@ pub(super) const PAGE: usize = 64 << 10;
 const HEADER_LEN: usize = 40;
 
 /// A reply that is being written. A `String` is a line, which escapes keys and values. A `Vec<u8>`
-/// is the body of a frame, which has them as `LENGTH-BYTES`.
+/// is the body of a frame, which has each as `LENGTH-BYTES`: its length in decimal, a hyphen, and
+/// its raw bytes.
 pub(super) trait ReplyBuffer: Default + From<String> + AsRef<[u8]> {
     fn push_text(&mut self, text: &str);
     fn prepend(&mut self, text: &str);
@@ -166,7 +167,8 @@ impl KeyValue {
         start..end_of(prefix).map_or(self.pairs.len(), |end| self.pairs.rank(&end))
     }
 
-    /// Returns one page of a scan as `pairs COUNT of ALL K V K V …`. Pairs outside the page are
+    /// Returns one page of a scan as `pairs COUNT of ALL KEY VALUE …`. `COUNT` is the number of
+    /// pairs on this page, and `ALL` the number on this and later pages. Pairs outside the page are
     /// counted without being visited.
     fn scan<B: ReplyBuffer>(&self, prefix: &[u8], after: &[u8]) -> B {
         let (ranks, mut page, mut count) = (self.ranks(prefix, after), B::default(), 0);

@@ -40,8 +40,8 @@ impl KeyValue {
     }
 
     /// Returns the commands that copy this store into an empty one, each as a list of words. First
-    /// send `restore`, which is answered with `restore NUMBER`. Then send each command prefixed
-    /// with those two words.
+    /// send `restore`, which is answered with `restore NUMBER`, where `NUMBER` identifies this
+    /// restore. Then send each command prefixed with those two words.
     ///
     /// Leases restart with their full TTL. The change history is not restored, so watchers must
     /// scan again.

@@ -1,6 +1,7 @@
-//! The snapshot format under `Rules::V0`, which earlier releases also read and write. It starts
-//! with the pairs. If the store has used transactions, leases, revisions or a restore, then its
-//! counters, leases, leased keys and recent changes follow.
+//! The snapshot format under `Rules::V0`, the first version of the store's commands, which earlier
+//! releases also read and write. It starts with the pairs. If the store has used transactions,
+//! leases, revisions or a restore, then its counters, leases, leased keys and recent changes
+//! follow.
 
 use super::KeyValue;
 use super::leases::Lease;

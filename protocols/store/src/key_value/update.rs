@@ -1,5 +1,7 @@
 //! Parses and encodes transactions and the lease, revision and restore commands, both as clients
 //! send them and as the log stores them.
+//!
+//! `Rules::V0` and `Rules::V1` are the old and the new version of what the store's commands do.
 
 use super::leases::TTL_RANGE;
 use alloc::borrow::Cow;

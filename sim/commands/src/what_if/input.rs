@@ -35,7 +35,7 @@ pub(super) struct Request {
     pub(super) connection: usize,
     /// Whether the client has asked for the codes of errors.
     pub(super) has_codes: bool,
-    /// Whether the request and its reply were frames.
+    /// Whether the request and its reply were length-prefixed frames instead of lines.
     pub(super) is_framed: bool,
     /// The agent that the client had selected, if any.
     pub(super) agent: Option<String>,
@@ -119,7 +119,8 @@ struct Input<'a> {
     clocks: Clocks,
     connections: usize,
     bytes: usize,
-    /// The recording of each server's incarnation, and whether it began with stored state.
+    /// The recording of each server's incarnation (one run of its process), and whether it began
+    /// with stored state.
     recordings: BTreeMap<(u32, u64), (&'a Path, bool)>,
     /// The name and the size of the grid.
     grid: Option<(String, u32)>,

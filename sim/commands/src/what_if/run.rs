@@ -90,7 +90,8 @@ pub(super) struct Replies {
     handled: Vec<(Arc<str>, String)>,
     /// The agents that lost their state, each with the length that `handled` had then.
     lost: Vec<(usize, Arc<str>)>,
-    /// The epochs of each bucket, and the number of messages in each.
+    /// For each bucket (one instance of an agent's state): its epochs, of which a new one begins
+    /// whenever the state is lost, and the number of messages in each.
     epochs: BTreeMap<(Arc<str>, u16), BTreeMap<u64, u64>>,
     dialogues: BTreeMap<Client, Dialogue>,
     /// The requests that may still be answered.

@@ -77,7 +77,7 @@ pub(super) fn as_if_framed(reply: &str) -> String {
 }
 
 /// Separates a request from its session's header, if it has one. Only a store takes the short form
-/// `@ID NUMBER COMMAND`.
+/// `@ID NUMBER COMMAND`, with the session's id and the request's number.
 pub(super) fn split_session(line: &str, is_store: bool) -> (Option<RequestId>, &str) {
     let header = line
         .strip_prefix("@grid once ")

@@ -10,7 +10,7 @@ use chatroom_sim::random::Choice;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Takes orders: `buy NAME NUMBER`, and `sales`.
+/// Takes orders: `buy NAME NUMBER` orders `NUMBER` units of the item `NAME`. Also answers `sales`.
 #[derive(Clone, Debug, Default, Hash)]
 struct Till {
     sales: u64,
@@ -18,7 +18,8 @@ struct Till {
     open: BTreeMap<u64, Address>,
 }
 
-/// Reserves goods: `reserve ORDER NAME NUMBER`, and `count NAME`.
+/// Reserves goods: `reserve ORDER NAME NUMBER`, where `ORDER` is the till's order number, and
+/// `count NAME`.
 #[derive(Clone, Debug, Default, Hash)]
 struct Stock {
     taken: BTreeMap<String, u64>,

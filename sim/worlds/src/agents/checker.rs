@@ -64,7 +64,7 @@ pub struct Judge {
     /// The requests that servers have passed on and not answered.
     asked: BTreeMap<Address, Request>,
     /// The requests that took effect and, in `refused`, those whose clients were told that they
-    /// never will. Each has the step at which that happened.
+    /// never will. Each has the step (the number of the simulator's event) at which that happened.
     handled: BTreeMap<Address, u64>,
     refused: BTreeMap<Address, u64>,
     /// The versions of the placement table in which a reconfiguration was in progress.

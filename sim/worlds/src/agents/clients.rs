@@ -32,7 +32,8 @@ pub(super) struct Request {
     /// The id of the agent, unless it was missing or replaced at any time since the request was
     /// sent.
     pub(super) agent_id: Option<u64>,
-    /// The line without `@grid once ID NUMBER`, whose numbers are in `session`.
+    /// The line without `@grid once ID NUMBER`, whose session id and request number are in
+    /// `session`.
     pub(super) line: String,
     pub(super) session: Option<(u64, u64)>,
     pub(super) step: u64,

@@ -1,4 +1,6 @@
 //! Generates client requests for arbitrary agents from the example messages of their types.
+//!
+//! A *plan* lists the requests and faults of one simulated run. A *host* is a simulated server.
 
 use crate::paxos::{LAST, add_damage, add_power_cuts, draw_durability};
 use crate::slow;

@@ -1,4 +1,7 @@
 //! Checks that what clients were told about payments stays true, whichever handler the servers run.
+//!
+//! The *wallet* is a test agent that makes payments and reports them to another, the *bank*.
+//! Servers may run different releases of the wallet's handler.
 
 use super::clients::Exchange;
 use chatroom_sim::observer::Violation;

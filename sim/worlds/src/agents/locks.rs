@@ -25,7 +25,8 @@ const GRACE: Duration = Duration::from_millis(1_200);
 pub(super) struct Locks {
     /// The state of each lock, by agent name and lock name.
     locks: BTreeMap<(String, String), Lock>,
-    /// The step at which a client received each lease id, by agent name and id.
+    /// The step (the number of the simulator's event) at which a client received each lease id, by
+    /// agent name and id.
     leases: BTreeMap<(String, String), u64>,
 }
 

@@ -1,5 +1,8 @@
 //! The checker for chain replication. Only [`PROGRESS`] must hold under network faults. The other
 //! properties are checked in plans whose servers only crash, stop and restart.
+//!
+//! A *plan* lists the requests and faults of one simulated run. Its *heal* is the time at which its
+//! faults end.
 
 use chatroom_chain::{Broken, Chain, ChainEvent, Update};
 use chatroom_core::{Node, NodeEvent};
@@ -74,8 +77,8 @@ fn is_beyond_crashes(change: &Change) -> bool {
 #[derive(Debug)]
 pub struct Judge {
     crashes_only: bool,
-    /// Whether bytes are damaged, or cuts, clogs or pauses begin at or after the plan's heal and so
-    /// may never end.
+    /// Whether bytes are damaged, or link cuts, clogged links or pauses begin at or after the
+    /// plan's heal and so may never end.
     may_stay_broken: bool,
     replicas: BTreeMap<Host, Replica>,
     /// The longest history that was stable since the chain was started.

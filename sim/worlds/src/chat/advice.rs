@@ -1,4 +1,4 @@
-//! Warnings about probable mistakes in a hand-written plan.
+//! Warnings about probable mistakes in a hand-written plan, the schedule of one simulated run.
 
 use chatroom_chat::MASTERS;
 use chatroom_sim::names::Client;

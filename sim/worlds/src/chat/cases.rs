@@ -1,9 +1,10 @@
 //! The names of the chat's coverage counters. Each counts a situation that exercises one of the
-//! numbered properties. A sweep (a run of many seeds) proves little unless all expected situations
-//! occurred.
+//! properties that GUARANTEES.md numbers. A sweep (a run of many seeds) proves little unless all
+//! expected situations occurred.
 //!
 //! An *incarnation* is one run of a server. A *session* between two servers lasts as long as one
-//! connection between them.
+//! connection between them. A *chunk* is the bytes that a connection delivers at once. The *lag
+//! limit* bounds the bytes that are queued for a peer.
 
 use chatroom_sim::generate::Profile;
 
@@ -11,8 +12,8 @@ macro_rules! cases {
     ($($(#[$doc:meta])* $name:ident = $text:literal in $($profile:ident)*;)*) => {
         $($(#[$doc])* pub const $name: &str = $text;)*
 
-        /// The cases of a profile that must occur in a sweep of
-        /// [`SEEDS_FOR_ALL_CASES`](chatroom_sim::sweep::SEEDS_FOR_ALL_CASES) seeds.
+        /// The cases of a fault profile (a selection of kinds of faults) that must occur in a sweep
+        /// of [`SEEDS_FOR_ALL_CASES`](chatroom_sim::sweep::SEEDS_FOR_ALL_CASES) seeds.
         #[must_use]
         pub fn expected(profile: Profile) -> Vec<&'static str> {
             let mut names = Vec::new();

@@ -1,4 +1,7 @@
 //! Generates the commands of clients and the limits of servers.
+//!
+//! A *plan* lists the requests and faults of one simulated run. Each *host* (simulated server) has
+//! numbered clients.
 
 use super::Setup;
 use super::payload::{garbage, text};
@@ -11,10 +14,10 @@ use chatroom_sim::random::Choice;
 
 /// The time from the end of all faults until the last clients connect, in microseconds.
 const LAST_CLIENTS: u64 = 1_500 * MS;
-/// The client of each host that connects after the end of all faults; those with lower numbers come
-/// and go.
+/// The number of the client, on each host, that connects after the end of all faults; those with
+/// lower numbers come and go.
 const LAST: u8 = 3;
-/// The client of each host that watches.
+/// The number of the client, on each host, that watches.
 const WATCHER: u8 = 2;
 
 /// An upper bound for the framing around a message in any line, in bytes.

@@ -2,7 +2,7 @@
 //! which the checker's time limits are valid.
 //!
 //! A *plan* lists the requests and faults of one simulated run, and its *notes* are key-value
-//! settings.
+//! settings. A *profile* selects the kinds of faults in generated plans.
 
 use super::drift;
 use chatroom_chat::{ChatServer, Config, LINKS, Limits, MASTERS, Options};
@@ -29,8 +29,8 @@ pub struct Setup {
     pub limits: Limits,
     /// The chat's own options.
     pub options: Options,
-    /// The servers that send no `hello`, like those of the original protocol, as a bit mask; the
-    /// lowest bit is server 0.
+    /// The servers that send no `hello`, the greeting with which a link resumes broadcasts, like
+    /// those of the original protocol, as a bit mask; the lowest bit is server 0.
     pub no_hello: u64,
 }
 

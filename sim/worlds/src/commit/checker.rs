@@ -1,5 +1,8 @@
 //! The checker for atomic commit, whose servers replicate a playlist (a map from songs to URLs).
 //! AC1 to AC5 are the conditions of Bernstein, Hadzilacos and Goodman (1987), section 7.3.
+//!
+//! An *incarnation* is one run of a server. *Steps* number the events of a simulated run. A *total
+//! failure* is the failure of all servers that take part in transactions.
 
 use super::generate::{LAST, LAST_REQUEST};
 use super::taint::Taint;
@@ -161,7 +164,7 @@ pub struct Judge {
     voted: BTreeMap<Txn, BTreeSet<u32>>,
     /// Transactions with votes but no decision: the song, and the step of the first vote.
     open: BTreeMap<Txn, (String, u64)>,
-    /// The unanswered requests of each client, and how often each was made.
+    /// The unanswered requests of each client. `requests` counts how often each request was made.
     asked: BTreeMap<Client, VecDeque<String>>,
     requests: BTreeMap<String, u32>,
     /// The committed operations.

@@ -14,7 +14,8 @@ pub(super) const LAST: u8 = 2;
 /// all restarted servers have rejoined.
 pub(super) const LAST_REQUEST: u64 = 2_500 * MS;
 
-/// The note with the number of concurrent transactions.
+/// The key of the plan's note (a key-value setting of a simulated run) with the number of
+/// concurrent transactions.
 pub(super) const PIPELINE: &str = "pipeline";
 
 struct Clients {

@@ -1,8 +1,8 @@
 //! Atomic commit of a playlist on the simulator: its plans and its checker.
 //!
-//! The checker checks AC1 to AC5 of Bernstein, Hadzilacos and Goodman (section 7.3), durability,
-//! that no two concurrent transactions change the same song, and that after a total failure nothing
-//! is decided without the server that failed last.
+//! The checker checks the atomic commit conditions AC1 to AC5 of Bernstein, Hadzilacos and Goodman
+//! (section 7.3), durability, that no two concurrent transactions change the same song, and that
+//! after a total failure nothing is decided without the server that failed last.
 
 mod checker;
 mod explored;
@@ -113,7 +113,8 @@ impl<P: Replica<Options = Options<Broken>>> Subject for Playlists<P> {
         plan
     }
 
-    /// The note `pipeline` is the number of concurrent transactions, 1 by default.
+    /// The plan's note (key-value setting) `pipeline` is the number of concurrent transactions, 1
+    /// by default.
     fn prepare(&self, plan: &Plan) -> Result<(Self, ByLine<Judge>), PlanError> {
         let most = (u32::from(plan.hosts) - 1) / 2;
         let faults = self.options.faults.unwrap_or(most).min(most);

@@ -16,8 +16,8 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Checks the reply to a `watch` of all keys. The deletion of the key `hN` shows the expiry of
-    /// lease N.
+    /// Checks the reply to a `watch` of all keys. Clients attach the key `h7` to the lease with id
+    /// 7, and so on, so the deletion of such a key shows that its lease has expired.
     pub(super) fn check(
         &mut self,
         exchange: &Exchange<'_>,

@@ -289,7 +289,8 @@ impl Judge {
     }
 }
 
-/// Splits a command in a session into `@ID NUMBER` and the rest.
+/// Splits a command in a session into `@ID NUMBER` (the session's id and the command's number) and
+/// the rest.
 pub(super) fn split_session(line: &str) -> (Option<&str>, &str) {
     let mut spaces = line.match_indices(' ').map(|(at, _)| at);
     match (line.starts_with('@'), spaces.nth(1)) {

@@ -59,7 +59,8 @@ impl Sighting {
     }
 }
 
-/// What the clients of one history have seen of the key `fence`.
+/// What the clients of one history have seen of the key `fence`. A history lasts until all servers
+/// have lost their state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Fencing(Vec<Sighting>);
 

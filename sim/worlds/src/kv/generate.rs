@@ -79,7 +79,8 @@ fn add_sessions(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     }
 }
 
-/// Lets clients watch, write pairs of keys at once, and hold the key `hN` with the lease N.
+/// Lets clients watch, write pairs of keys at once, and attach keys to leases: `h7` to the lease
+/// with id 7, and so on.
 fn add_changes(builder: &mut PlanBuilder<'_, Clients>, host: Host) {
     let choice = builder.choice.on("changes").at(host.0.into());
     let first = choice.on("first").between(150 * MS, 400 * MS);

@@ -20,7 +20,7 @@ pub const EXPIRY: &str = "expiry";
 const GRACE: Duration = Duration::from_millis(500);
 const MILLION: u64 = 1_000_000;
 
-/// The leases of one history.
+/// The leases of one history, which lasts until all servers have lost their state.
 #[derive(Clone, Debug)]
 pub(super) struct Leases {
     by_id: BTreeMap<u64, Lease>,
@@ -142,8 +142,8 @@ impl Leases {
             .map_or(Ok(()), |ended| self.check_end(id, ended, sometimes))
     }
 
-    /// Checks a reply about the key `ttlN`, which is written once with a time to live and so must
-    /// last as long as a lease N would.
+    /// Checks a reply about a key named `ttl` and a number. Such a key is written once with a time
+    /// to live, and so must last as long as a lease would, with that number as its id.
     pub(super) fn check_ttl(
         &mut self,
         exchange: &Exchange<'_>,

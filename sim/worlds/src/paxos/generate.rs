@@ -12,12 +12,12 @@ use chatroom_sim::names::Host;
 use chatroom_sim::plan::{Change, CrashMode, DiskFault, Plan};
 use chatroom_sim::random::Choice;
 
-/// The note in plans whose servers keep what they store in memory only.
+/// The note (a key-value setting) in plans whose servers keep what they store in memory only.
 pub(super) const MEMORY: (&str, &str) = ("durability", "memory");
 
 /// The number of the client, on each host, that connects after all faults have ended.
 pub(crate) const LAST: u8 = 2;
-/// The client of each host through which an operator changes the members.
+/// The number of the client, on each host, through which an operator changes the members.
 const OPERATOR: u8 = 3;
 /// The time from the end of all faults to the message of client `LAST`, in microseconds. By then
 /// sessions are up again and a leader is elected.

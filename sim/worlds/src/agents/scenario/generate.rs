@@ -99,7 +99,7 @@ impl Script {
     }
 
     /// Draws the time of a request: from the middle of the warm-up to the middle of the quiet
-    /// period after the heal.
+    /// period after all faults have ended.
     fn moment(&self, choice: Choice) -> u64 {
         choice
             .on("at")

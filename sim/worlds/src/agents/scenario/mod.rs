@@ -64,7 +64,7 @@ impl Scenario {
     }
 
     /// Returns the scenario of a seed. About half of the seeds have one, but none under the fault
-    /// profile `bytes`.
+    /// profile `bytes`, which damages bytes in transit.
     pub(super) fn draw(seed: u64, profile: Profile) -> Option<Self> {
         match Choice::seed(seed).on(SCENARIO).below(16) {
             _ if profile == Profile::Bytes => None,
@@ -103,8 +103,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the agents. Without a variant, replicated ones have three voters that decide by
-    /// majority.
+    /// Returns the agents. Unless the plan has the note `VARIANT`, a seed that varies their
+    /// settings, replicated ones have three voters that decide by majority.
     pub(super) fn composition(self, plan: &Plan) -> Composition {
         let variant = plan
             .notes

@@ -80,7 +80,7 @@ impl Defect {
         }
     }
 
-    /// A profile whose seeds soon expose this bug.
+    /// A fault profile (a selection of kinds of faults) whose seeds soon expose this bug.
     #[must_use]
     pub const fn profile(self) -> Profile {
         match self {

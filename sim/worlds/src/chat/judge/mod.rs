@@ -8,12 +8,15 @@
 //! each gap, repetition, reordering, late copy and truncated payload at the message where it
 //! happens.
 //!
-//! If both sides send `hello`, the broadcasts must continue right after the last one received,
-//! unless the sender has broadcast more than the lag limit since the last acknowledgement. With
-//! servers that send none, gaps between sessions are allowed if anything besides crashes happens.
+//! If both sides send `hello`, the greeting in which a server says which broadcasts it has, the
+//! broadcasts must continue right after the last one received, unless the sender has broadcast more
+//! than the lag limit (the bound on the bytes queued for a peer) since the last acknowledgement.
+//! With servers that send none, gaps between sessions are allowed if anything besides crashes
+//! happens.
 //!
-//! Damaged bytes may change identities and payloads, so with the profile `bytes`, the delivery
-//! properties (1 to 4 and 6 to 8) and the reasons for lost links are not checked.
+//! Damaged bytes may change identities and payloads, so with the fault profile `bytes`, which
+//! damages them, the delivery properties (1 to 4 and 6 to 8) and the reasons for lost links are not
+//! checked.
 
 mod client;
 mod faults;

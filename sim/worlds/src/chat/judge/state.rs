@@ -215,7 +215,8 @@ pub(super) struct Link {
     pub(super) size_disputed: bool,
     /// The client at side 0, if the link is a client's.
     pub(super) client: Option<Box<ClientState>>,
-    /// The bytes that the client sent, when it last sent any, and how many the server was handed.
+    /// How many bytes the client has sent. The next two fields say when it last sent any, and how
+    /// many the server was handed.
     pub(super) client_sent: u64,
     pub(super) client_sent_at: Instant,
     pub(super) server_received: u64,

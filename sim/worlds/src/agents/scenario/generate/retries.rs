@@ -12,7 +12,7 @@ use chatroom_sim::random::Choice;
 /// The number of the client that reshards the agents. Each client with a higher number opens one
 /// session.
 const OPERATOR: u8 = 2;
-/// More sessions than a group holds with the simulator's limits.
+/// A number of sessions that exceeds what a group holds with the simulator's limits.
 const CROWD: usize = 70;
 
 impl Script {
