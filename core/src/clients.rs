@@ -578,7 +578,8 @@ impl Clients {
         client.is_some_and(|client| client.framed == Some(true))
     }
 
-    /// Returns whether a client holds a connection slot, which it gets with its first valid command.
+    /// Returns whether a client holds a connection slot, which it gets with its first valid
+    /// command.
     pub(crate) fn has_slot(&self, conn: Conn) -> bool {
         self.get(conn).is_some_and(|client| client.slot.is_some())
     }

@@ -2,11 +2,11 @@
 //! per second. While accepting is paused, new connections wait in the operating system's backlog.
 //!
 //! A connection is *unidentified* until it is admitted as a peer or as a client, and the *table*
-//! holds these connections. An unidentified connection is closed only to make room in a full table,
-//! and only if the driver (the I/O layer) has just delivered everything that had arrived and the
-//! connection has sent nothing for [`GRACE`], or nothing valid for the handshake timeout.
-//! Connections of the source address with the most of them are closed first, beginning with the
-//! oldest.
+//! holds these connections. This module evicts an unidentified connection only to make room in a
+//! full table, and only if the driver (the I/O layer) has just delivered everything that had
+//! arrived and the connection has sent nothing for [`GRACE`], or nothing valid for the handshake
+//! timeout. Connections of the source address with the most of them are closed first, beginning
+//! with the oldest.
 
 use crate::config::{ACCEPT_RETRY, EPISODE, GRACE, Limits, Times};
 use alloc::collections::{BTreeMap, BTreeSet};

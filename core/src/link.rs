@@ -85,8 +85,8 @@ pub(crate) struct Link {
     /// When bytes were last received.
     pub(crate) heard: Instant,
     pub(crate) framer: Framer,
-    /// `WORD PEER `, the prefix of the peer's messages, once these need no further checks;
-    /// [`NO_LINE`] before that.
+    /// The prefix of the peer's messages (the protocol's name and the peer's id), once these need
+    /// no further checks; [`NO_LINE`] before that.
     pub(crate) expected_prefix: Vec<u8>,
     /// The number of lines of unknown kinds so far.
     pub(crate) skipped: u64,

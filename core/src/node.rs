@@ -221,7 +221,7 @@ impl<P: Protocol> Node<P> {
         self
     }
 
-    /// Makes the server announce no limits in its `hello`, like release 0.1.0, so that recordings
+    /// Makes the server announce no limits in its `hello`, like release 01babe3, so that recordings
     /// of that release can be replayed. Must be called before anything else.
     #[doc(hidden)]
     #[must_use]
@@ -237,8 +237,8 @@ impl<P: Protocol> Node<P> {
         self
     }
 
-    /// Lets a simulation break the protocol, to test that its checkers notice. Must be called before
-    /// any other method.
+    /// Lets a simulation break the protocol, to test that its checkers notice. Must be called
+    /// before any other method.
     #[doc(hidden)]
     #[must_use]
     pub fn with_injected_bug(mut self, inject: impl FnOnce(&mut P)) -> Self {

@@ -38,8 +38,8 @@ pub(crate) struct Outputs {
     pub(crate) flush_when_sent: bool,
 }
 
-/// Excludes the counters: they are statistics on which no later behaviour depends. To an explorer,
-/// two nodes that differ only in them are in the same state.
+/// Excludes the counters: they are statistics on which no later behaviour depends. To a model
+/// checker, two nodes that differ only in them are in the same state.
 impl Hash for Outputs {
     fn hash<H: Hasher>(&self, state: &mut H) {
         let Self {

@@ -856,8 +856,8 @@ impl<E> Context<'_, E> {
         }
     }
 
-    /// Sends `bytes` to every client, whether or not it has sent anything. A client for which more
-    /// than [`Limits::watch`] bytes would be queued is closed.
+    /// Sends `bytes` to every client that is not about to be closed, whether or not it has sent
+    /// anything. A client for which more than [`Limits::watch`] bytes would be queued is closed.
     pub fn announce(&mut self, bytes: &[u8]) {
         self.clients.announce(self.out, bytes);
     }

@@ -135,7 +135,8 @@ pub(crate) struct RollbackDetector {
     current: DiskVersion,
     /// The newest version that each peer has announced.
     peers: BTreeMap<u32, DiskVersion>,
-    /// When `advance` last asked for an announcement, which it does once per `ANNOUNCE_INTERVAL` at most.
+    /// When `advance` last asked for an announcement, which it does once per `ANNOUNCE_INTERVAL` at
+    /// most.
     announced_at: Option<Instant>,
     /// Whether this server started empty although a peer remembers an earlier state of its disk.
     pub(crate) has_lost_files: bool,

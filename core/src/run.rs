@@ -12,7 +12,8 @@ use memchr::memchr;
 pub struct Run<'a> {
     /// The input after the messages that were taken.
     rest: &'a [u8],
-    /// `WORD SENDER ` as a number, which is compared in one step, and the bits that it occupies.
+    /// The prefix of each line (the protocol's name and the sender's id) as a number, which is
+    /// compared in one step. `mask` has the bits that it occupies.
     prefix: u128,
     mask: u128,
     prefix_len: usize,

@@ -17,7 +17,8 @@ pub(crate) enum Line<'a> {
     Ping(u32),
     /// `WORD SENDER BODY`: a protocol message, where `WORD` is the protocol's name.
     Message(u32, &'a str),
-    /// `hello WORD VERSION N INCARNATION [CAPABILITY…]`
+    /// `hello WORD VERSION N INCARNATION [CAPABILITY…]`, where `VERSION` is that of this grammar
+    /// and `N` is the number of servers in the sender's grid.
     Hello(Hello<'a>),
     /// `from COUNT OFFSET`: the position at which the broadcasts on this link begin.
     From(Position),
@@ -42,7 +43,8 @@ pub(crate) struct Hello<'a> {
     pub(crate) incarnation: u64,
     /// The version of its protocol's messages: the capability `messages=VERSION`, or 0 without it.
     pub(crate) messages: u32,
-    /// Its limits: the capability `limits=TEXT.LAG.SUSPICION`.
+    /// Its limits: the capability `limits=TEXT.LAG.SUSPICION`, with the maximum message size and
+    /// the lag limit in bytes, and the suspicion timeout in microseconds.
     pub(crate) peer_limits: Option<PeerLimits>,
     /// Whether its sessions resume: the capability `resume`.
     pub(crate) resumes: bool,

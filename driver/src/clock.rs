@@ -3,8 +3,8 @@
 use chatroom_machine::Instant;
 use std::time::{Duration as StdDuration, Instant as StdInstant};
 
-/// Converts the system's monotonic clock to the core's [`Instant`]. The origin is the time of
-/// creation.
+/// Converts the system's monotonic clock to an [`Instant`] of `chatroom-machine`. The origin is the
+/// time of creation.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     origin: StdInstant,

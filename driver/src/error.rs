@@ -8,7 +8,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// An error that prevents a runtime from running. Peers cannot cause one.
+/// An error that prevents a runtime from running. A failed connection is never one, but a peer may
+/// reveal that the machine's files are unusable (`Refused`).
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {

@@ -5,9 +5,9 @@
 //! closed socket is shut down for writing and kept for a while, and its input is discarded, until
 //! the peer finishes too.
 //!
-//! A shutdown waits for these sockets at most until 1.75 s after the request to stop, because
-//! `./stopall` kills the process after 2 s, or for 250 ms if less time is left. If data is still
-//! undelivered then, the outcome is `Unfinished`.
+//! A shutdown waits for these sockets at most until 1.75 s after the request to stop, because the
+//! labs' script `./stopall` kills the process after 2 s, or for 250 ms if less time is left. If
+//! data is still undelivered then, the outcome is `Unfinished`.
 
 use crate::{Attempt, System};
 use chatroom_machine::{Duration, Instant};

@@ -44,7 +44,7 @@ pub(crate) struct Commits {
     files: Option<Files>,
     /// How long the last commit took.
     took: Duration,
-    /// To and from the thread, which ends with this value.
+    /// The channels to and from the storage thread, which exits once they are dropped.
     begin: Sender<Commit>,
     done: Receiver<Done>,
     /// Becomes readable when a commit has ended. The poller waits for it like for any socket.

@@ -1,5 +1,6 @@
-//! Lets the event loop's thread make a call that usually returns at once, but may hang: another thread
-//! then serves in its place. The event loop's thread is the *owner*, and the other one the *deputy*.
+//! Lets the event loop's thread make a call that usually returns at once, but may hang: another
+//! thread then serves in its place. The event loop's thread is the *owner*, and the other one the
+//! *deputy*.
 //!
 //! The call is the sync of a small batch. Passing each one to the storage thread instead makes a
 //! single client's durable put 10 to 25 % slower (`chatroom-bench --only replicated`).
@@ -7,7 +8,8 @@
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How often the deputy checks on the owner. It takes over if two checks find the same call running.
+/// How often the deputy checks on the owner. It takes over if two checks find the same call
+/// running.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Hands the event loop's state, an `S`, to the deputy while the owner is blocked in a call.
@@ -82,8 +84,8 @@ impl<S> Deputy<S> {
         (charge.expect("the deputy has panicked"), result)
     }
 
-    /// Runs the deputy's thread. While the owner is late, it calls `serve`, which must return soon, until
-    /// that returns `false`.
+    /// Runs the deputy's thread. Once it has taken over, it calls `serve`, which must return soon,
+    /// until the owner's call ends or `serve` returns `false`.
     pub(crate) fn watch(&self, serve: impl Fn(&mut S) -> bool) {
         let _dismissal = Dismissal(self);
         loop {

@@ -71,7 +71,8 @@ use std::thread;
 /// For how long after the last input the event loop waits in the private poller. Longer than the
 /// default interval between heartbeats, so a server normally waits only there.
 const LINGER: Duration = Duration::from_millis(1000);
-/// How long a turn of the deputy waits at most, before it looks whether it is still needed.
+/// How long the deputy, the thread that runs the event loop while a commit hangs, waits for sockets
+/// at most before it checks whether it is still needed.
 const GLANCE: Duration = Duration::from_millis(5);
 
 /// What the event loop works on.
@@ -96,8 +97,9 @@ pub fn run<M: Machine, O: Observer<M>>(
     block_on(serve(&mut driver, stop, None))
 }
 
-/// Like [`run`], but the calling thread also stores small batches while the disk is quick, which saves two
-/// thread switches for each. If one of them hangs, another thread runs the machine meanwhile.
+/// Like [`run`], but the calling thread also stores small batches while the disk is quick, which
+/// saves two thread switches for each. If one of them hangs, another thread runs the machine
+/// meanwhile.
 ///
 /// # Errors
 /// As [`run`].
@@ -122,14 +124,14 @@ pub fn run_with_deputy<M: Machine + Send, O: Observer<M> + Send>(
     })
 }
 
-/// `smol::block_on` would alternate with async-io's thread in waiting, and each handover costs more than
-/// a wake-up by that thread.
+/// `smol::block_on` would alternate with async-io's thread in waiting, and each handover costs more
+/// than a wake-up by that thread.
 fn block_on<T>(task: impl Future<Output = T>) -> T {
     future::block_on(LocalExecutor::new().run(task))
 }
 
-/// Takes a turn while the event loop's thread hangs in a commit. Returns whether there may be another one:
-/// the end of a run, and its errors, are left to that thread.
+/// Takes a turn while the event loop's thread hangs in a commit. Returns whether there may be
+/// another one: the end of a run, and its errors, are left to that thread.
 fn stand_in<M: Machine, O: Observer<M>>(Server { reactor, driver }: &mut Server<'_, M, O>) -> bool {
     let until = driver.deadline().min(driver.clock().now() + GLANCE);
     let turn = reactor.turn(driver, &mut Events::with_capacity(TURN), Some(until));

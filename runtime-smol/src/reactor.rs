@@ -1,4 +1,5 @@
-//! A single wait for all sockets of a machine.
+//! A single wait for all sockets of a machine (a server's logic without I/O). A *turn* of the event
+//! loop polls the sockets once, and serves those that are ready.
 
 use crate::alarm::Alarm;
 use crate::sockets::Sockets;
@@ -19,11 +20,12 @@ use std::time::Duration as StdDuration;
 
 /// The maximum number of sockets served in one turn. The others are served in the next.
 pub(crate) const TURN: usize = 256;
-/// The timer is left as it is if it fires less than this too early. A busy server moves its deadline with each
-/// turn, and an idle one must not wake for nothing.
+/// The timer is not set again if it would fire less than this long before the deadline. A busy
+/// server moves its deadline with each turn, and an idle one must not wake for nothing.
 const EARLY: Duration = Duration::from_millis(100);
 
-/// Returns whether a timer that is set to `armed` is good for a deadline.
+/// Returns whether a timer that is set to `armed` can stay as it is: it fires at `deadline`, or
+/// less than `EARLY` before it.
 fn serves(armed: Instant, deadline: Instant) -> bool {
     (armed..armed + EARLY).contains(&deadline)
 }

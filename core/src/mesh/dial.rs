@@ -1,13 +1,15 @@
 //! Dialling the peers with lower ids. The pauses between two dials of the same peer grow with
-//! failures, with sessions that do not last, and with the number of missing peers.
+//! failures, with sessions that do not last, and with the number of missing peers. A *session* is
+//! the time for which a peer is up on one connection.
 //!
-//! Each pause is drawn at random between half of a bound and the full bound. By default the bound
-//! is:
+//! A peer that runs another protocol or belongs to another cluster is dialled every 700 ms. For the
+//! others, the pause is drawn at random between half of a bound (about seven eighths, if many peers
+//! are missing) and the full bound. By default the bound is:
 //! - 10 ms, doubling to 80 ms, and again 10 ms once a session has lasted 250 ms;
 //! - up to 400 ms while sessions are shorter than that;
-//! - 2.5 ms for each missing peer if more than 32 are missing, but at most 2.5 s. The first pause
-//!   is a sixteenth of that;
-//! - at first 900 ms for a peer that was up, however many are missing.
+//! - up to 2.5 ms for each missing peer if more than 32 are missing, but at most 2.5 s. It starts
+//!   at a sixteenth of that, if this is more than 10 ms. For a peer that was up, it doubles only up
+//!   to 900 ms, and then grows by a sixteenth with each failure.
 
 use super::Mesh;
 use crate::config::{
@@ -22,8 +24,9 @@ use crate::timers::Timer;
 use chatroom_machine::{Action, ApiMisuse, Conn, Dialled, RemoteId};
 use chatroom_machine::{Duration, Instant};
 
-/// Returns the longest pause between two dials of a peer while `missing` peers are missing. It
-/// grows with their number, so that the total rate of dials is bounded.
+/// Returns the cap on the pause between two dials of a peer while `missing` peers are missing,
+/// which applies if it exceeds the configured cap. It grows with their number, so that the total
+/// rate of dials is bounded.
 fn max_pause(missing: u32) -> Duration {
     BACKOFF_PER_MISSING_PEER
         .times(u64::from(missing))
@@ -71,7 +74,7 @@ impl Mesh {
     }
 
     /// Schedules the next dial of a peer, if this server is the one to dial it. The last link with
-    /// the peer was made at `since`. `flapping` means that a session ended before it had settled.
+    /// the peer was made at `since`. `flapping` means that a session ended within 250 ms.
     pub(super) fn redial_later(
         &mut self,
         out: &mut Outputs,

@@ -1,4 +1,8 @@
-//! The lines that arrive on links: messages, and control lines.
+//! The lines that arrive on links: messages, and control lines such as `ping` and `hello`.
+//!
+//! A *link* is a connection between two servers, and has a *session* once it has identified its
+//! peer. A message body that contains newlines follows its line as a *frame*, which is prefixed
+//! with its length.
 
 use super::{Mesh, Message, Report};
 use crate::event::{CloseReason, NodeEvent};
@@ -9,8 +13,8 @@ use crate::wire::{self, Line};
 use chatroom_machine::Conn;
 
 impl Mesh {
-    /// Handles one line. Returns the message that it carries, if any; without a body if that
-    /// follows as a frame. `is_clean` returns whether the line is known to be valid UTF-8.
+    /// Handles one line. Returns the message that it carries, if any; its body is empty if the real
+    /// one follows as a frame. `is_clean` returns whether the line is known to be valid UTF-8.
     pub(crate) fn handle_line<'a>(
         &mut self,
         out: &mut Outputs,

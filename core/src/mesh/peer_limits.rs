@@ -1,5 +1,5 @@
-//! The limits that peers announce. They can differ within a grid, for example during a rolling
-//! configuration change.
+//! The limits that peers announce in `hello`, their handshake line. They can differ within a grid,
+//! for example during a rolling configuration change.
 //!
 //! A client's message is rejected up front if it exceeds any peer's size limit. Once accepted, it
 //! would close that peer's link on every attempt to deliver it.
@@ -33,7 +33,7 @@ impl Mesh {
         };
         let version = hello.map_or(0, |hello| hello.messages);
         let peer_limits = hello.and_then(|hello| hello.peer_limits);
-        // Earlier releases announce no limits. Nothing is known about a server that sends no
+        // Release 01babe3 announces no limits. Nothing is known about a server that sends no
         // `hello`.
         let max_message =
             hello.map(|_| peer_limits.map_or(SAFE_TEXT, |peer_limits| peer_limits.max_message));
@@ -70,8 +70,8 @@ impl Mesh {
     }
 
     /// Returns a message size in bytes that every peer accepts, normally [`SAFE_TEXT`]. A peer of
-    /// the first release announces no limit and is assumed to be configured like this server, so
-    /// this server's limit applies then if it is lower.
+    /// release 01babe3 announces no limit and is assumed to be configured like this server, so this
+    /// server's limit applies then if it is lower.
     pub(crate) fn safe_message_size(&self) -> usize {
         let mut peers = self.peers.iter();
         if peers.any(|peer| peer.max_message.is_some() && peer.suspicion.is_none()) {

@@ -1,6 +1,6 @@
 //! The handshake that follows the first `ping`. It checks that two servers are compatible, and
 //! resumes their broadcasts where the previous session stopped, provided that neither has
-//! restarted.
+//! restarted. A *session* lasts as long as one link (connection) between the two.
 //!
 //! A receiver counts the peer's broadcasts and acknowledges them at each heartbeat and whenever
 //! [`ACK_EVERY`](crate::ACK_EVERY) bytes have arrived. A sender retains unacknowledged broadcasts,
@@ -22,8 +22,8 @@ use alloc::format;
 use alloc::vec::Vec;
 use chatroom_machine::{Conn, Instant};
 
-/// The number of unsent unicast bytes at which a link stops queueing `ack` and `age` lines. This
-/// bounds the queue of a peer that does not read.
+/// The number of unsent unicast bytes at which a link stops queueing acknowledgements (`ack`) and
+/// announcements of the disk version (`age`). This bounds the queue of a peer that does not read.
 const UNREAD_MAX: usize = 64 << 10;
 
 impl Mesh {

@@ -1,4 +1,6 @@
-//! The links of services: channels that share the node's link with a peer.
+//! The links of services: channels that share the node's link with a peer. The *node* is this
+//! server, which hosts several *services*, each with its own protocol. A *link* is its connection
+//! to another server.
 //!
 //! The node's messages are these, where `NUMBER` names a channel for as long as the link lasts:
 //!
@@ -53,7 +55,7 @@ impl Services {
         cx.send(peer, text.as_bytes());
     }
 
-    /// Tells all peers which services there are.
+    /// Sends the list of running services to all peers that are up.
     pub(super) fn broadcast_service_list(&self, cx: &mut Cx<'_>) {
         for peer in 0..cx.servers() {
             self.send_service_list(cx, peer);

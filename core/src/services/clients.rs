@@ -34,7 +34,7 @@ pub(super) struct Client {
 }
 
 /// Splits what a client sent into the service that its first line names, if any, and the rest.
-/// `None` if the line is incomplete.
+/// `None` if more input is needed to tell.
 fn parse_selection(buffered: &[u8], at_eof: bool) -> Option<(Option<&[u8]>, &[u8])> {
     let Some(named) = buffered
         .strip_prefix(SERVICE)
@@ -275,7 +275,8 @@ impl Services {
         }
     }
 
-    /// Tells the driver that a client's service sends something.
+    /// Tells the driver that a client's service has output for it, unless earlier output is still
+    /// being sent.
     pub(super) fn announce(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         if self
             .client_of(conn)

@@ -24,7 +24,7 @@ struct Entry {
     /// Whether the record was recovered or rewritten by compaction, so that its service expects no
     /// acknowledgement.
     is_copy: bool,
-    /// Its length in the log.
+    /// The record's length in the log, in bytes.
     length: usize,
     /// The encoded record, or `None` once it is obsolete.
     record: Option<Vec<u8>>,

@@ -79,9 +79,10 @@ type Cx<'a> = Context<'a, ServiceEvent>;
 /// line is passed to the first service.
 ///
 /// The services share links, heartbeats, failure detection and a stored log, and nothing else. A
-/// peer's fault ends a service's session with that peer; a full service stops reading from its own
-/// clients; one that crashes starts again after half a second, with what it stored, unless it is
-/// [essential](ServiceList::essential); one that can't run with its files stays down.
+/// peer's invalid message to a service disconnects only that service from the peer; a service whose
+/// queue is full stops reading from its own clients; one that crashes starts again after half a
+/// second, with what it stored; one that can't run with its files stays down. In the last two
+/// cases, an [essential](ServiceList::essential) service halts the whole node instead.
 pub struct Services {
     config: Config<ServiceList>,
     services: Vec<Service>,
@@ -135,7 +136,7 @@ struct ServiceVolume {
     index: usize,
     /// How many of its records are durable.
     durable: u64,
-    /// How many unsaved records are in the journal.
+    /// How many of its records are in the journal, but not durable yet.
     taken: usize,
 }
 

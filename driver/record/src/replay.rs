@@ -21,8 +21,8 @@ pub struct ReplayReport {
     pub outputs: u64,
     /// The time from the first call to the last.
     pub span: Duration,
-    /// The bytes at the end of the file that were not a complete record and were ignored: a
-    /// recorder that was killed may leave some.
+    /// The number of bytes at the end of the file that were not a complete record and were ignored:
+    /// a recorder that was killed may leave some.
     pub torn: u64,
 }
 

@@ -132,7 +132,7 @@ struct Slot {
     /// Bytes to send, starting at `sent`.
     output: Vec<u8>,
     sent: usize,
-    /// The remaining bytes of a flood.
+    /// How many bytes of a flood are still to be generated.
     flood: usize,
     paused: bool,
     /// Close the connection once everything is sent.

@@ -2,8 +2,8 @@
 //! snapshot) must contain. Recovery uses it to detect truncated or deleted files.
 //!
 //! Most commits overwrite preallocated zeros and leave the segment's length unchanged. Recording
-//! that length is enough to detect truncation, so the extents file is rewritten only when a file is
-//! created, replaced, extended or discarded.
+//! that length is enough to detect truncation, so the extents file is rewritten only at startup and
+//! when a file is created, replaced, extended or discarded.
 //!
 //! Releases that don't know this file remove it when they start.
 
@@ -20,7 +20,8 @@ pub(crate) struct Extent {
     pub(crate) first: u64,
     /// The number after the last record.
     pub(crate) next: u64,
-    /// The first record in the last segment of a log, and the length of its file in bytes.
+    /// The number of the first record in the last segment of a log. `length` is the size of that
+    /// segment's file in bytes.
     pub(crate) segment: u64,
     pub(crate) length: u64,
 }

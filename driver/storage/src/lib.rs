@@ -1,6 +1,7 @@
 //! Records that survive crashes: the format of a volume's files, and the order of writes, syncs and
 //! renames that keeps them intact. `no_std`, without I/O of its own: a [`Store`] runs on any
-//! [`Disk`], such as a driver's directory or a simulator's disk.
+//! [`Disk`], such as a driver's directory or a simulator's disk. A *volume* is one named log or
+//! snapshot of a server.
 //!
 //! # Files
 //!
@@ -54,7 +55,7 @@
 //!
 //! A truncated or deleted file can look like a torn last batch. To tell them apart, a small
 //! *extents file* records what each volume must contain, and recovery fails if it finds less.
-//! Without that file, as in directories of older releases, the check is skipped.
+//! Without that file, as in directories of release 01babe3, the check is skipped.
 //!
 //! The file is named `NAME-18446744073709551615.log.new` after the first volume. It holds two
 //! copies of a header and one record, in the format above. For each volume, the record has the

@@ -1,9 +1,11 @@
 //! The *volumes* (logs and snapshots) of a *machine* (a server's logic without I/O) on a disk:
-//! their recovery, and how records become durable.
+//! their recovery, and how records become durable. A log is split into files called *segments*. The
+//! *extents file* records what each volume must contain, so that recovery detects truncated or
+//! deleted files.
 //!
 //! - At startup, the last segment of each log is rewritten. After a failed sync, Linux marks pages
-//!   as clean, so reads can return data that is not on the disk. Segments are limited to about 12
-//!   MiB to keep this rewrite cheap.
+//!   as clean, so reads can return data that is not on the disk. To keep this rewrite cheap, a
+//!   segment has at most about 12 MiB, unless a single record exceeds 4 MiB.
 //! - A torn end is removed by writing a copy, since a failed sync can lose a truncation while the
 //!   file goes on growing.
 //! - The directory is synced after a file was created or renamed, and between two removals. The
@@ -453,7 +455,8 @@ impl<D: Disk> Store<D> {
         .map_err(Error::Disk)
     }
 
-    /// Removes a segment, or keeps its file as a spare.
+    /// Removes a segment, or keeps its file as a spare, to be zeroed and reused for a later
+    /// segment.
     #[cold]
     fn retire(&mut self, name: &str, length: u64) -> Result<(), D::Error> {
         // Removals may become durable in any order. If only the later one did, records would be

@@ -87,7 +87,8 @@ impl Credentials {
     }
 
     /// Reads all files again, and [verifies](Self::verify) the certificate. New connections use the
-    /// new credentials; existing connections that are no longer valid are closed within a second.
+    /// new credentials; existing connections that are no longer valid are closed, within a second
+    /// unless thousands have to be verified again.
     ///
     /// # Errors
     /// Names the first file that cannot be used. The credentials then stay unchanged.
@@ -101,8 +102,8 @@ impl Credentials {
     }
 
     /// Sets the mapping from DNS names in certificates to servers, which is initially empty.
-    /// Existing connections whose certificate now has a different identity, or none, are closed
-    /// within a second.
+    /// Existing connections whose certificate now has a different identity, or none, are closed,
+    /// within a second unless thousands have to be verified again.
     pub fn set_nodes(&self, nodes: NodeNames) {
         let mut current = self.lock();
         // Replace the credentials only on a change, since that makes every connection be verified

@@ -1,5 +1,5 @@
 //! Parses certificates and revocation lists, and determines which server or client a certificate
-//! identifies.
+//! identifies. A *grid* is a cluster of servers, and a *node* is one of them.
 
 use chatroom_machine::Role;
 use rustls::pki_types::DnsName;
@@ -29,7 +29,7 @@ pub enum Holder {
     /// The server with this id: `node/ID`.
     Node(u32),
     /// A client with this role: `client/ROLE`. The role `write` is parsed from `write` or `speak`,
-    /// and always written as `speak`, the only name that released servers know.
+    /// and always written as `speak`, the only name that releases 01babe3 and 502d186 know.
     Client(Role),
 }
 

@@ -15,7 +15,7 @@ const ENCRYPT_AHEAD: usize = 64 * 1024;
 const MAX_CHUNKS: usize = 16;
 /// The maximum size of a TLS record, in bytes of plaintext.
 const RECORD: usize = 16 * 1024;
-/// The bytes of buffer that a client keeps while nothing is sent to it.
+/// The capacity in bytes that a client's output buffer keeps while nothing is sent to it.
 const IDLE_CAPACITY: usize = 2048;
 /// The resolution of the times in certificates.
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,4 +1,7 @@
 //! A wrapper that enforces the contract between a machine and its driver.
+//!
+//! The *machine* is a server's logic without I/O, and the *driver* does that I/O. A *drain* polls
+//! the machine until it has no more actions.
 
 mod call;
 mod machine;
@@ -79,8 +82,9 @@ enum Phase {
     Halted,
 }
 
-/// Wraps a machine and checks every [`Rule`] of the contract at every call, for both the machine
-/// and its driver. The wrapper is a [`Machine`](crate::Machine) that behaves like the one inside.
+/// Wraps a machine and checks its calls against the [`Rule`]s of the contract, for both the machine
+/// and its driver. `Checks` selects the rules. The wrapper is a [`Machine`](crate::Machine) that
+/// behaves like the one inside.
 ///
 /// Checking continues after a violation, but later violations may be consequences of the first.
 /// Wrappers of equal machines have equal hashes.
@@ -130,7 +134,7 @@ pub struct Checked<M> {
     paused_listeners: Listeners,
     /// Listeners where accepting failed and that the machine has not paused since.
     accept_failed: Listeners,
-    /// Actions polled since time last advanced.
+    /// The number of actions polled since time last advanced.
     actions: u32,
     /// Whether all output was polled, and no call since then may have produced more.
     drained: bool,

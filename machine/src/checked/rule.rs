@@ -1,7 +1,7 @@
 //! The named rules of the contract between machine and driver, and the report of a violation.
 //!
 //! The *machine* is a server's logic without I/O, and the *driver* does that I/O. A *slot* is the
-//! table index in a connection's handle.
+//! table index in a connection's handle. A *drain* polls the machine until it has no more actions.
 
 use alloc::string::String;
 use core::fmt;
@@ -27,7 +27,8 @@ impl fmt::Display for Side {
 macro_rules! rules {
     ($($side:ident { $($(#[$doc:meta])* $rule:ident = $name:literal,)* })*) => {
         /// A rule of the contract between a machine and its driver, which
-        /// [`Machine`](crate::Machine) documents in prose.
+        /// [`Machine`](crate::Machine) documents in prose. Each variant is named after the
+        /// violation, and its description states what must hold.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[non_exhaustive]
         pub enum Rule {
@@ -60,7 +61,7 @@ macro_rules! rules {
 rules! {
     Machine {
         /// An action names a connection that is open, or one whose end the driver reported before
-        /// it polled the action.
+        /// it polled the action. A volume that an action names exists.
         DeadHandle = "dead-handle",
         /// A slot is reused only after the [`Close`](crate::Action::Close) of its last user was
         /// polled or the driver reported that user's end.
@@ -122,7 +123,8 @@ rules! {
         /// reported only on an established connection; nothing is received after
         /// [`Finished`](crate::Disconnect::Finished).
         CallInWrongState = "call-in-wrong-state",
-        /// No more bytes are reported as sent than were pending.
+        /// No more bytes are reported as sent than were pending, and no more log records as stored
+        /// than were unsaved.
         SentTooMuch = "sent-too-much",
         /// While a connection is paused, neither bytes nor the end of the stream are reported on
         /// it.

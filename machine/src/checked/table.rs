@@ -1,7 +1,7 @@
 //! The connections and listeners of a machine, as its driver sees them.
 //!
 //! A *slot* is the table index in a connection's handle. It is reused after the connection has
-//! ended.
+//! ended. A *drain* polls the machine until it has no more actions.
 
 use super::rule::Rule;
 use crate::{Conn, ListenerId};

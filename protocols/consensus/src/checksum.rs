@@ -15,7 +15,7 @@ const INTERVAL: u64 = 16;
 pub struct Schedule {
     /// The state's size at the last comparison, in bytes.
     pub size: usize,
-    /// The log bytes applied at the last comparison.
+    /// How many bytes of the log had been applied at the last comparison.
     pub applied: u64,
 }
 

@@ -49,8 +49,8 @@ pub struct Config<Q> {
     pub members: Members,
     /// The [quorum rules](Quorums), usually an [`InitialQuorum`](crate::InitialQuorum).
     pub quorums: Q,
-    /// The minimum time between two election attempts. All other timeouts are multiples of it. Use
-    /// [`PAUSE`], or more if links are slow.
+    /// The minimum time between two election attempts. The other timeouts are multiples of it, and
+    /// those of elections grow if the disk is slow. Use [`PAUSE`], or more if links are slow.
     pub pause: Duration,
 }
 

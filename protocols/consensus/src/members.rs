@@ -6,11 +6,11 @@
 //! and votes again once a change with its new disk is decided. Chandra et al. (2007, section 5.1)
 //! use a marker outside of the group for the same purpose.
 //!
-//! The log also determines who the members are. A change in slot S is in force from slot S +
-//! [`ALPHA`], and a slot is proposed only once all slots that are [`ALPHA`] or more below it are
-//! decided. So all servers know the same members for each slot (Lamport, "Paxos Made Simple",
-//! section 3). A leader needs promises from a majority of exactly the members to which it proposes;
-//! promises of former members do not count.
+//! The log also determines who the members are. A change in slot (log position) S is in force from
+//! slot S + [`ALPHA`], and a slot is proposed only once all slots that are [`ALPHA`] or more below
+//! it are decided. So all servers know the same members for each slot (Lamport, "Paxos Made
+//! Simple", section 3). A leader needs promises from a majority of exactly the members to which it
+//! proposes; promises of former members do not count.
 //!
 //! Old and new majorities therefore need not overlap. The leader fills the slots up to a change
 //! with no-ops, and there is one change at a time. For each slot, only one disk of a server may use
@@ -205,7 +205,7 @@ impl Memberships {
         }
     }
 
-    /// Returns the members of an open slot.
+    /// Returns the members that vote on an undecided slot.
     #[must_use]
     pub const fn at(&self, slot: u64) -> &Arc<Members> {
         if slot < self.since {

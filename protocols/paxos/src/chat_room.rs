@@ -12,7 +12,7 @@ use chatroom_replica::state_machine::{Answer, Consistency, Origin, Reply, Reques
 /// How many characters of an invalid command its error repeats.
 const MAX_ECHO: usize = 40;
 /// The maximum size of a snapshot of the room, in bytes. Beyond it the room is full, on all servers
-/// at the same slot.
+/// at the same position of the log.
 const MAX_SIZE: usize = 48 << 20;
 /// The overhead of a message in a snapshot: two numbers, their spaces and a comma.
 const OVERHEAD: usize = 43;

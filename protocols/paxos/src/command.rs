@@ -145,7 +145,7 @@ impl Command<'_> {
         }
     }
 
-    /// Returns the bytes that the command counts against queue limits: its payload plus 128 bytes
+    /// Returns how many bytes the command counts against queue limits: its payload plus 128 bytes
     /// of overhead.
     pub(crate) fn size(&self) -> usize {
         let text = match self {

@@ -10,7 +10,7 @@
 //!   in any order, so the record is stored before the snapshot, and has an entry for the previous
 //!   snapshot too. After a crash, one of the entries fits.
 //! - In a transfer to a peer whose release supports the index, `~LENGTH INDEX` precedes the
-//!   snapshot.
+//!   snapshot, with the index's length in bytes.
 
 use crate::state::State;
 use alloc::format;
@@ -44,7 +44,8 @@ pub(crate) fn split(transfer: &[u8]) -> Option<(&str, &[u8])> {
 }
 
 /// The contents of the [`SUM`](crate::SUM) volume: an entry `SLOT FROM SUM [INDEX]` for the durable
-/// snapshot, and one for each snapshot that is on its way to the disk.
+/// snapshot, and one for each snapshot that is on its way to the disk. `SUM` is the checksum of the
+/// log from position `FROM` to just before `SLOT`, where the snapshot ends.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct ChecksumRecord(String);
 

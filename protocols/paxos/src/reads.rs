@@ -58,7 +58,7 @@ pub(crate) struct Reads {
     pub(crate) has_backlog: bool,
     /// The clients with due queries, in round-robin order.
     turns: VecDeque<Conn>,
-    /// The bytes of replies written in the current pass.
+    /// How many bytes of replies were written in the current pass.
     written: usize,
     /// The size of the queued queries and the commands behind them, in bytes. Queries that are
     /// ready to answer are excluded, or one client that reads no replies could block input from all
@@ -140,7 +140,7 @@ pub enum Query {
 }
 
 impl Query {
-    /// Returns the bytes that the query counts against queue limits: its text plus a fixed
+    /// Returns how many bytes the query counts against queue limits: its text plus a fixed
     /// overhead.
     fn size(&self) -> usize {
         let text = match self {

@@ -179,7 +179,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
         }
     }
 
-    /// Returns the status field ` quota=LEVEL` if the service is running out of room.
+    /// Returns the status field ` quota=nearly-full` or ` quota=full` if the service is running out
+    /// of room.
     pub(crate) fn describe_usage(&self) -> String {
         let level = self.machine().usage().and_then(Usage::level);
         level.map_or_else(String::new, |level| format!(" quota={level}"))

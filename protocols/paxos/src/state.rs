@@ -84,7 +84,7 @@ pub(crate) struct State<S> {
     pub(crate) next: u64,
     /// The number of commands in the slots below `next`, whether they took effect or not.
     pub(crate) index: u64,
-    /// The bytes of values applied since this state was created or restored.
+    /// The total size in bytes of the values applied since this state was created or restored.
     pub(crate) bytes: u64,
     /// The running checksum of the values below `next`.
     pub(crate) checksum: LogChecksum,
@@ -165,6 +165,7 @@ impl<S: StateMachine> State<S> {
     }
 
     /// Encodes the log checksum as `SLOT FROM SUM`, to be stored beside a snapshot of this state.
+    /// `SUM` covers the slots from `FROM` to just before `SLOT`.
     pub(crate) fn write_checksum(&self) -> String {
         format!(
             "{} {} {}",

@@ -256,7 +256,8 @@ impl Default for Value {
 }
 
 impl chatroom_consensus::Value for Value {
-    /// Encodes a membership change as `+AFTER MEMBERS`.
+    /// Encodes a membership change as `+AFTER MEMBERS`, where `AFTER` is the slot at which the
+    /// membership being replaced took effect.
     fn of(change: &Change) -> Self {
         let text = format!("+{} {}", change.after, change.members);
         Self(text.into_bytes().into())

@@ -82,7 +82,8 @@ impl Sockets {
         self.poller.delete(source, key)
     }
 
-    /// Like [`Poller::timer`]. It ends only a [`wait`](Self::wait).
+    /// Like [`Poller::timer`]. The timer ends a [`wait`](Self::wait), but does not wake a task that
+    /// awaits `ready`.
     pub(crate) fn timer(&self, key: u64) -> io::Result<Timer> {
         self.poller.timer(key)
     }
