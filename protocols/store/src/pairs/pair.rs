@@ -23,7 +23,6 @@ fn write_varint(mut number: u64, write: &mut impl FnMut(&[u8])) {
     write(&[number as u8]);
 }
 
-#[inline]
 fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let (mut number, mut shift) = (0, 0);
     loop {
@@ -36,7 +35,6 @@ fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     }
 }
 
-#[inline]
 fn read_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(read_varint(bytes)?).ok()?;
     bytes.split_off(..length)
@@ -73,12 +71,10 @@ impl<'a> Pair<'a> {
         });
     }
 
-    #[inline]
     pub(super) fn decode_key(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
         read_bytes(bytes)
     }
 
-    #[inline]
     pub(crate) fn decode(bytes: &mut &'a [u8]) -> Option<Self> {
         Some(Self {
             key: read_bytes(bytes)?,
