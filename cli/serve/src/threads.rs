@@ -15,7 +15,7 @@ use rustix::process::{Resource, getrlimit};
 const STACK: usize = 256 << 10;
 /// The largest number of threads to try. A thread costs up to 0.1 ms, which all servers of a large
 /// grid would pay at once. If the limit is above this number but below what the server needs,
-/// connections are refused later.
+/// the polling thread later serves the connections that get no thread, and accepting pauses.
 const MAX_PROBED: usize = 8;
 /// If the system's limits allow at least this many more threads, the probe is skipped.
 const AMPLE: u64 = 4_096;

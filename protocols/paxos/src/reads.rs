@@ -44,7 +44,8 @@ pub(crate) struct Reads {
     pub(crate) requests: Requests,
     /// The watches that wait for a change, at most one for each client.
     pub(crate) watches: Watches<Conn, Read>,
-    /// The blocked clients that have closed their sending side since the last flush.
+    /// The blocked clients that have closed their sending side, and whose watches must be taken out
+    /// of `watches`. That happens after each batch of input, and empties this list.
     pub(crate) finished: Vec<Conn>,
     /// The blocked clients that have disconnected since the last tick.
     closed: Vec<Conn>,

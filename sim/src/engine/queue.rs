@@ -26,6 +26,7 @@ pub(super) enum Kind {
         /// Identifies the timer. The event is ignored if a later timer has been armed.
         stamp: u32,
     },
+    /// A host's disk finishes a *commit*: writing and syncing one batch of records.
     Commit {
         host: u16,
         /// Identifies the commit. The event is ignored if a later commit has begun.

@@ -55,7 +55,8 @@ pub(super) fn place_replicas(zones: &[String], spec: &AgentSpec, shard: usize) -
 }
 
 /// Returns a configuration of the metadata agent. It prefers the lowest server ids that other
-/// agents may use, so when every agent is moved off a server, the metadata replica moves too.
+/// agents may use, so when every agent is moved off a server, the metadata replica moves too,
+/// unless that server is needed for the number of voters or for the spread over zones.
 fn table_spec_with(agents: &[AgentSpec], zones: &[String], voters: u32) -> AgentSpec {
     let mut preferred: Vec<_> = members(zones).collect();
     preferred.sort_by_cached_key(|id| !agents.iter().any(|agent| agent.may_use(*id)));
