@@ -24,9 +24,9 @@ PROCESSORS = os.cpu_count() or 1
 SLOWEST = ["conformance", "lab", "sim/worlds/suite", "network"]
 # These programs combine unrelated modules to shorten the build. Each module is a suite, such as operations/tls.
 COMBINED = ["commands", "hostile", "operations", "services"]
-# These cases of `conformance` flood a server at a fixed rate, and assert a time limit. Beside other suites they
+# These cases of `conformance` flood a server, and assert a time limit. Beside other suites they
 # would measure the server's share of the processors, so they run last, one at a time.
-FLOODS, FLOOD_CASES = "conformance/floods", "clients_are_served_under"
+FLOODS, FLOOD_CASES = "conformance/floods", ["clients_are_served_under", "peers_that_ping_but_never_read"]
 
 
 def suites(long):
@@ -58,8 +58,8 @@ def suites(long):
             found[f"{program}/{module}"] = (command + [f"{module}::"], folder, environment)
     if not long:
         command, folder, environment = found["conformance"]
-        found["conformance"] = (command + ["--skip", FLOOD_CASES], folder, environment)
-        found[FLOODS] = (command + [FLOOD_CASES, "--test-threads=1"], folder, environment)
+        found["conformance"] = (command + [f"--skip={case}" for case in FLOOD_CASES], folder, environment)
+        found[FLOODS] = (command + [*FLOOD_CASES, "--test-threads=1"], folder, environment)
         found["documentation"] = (["nice"] + CARGO + ["--doc"], ROOT, {})
         found["cli/python"] = ([sys.executable, "-m", "unittest", "discover", "tests"], ROOT / "cli/python", {})
         found["store/conformance"] = ([sys.executable, "-m", "unittest", "discover", "tests/store"], ROOT,
