@@ -366,7 +366,7 @@ impl StateMachine for KeyValue {
         let key = query
             .strip_prefix("stat ")
             .filter(|_| self.rules == Rules::V0)?;
-        Some(update::encode(&[b"stat", &*unescape(key.as_bytes())?]))
+        Some(update::encode(&[&b"stat"[..], &*unescape(key.as_bytes())?]))
     }
 
     fn usage(&self) -> Option<Usage> {
