@@ -1,0 +1,1 @@
+//! Durable entities in Rust: handlers, a typed client and tests.

@@ -1,0 +1,1 @@
+//! Supervises the worker processes of durable entities.

@@ -1,0 +1,1 @@
+//! Runs applications of durable entities under simulated faults.
