@@ -1,4 +1,4 @@
-"""Clients of a grid: of its key-value store, its chat and its agents.
+"""Clients of a grid: of its key-value store, its chat, its agents and its entities.
 
     with chatroom.Store("10000,10001,10002") as store:
         store.put("greeting", "hello")
@@ -6,10 +6,15 @@
 `chatroom.aio` has the same classes for asyncio. A client connects at its first call, prefers the
 server that leads, and moves on when its server fails. Every call ends within its time limit, and
 none takes effect twice: after an `Error` it had no effect, unless that is an `UncertainError`.
+
+The decorator `entity` defines a type of entities: durable objects that `chatroom run` serves.
 """
 
 from ._blocking import Agent, Chat, Events, Store, Watch
 from ._chat import Event
+from ._entities.context import LATER, Context
+from ._entities.definition import entity, internal
+from ._entities.results import FailedError, NotFoundError, Refused, Result, Retry
 from ._errors import (
     Error,
     ExpiredError,
@@ -26,18 +31,25 @@ from ._tls import Tls
 from ._watch import Change
 
 __all__ = [
+    "LATER",
     "Agent",
     "Change",
     "Chat",
+    "Context",
     "Error",
     "Event",
     "Events",
     "ExpiredError",
+    "FailedError",
     "ForbiddenError",
     "FullError",
     "InvalidError",
     "Lock",
+    "NotFoundError",
+    "Refused",
     "RejectedError",
+    "Result",
+    "Retry",
     "Stat",
     "Store",
     "Tls",
@@ -46,4 +58,6 @@ __all__ = [
     "UnavailableError",
     "UncertainError",
     "Watch",
+    "entity",
+    "internal",
 ]

@@ -1,0 +1,1 @@
+"""Entities: defining their types, running their handlers, and calling them."""

@@ -1,0 +1,136 @@
+"""What a handler knows about its call, and the effects that it can ask for."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from . import wire
+from .codec import INFERRED, STRING
+from .definition import E, EntityType
+from .proxy import Invocation, Sender
+
+# The longest delay of a timer: a century, in seconds.
+_MAX_DELAY = 100 * 365 * 24 * 3600
+
+if TYPE_CHECKING:
+    # Type checkers accept an instance of a subclass of Any for every return type.
+    class _Later(Any): ...  # type: ignore[misc]
+else:
+
+    class _Later:
+        def __repr__(self):
+            return "chatroom.LATER"
+
+
+LATER = _Later()
+"""What a handler returns after `Context.defer`, whatever the annotated type of its reply."""
+
+
+class Context:
+    """A handler's call. The effects of its methods commit with the new state, or not at all if the handler raises."""
+
+    __slots__ = ("_effects", "_is_deferred", "_is_deleted", "_kind", "id", "key", "now")
+
+    def __init__(self, kind: EntityType, key: str, call_id: str, now: float) -> None:
+        self.key = key
+        """The key of this entity."""
+        self.id = call_id
+        """Identifies the call, and is the same if the handler runs again: an idempotency key for outside services."""
+        self.now = now
+        """The log time in seconds at which the call arrived. It stands still in an outage, so it is no date."""
+        self._kind = kind
+        self._effects: list[str] = []
+        self._is_deferred = self._is_deleted = False
+
+    def send(
+        self,
+        entity: type[E] | str,
+        key: str,
+        *,
+        then: Callable[..., object] | None = None,
+        context: Mapping[str, object] | None = None,
+    ) -> Sender[E]:
+        """Calls an entity exactly once, after this handler: `ctx.send(Account, "ann").deposit(5)`.
+
+        `then` is a callback of this entity. It gets the `Result`, and `context` as further arguments.
+        """
+        callback = self._callback(then, context)
+
+        def send(call: Invocation) -> None:
+            self._add("send", call.type, call.key, call.handler, call.arguments, *callback)
+
+        return Sender(entity, key, send)
+
+    def ask(
+        self,
+        route: str,
+        text: str,
+        *,
+        then: Callable[..., object] | None = None,
+        context: Mapping[str, object] | None = None,
+    ) -> None:
+        """Sends a message to the agent at a route, exactly once. The callback `then` gets a `Result[str]`."""
+        if not STRING.encode(text, None) or "\t" in text or "\n" in text or "\r" in text:
+            raise wire.expected("a message without tabs and line breaks", text, "ctx.ask")
+        message = wire.bounded(text, wire.MAX_JSON, "ctx.ask")
+        self._add("ask", wire.name(route, "route"), message, *self._callback(then, context))
+
+    def after(self, seconds: float, name: str | None = None) -> Sender[Any]:
+        """Sets a durable timer that calls a handler of this entity: `ctx.after(60).expire()`.
+
+        A timer with a `name` replaces an earlier one of that name, and can be cancelled.
+        """
+        if not isinstance(seconds, (int, float)) or not 0 <= seconds <= _MAX_DELAY:
+            raise wire.expected(f"0 to {_MAX_DELAY} seconds", seconds, "ctx.after")
+        # Rounding first keeps the error of a float from adding a millisecond.
+        milliseconds = math.ceil(round(seconds * 1000, 3))
+
+        def set_timer(call: Invocation) -> None:
+            timer = f"{self.id}#{len(self._effects)}" if name is None else wire.name(name, "timer")
+            self._add("timer", timer, str(milliseconds), call.handler, call.arguments)
+
+        return Sender(self._kind.cls, self.key, set_timer)
+
+    def cancel(self, name: str) -> None:
+        """Cancels a timer, even one that is already due. Does nothing if there is none of that name."""
+        self._add("cancel", wire.name(name, "timer"))
+
+    def publish(self, event: object) -> None:
+        """Appends an event, such as a dict or a dataclass, to this entity's stream."""
+        self._add("event", wire.dumps(INFERRED.encode(event, None), "event"))
+
+    def delete(self) -> None:
+        """Removes the state and the timers when the handler ends, and fails the calls that still await a reply."""
+        self._is_deleted = True
+
+    def defer(self) -> str:
+        """Leaves the caller waiting, and returns a token for `reply` or `refuse` in a later call of this entity."""
+        self._is_deferred = True
+        return self.id
+
+    def reply(self, token: str, value: object = None) -> None:
+        """Replies to a deferred call. Does nothing if that call has its reply."""
+        self._add("reply", wire.name(token, "token"), "ok", wire.dumps(INFERRED.encode(value, None), "reply"))
+
+    def refuse(self, token: str, reason: str) -> None:
+        """Answers a deferred call with `Refused`. The effects of the handler that deferred it remain."""
+        self._add("reply", wire.name(token, "token"), "refused", wire.reason(reason))
+
+    def _add(self, *fields: str) -> None:
+        self._effects.append("\t".join(fields))
+
+    def _callback(self, then: Callable[..., object] | None, context: Mapping[str, object] | None) -> tuple[str, str]:
+        if then is None:
+            if context:
+                raise TypeError("`context` without `then`: expected a callback that takes it")
+            return "", "{}"
+        function = getattr(then, "__func__", then)
+        handler = self._kind.handlers.get(getattr(then, "__name__", ""))
+        if handler is None or handler.result is None or getattr(self._kind.cls, handler.name) is not function:
+            raise TypeError(
+                f"then={getattr(then, '__qualname__', then)}: expected a handler of {self._kind.name} "
+                "with the parameters (self, ctx, result: chatroom.Result, ...)"
+            )
+        return handler.name, handler.dump_arguments((), context or {}, wire.MAX_CONTEXT)

@@ -1,0 +1,248 @@
+"""The decorators that define an entity type, and what they learn from its class."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import inspect
+import re
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from typing import Any, ClassVar, TypeVar, overload
+
+from . import wire
+from .codec import ANY, INFERRED, NONE, Codec, Fields, Unknown, codec_for, default_of
+from .results import Result
+from .wire import Mismatch
+
+E = TypeVar("E")
+F = TypeVar("F", bound=Callable[..., Any])
+Upgrade = Callable[[dict[str, Any], int], dict[str, Any]]
+
+_TYPE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,62}")
+# The attributes that the decorators set on a class and on a function.
+_TYPE, _INTERNAL = "__chatroom_entity__", "__chatroom_internal__"
+_VERSION = "$version"
+
+
+@overload
+def entity(cls: type[E], /) -> type[E]: ...
+@overload
+def entity(*, version: int = 1, upgrade: Upgrade | None = None) -> Callable[[type[E]], type[E]]: ...
+def entity(cls: type[E] | None = None, /, *, version: int = 1, upgrade: Upgrade | None = None) -> Any:
+    """Makes a class an entity type, with one durable instance for each key.
+
+    The annotated attributes are the state, and each needs a default. Each method whose name does not
+    begin with `_` is a handler, and takes a `Context` after `self`.
+
+    Code with a lower `version` never runs on a state that this code has stored. `upgrade(state, version)`
+    gets the JSON object and the version of an older state, and returns the object for this version.
+    """
+
+    def define(cls: type[E]) -> type[E]:
+        kind = EntityType(cls, version, upgrade)
+        # An annotation may name a class further down in its file. Then the first use checks it.
+        with contextlib.suppress(NameError):
+            kind.check()
+        setattr(cls, _TYPE, kind)
+        return cls
+
+    return define if cls is None else define(cls)
+
+
+def internal(handler: F) -> F:
+    """Hides a handler from clients. Entities, timers and agents can still call it."""
+    setattr(handler, _INTERNAL, True)
+    return handler
+
+
+def is_entity(value: object) -> bool:
+    """Returns whether a value is a class that has the decorator `entity` itself."""
+    return isinstance(value, type) and _TYPE in vars(value)
+
+
+def type_of(cls: object) -> EntityType:
+    """Returns the definition of an entity class."""
+    if not is_entity(cls):
+        raise TypeError(f"{cls!r}: expected a class with the decorator @chatroom.entity")
+    kind: EntityType = getattr(cls, _TYPE)
+    return kind
+
+
+def _hints(annotated: Any, place: str) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(annotated, include_extras=True)
+    except (NameError, TypeError) as error:
+        raise type(error)(f"{place}: expected annotations that can be evaluated in their module: {error}") from None
+
+
+class Handler:
+    """The signature of a handler."""
+
+    def __init__(self, owner: str, name: str, function: Callable[..., Any]) -> None:
+        self.name, self.function = name, function
+        self.place = place = f"{owner}.{name}"
+        hints = _hints(function, place)
+        parameters = self._after_context(hints)
+        # The codec of the value in a callback's `Result`. Other handlers have none.
+        self.result: Codec | None = None
+        try:
+            returns = hints.get("return", Any)
+            self.returns = INFERRED if returns is Any else codec_for(returns)
+            if parameters:
+                self.result = _result_codec(parameters[0].name, hints)
+        except TypeError as error:
+            raise TypeError(f"{place}: {error}") from None
+        self.is_internal = self.result is not None or hasattr(function, _INTERNAL)
+        self.parameters = Fields()
+        self._positional = []
+        for parameter in parameters if self.result is None else parameters[1:]:
+            if parameter.kind is parameter.POSITIONAL_OR_KEYWORD:
+                self._positional.append(parameter.name)
+            elif parameter.kind is not parameter.KEYWORD_ONLY:
+                raise TypeError(f"{place}({parameter}): expected a parameter that takes one argument by name")
+            self.parameters.add(parameter.name, hints.get(parameter.name, Any), f"{place}({parameter.name})")
+            if parameter.default is not parameter.empty and (default := default_of(parameter.default)):
+                self.parameters.defaults[parameter.name] = default
+
+    def _after_context(self, hints: dict[str, Any]) -> list[inspect.Parameter]:
+        if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
+            raise TypeError(f"{self.place}: expected a handler that returns, not a generator")
+        parameters = list(inspect.signature(self.function).parameters.values())
+        for second in parameters[1:2]:
+            is_annotated = getattr(hints.get(second.name), "__name__", "") == "Context"
+            is_named = second.name.lstrip("_") in ("ctx", "context", "")
+            if (is_annotated or is_named) and second.kind <= second.POSITIONAL_OR_KEYWORD:
+                return parameters[2:]
+        raise TypeError(
+            f"{self.place}: expected the parameters (self, ctx, ...) of a handler, or a name that begins with _"
+        )
+
+    def dump_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], limit: int = wire.MAX_JSON) -> str:
+        """Checks the arguments of a call, and returns their JSON. The receiver fills in defaults."""
+        if len(args) > len(self._positional):
+            raise wire.expected(f"at most {len(self._positional)} positional arguments", len(args), self.place)
+        given, data = dict(zip(self._positional, args)), {}
+        for name, value in kwargs.items():
+            if name not in self.parameters.codecs:
+                raise self.parameters.unknown_field(name).within(self.place)
+            if name in given:
+                raise Mismatch("expected one value, got two", f"{self.place}.{name}")
+            given[name] = value
+        try:
+            for name, codec in self.parameters.codecs.items():
+                if name in given:
+                    data[name] = codec.encode(given[name], None)
+                elif name not in self.parameters.defaults:
+                    raise Mismatch(f"missing, expected {codec.name}")
+        except Mismatch as error:
+            raise error.within(f"{self.place}.{name}") from None
+        return wire.dumps(data, self.place, limit)
+
+    def load_value(self, text: str) -> Any:
+        """Parses the handler's reply, ignoring fields that newer code has added."""
+        # A handler that returns None may have deferred a reply of any type.
+        return (ANY if self.returns is NONE else self.returns).decode(wire.loads(text, "result"), {})
+
+
+def _result_codec(parameter: str, hints: dict[str, Any]) -> Codec | None:
+    hint = hints.get(parameter, Result if parameter == "result" else Any)
+    if (typing.get_origin(hint) or hint) is not Result:
+        return None
+    codec = codec_for((*typing.get_args(hint), Any)[0])
+    # A callback that wants no value need not wait for new code when the handler begins to return one.
+    return ANY if codec is NONE else codec
+
+
+class EntityType:
+    """The state and the handlers of an entity class."""
+
+    def __init__(self, cls: type[Any], version: int, upgrade: Upgrade | None) -> None:
+        if not isinstance(cls, type):
+            raise TypeError(f"@chatroom.entity on {cls!r}: expected a class")
+        self.cls, self.name, self.version, self._upgrade = cls, cls.__name__, version, upgrade
+        if not _TYPE_NAME.fullmatch(self.name):
+            raise TypeError(f"class {self.name}: expected a letter, then up to 62 ASCII letters, digits or _")
+        lowest = 1 if upgrade is None else 2
+        if type(version) is not int or version < lowest:
+            raise TypeError(f"{self.name}: version {version!r}: expected an integer, at least {lowest}")
+        self._members = {name: member for base in reversed(cls.__mro__[:-1]) for name, member in vars(base).items()}
+        constructor = "__post_init__" if dataclasses.is_dataclass(cls) else "__init__"
+        for name in (constructor, "__slots__"):
+            if self._members.get(name):
+                raise TypeError(f"{self.name} has {name}: expected only fields with defaults, such as `count: int = 0`")
+
+    def check(self) -> None:
+        """Raises `TypeError` for a mistake in the class, or `NameError` for an undefined annotation."""
+        if clashes := sorted(self.handlers.keys() & self.fields.codecs.keys()):
+            raise TypeError(f"{self.name}.{clashes[0]} is a field and a handler: expected different names")
+        try:
+            self.dump(self.load(""))
+        except Mismatch as error:
+            raise TypeError(f"the default of {error}") from None
+
+    @cached_property
+    def fields(self) -> Fields:
+        """The fields of the state."""
+        fields, hints = Fields(), _hints(self.cls, self.name)
+        declared = {**getattr(self.cls, "__dataclass_fields__", {}), **self._members}
+        for name, hint in hints.items():
+            if (typing.get_origin(hint) or hint) is ClassVar:
+                continue
+            fields.add(name, hint, f"{self.name}.{name}")
+            default = default_of(declared.get(name, dataclasses.MISSING))
+            if default is None:
+                raise TypeError(f"{self.name}.{name}: expected a default, which is the value in a new entity")
+            fields.defaults[name] = default
+        for name, member in self._members.items():
+            is_exempt = name in hints or name.isupper() or name.startswith("__")
+            if not is_exempt and isinstance(member, (list, dict, set, dataclasses.Field)):
+                raise TypeError(f"{self.name}.{name} would be shared by all keys: expected a type annotation")
+        return fields
+
+    @cached_property
+    def handlers(self) -> dict[str, Handler]:
+        """The handlers by name, including internal ones and callbacks."""
+        return {
+            name: Handler(self.name, name, member)
+            for name, member in self._members.items()
+            if inspect.isfunction(member) and not name.startswith("_")
+        }
+
+    def load(self, state: str, unknown: Unknown = None) -> Any:
+        """Returns an instance for a state's JSON, which is empty for a new entity."""
+        instance = object.__new__(self.cls)
+        data = self._current(wire.loads(state, self.name)) if state else {}
+        try:
+            instance.__dict__ = self.fields.decode(data, {} if unknown is None else unknown, instance)
+        except Mismatch as error:
+            raise error.within(self.name) from None
+        return instance
+
+    def dump(self, instance: object, unknown: Unknown = None) -> str:
+        """Checks the state of an instance, and returns its JSON."""
+        try:
+            if not vars(instance).keys() <= self.fields.codecs.keys():
+                name = min(vars(instance).keys() - self.fields.codecs.keys())
+                raise Mismatch("expected a field that the class declares with a type annotation", f".{name}")
+            data = self.fields.encode(instance, unknown)
+        except Mismatch as error:
+            raise error.within(self.name) from None
+        if self.version > 1:
+            data[_VERSION] = self.version
+        return wire.dumps(data, f"the state of {self.name}")
+
+    def _current(self, data: Any) -> Any:
+        """Upgrades a stored state to this version."""
+        if type(data) is not dict:
+            raise wire.expected("an object", data, self.name)
+        version = data.pop(_VERSION, 1)
+        if type(version) is not int or version > self.version:
+            raise wire.expected(f"a version up to {self.version}", version, self.name)
+        if version == self.version or self._upgrade is None:
+            return data
+        upgraded = self._upgrade(data, version)
+        if not isinstance(upgraded, dict):
+            raise wire.expected("a dict from `upgrade`", upgraded, self.name)
+        return INFERRED.encode(upgraded, None)

@@ -1,0 +1,221 @@
+"""Runs a worker's tasks so that fast handlers are cheap and slow ones delay nobody.
+
+Handing a task to another thread costs more than a trivial handler. So one thread, the *leader*, reads
+a batch of tasks, runs them itself, and writes their answers together. A monitor checks on the leader
+every few milliseconds. If the leader has been in one handler for that long, the monitor sends the
+finished answers and appoints a new leader. Calls of a handler that was slow get a thread each, until
+the handler has been fast many times in a row. Coroutines run on one event loop, in a further thread.
+"""
+
+from __future__ import annotations
+
+import _thread
+import functools
+import os
+import sys
+import threading
+import time
+import traceback
+from collections import deque
+from collections.abc import Callable, Coroutine
+from queue import Empty, SimpleQueue
+from socket import socket as Socket
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from .task import Report, Task, Types, parse, start
+
+if TYPE_CHECKING:
+    import asyncio
+
+# Times are in seconds. How often the monitor checks on a busy leader.
+_TICK = 0.005
+# A handler is slow if it takes longer than this, which is several times the cost of a hand-off.
+_SLOW = 0.0005
+# A preempted process makes any handler look slow once. Each slow call adds `_PENALTY` to its handler's
+# score, up to `_MAX_SCORE`, and each fast call subtracts 1. Above `_PENALTY`, calls are handed off.
+_PENALTY, _MAX_SCORE = 16, 48
+# A thread without work ends after this time.
+_IDLE = 30.0
+# The most bytes that are read at once.
+_CHUNK = 256 << 10
+# The largest window of a supervisor.
+_MAX_TASKS = 4096
+
+
+def exit_now(status: int) -> NoReturn:
+    """Ends the process without waiting for handlers, which may never return."""
+    try:
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(status)
+
+
+def _crash() -> NoReturn:
+    """Exits after an exception outside any handler, so that the supervisor repeats the unanswered tasks."""
+    traceback.print_exc()
+    exit_now(1)
+
+
+class _Threads:
+    """Runs each job at once, on an idle thread or a new one."""
+
+    def __init__(self) -> None:
+        # It never holds more jobs than there are threads about to take one.
+        self._jobs: SimpleQueue[Callable[[], object]] = SimpleQueue()
+        self._idle = threading.Semaphore(0)
+
+    def run(self, job: Callable[[], object]) -> None:
+        self._jobs.put(job)
+        if not self._idle.acquire(blocking=False):
+            # `Thread.start` waits until the thread runs, which is slow while a handler hogs the interpreter.
+            _thread.start_new_thread(self._work, ())
+
+    def _work(self) -> None:
+        while True:
+            try:
+                job = self._jobs.get(timeout=_IDLE)
+            except Empty:
+                if self._idle.acquire(blocking=False):
+                    return
+                continue
+            try:
+                job()
+            except BaseException:  # noqa: BLE001
+                _crash()
+            self._idle.release()
+
+
+class Pool:
+    """Serves a supervisor's socket. Its window of at most `_MAX_TASKS` tasks bounds the queues and the threads."""
+
+    def __init__(self, socket: Socket, types: Types, report: Report) -> None:
+        self._socket, self._types, self._report = socket, types, report
+        self._threads = _Threads()
+        # Only the leader uses these two.
+        self._lines: deque[str] = deque()
+        self._partial = b""
+        # The task that the leader runs, by its `id`. Whoever removes the entry decides who leads next.
+        self._running: dict[int, Task] = {}
+        self._scores = {(name, handler): 0 for name, kind in types.items() for handler in kind.handlers}
+        self._has_work = threading.Event()
+        self._answers: deque[str] = deque()
+        self._writing = threading.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._starting_loop = threading.Lock()
+        # The event loop keeps only weak references to its tasks.
+        self._coroutines: set[asyncio.Task[None]] = set()
+
+    def serve(self) -> NoReturn:
+        """Starts the first leader, and becomes the monitor. The process exits when the socket closes."""
+        self._threads.run(self._lead)
+        while True:
+            self._has_work.clear()
+            if not self._running and not self._answers:
+                self._has_work.wait()
+            seen = self._running.copy()
+            time.sleep(_TICK)
+            for identity, task in seen.items():
+                if self._running.pop(identity, None) is not None:
+                    self._score(task, _PENALTY)
+                    self._threads.run(self._lead)
+            self._flush()
+
+    def _lead(self) -> None:
+        while True:
+            while not self._lines:
+                self._flush()
+                self._read()
+            line = self._lines.popleft()
+            if line == "ping":
+                self._pong()
+                continue
+            if not line.startswith("task\t"):
+                raise ValueError(f"the supervisor sent {line[:40]!r}: expected `task` or `ping`")
+            task = parse(line)
+            if self._scores.get((task.type, task.handler), 0) > _PENALTY:
+                self._threads.run(functools.partial(self._run_alone, task))
+                continue
+            self._running[id(task)] = task
+            if not self._has_work.is_set():
+                self._has_work.set()
+            self._run(task)
+            if self._running.pop(id(task), None) is None:
+                self._flush()
+                return
+
+    def _read(self) -> None:
+        try:
+            arrived = self._socket.recv(_CHUNK)
+        except ConnectionError:
+            arrived = b""
+        if not arrived:
+            exit_now(0)
+        complete, _, self._partial = (self._partial + arrived).rpartition(b"\n")
+        if complete:
+            self._lines.extend(complete.decode(errors="replace").split("\n"))
+
+    def _run_alone(self, task: Task) -> None:
+        self._run(task)
+        self._flush()
+
+    def _run(self, task: Task) -> None:
+        began = time.monotonic()
+        answer = start(self._types, task, self._report)
+        self._score(task, _PENALTY if time.monotonic() - began > _SLOW else -1)
+        if isinstance(answer, str):
+            self._answers.append(answer)
+        else:
+            self._event_loop().call_soon_threadsafe(self._spawn, answer)
+
+    def _score(self, task: Task, change: int) -> None:
+        # An update that is lost in a race only delays the decision by a call.
+        handler = task.type, task.handler
+        if (score := self._scores.get(handler)) is not None and score + change >= 0:
+            self._scores[handler] = min(_MAX_SCORE, score + change)
+
+    def _flush(self) -> None:
+        # The thread that holds the lock looks again afterwards, so no other needs to wait for it.
+        while self._answers and self._writing.acquire(blocking=False):
+            try:
+                lines = [self._answers.popleft() for _ in range(len(self._answers))]
+                self._socket.sendall("\n".join([*lines, ""]).encode(errors="backslashreplace"))
+            except ConnectionError:
+                exit_now(0)
+            finally:
+                self._writing.release()
+
+    def _pong(self) -> None:
+        if self._loop is None:
+            self._answers.append("pong")
+        else:
+            # A blocked event loop can start no coroutine, and the supervisor must notice that.
+            self._loop.call_soon_threadsafe(self._answer_from_loop, "pong")
+
+    def _event_loop(self) -> asyncio.AbstractEventLoop:
+        with self._starting_loop:
+            if self._loop is None:
+                # These imports would double the start-up time of an application that does not need them.
+                import asyncio
+                from concurrent.futures import ThreadPoolExecutor
+
+                self._loop = asyncio.new_event_loop()
+                # With the default of a few threads, slow calls of `asyncio.to_thread` would delay other keys.
+                self._loop.set_default_executor(ThreadPoolExecutor(_MAX_TASKS))
+                self._threads.run(self._loop.run_forever)
+            return self._loop
+
+    def _spawn(self, answer: Coroutine[Any, Any, str]) -> None:
+        coroutine = self._event_loop().create_task(self._await(answer))
+        self._coroutines.add(coroutine)
+        coroutine.add_done_callback(self._coroutines.discard)
+
+    async def _await(self, answer: Coroutine[Any, Any, str]) -> None:
+        self._answer_from_loop(await answer)
+
+    def _answer_from_loop(self, answer: str) -> None:
+        self._answers.append(answer)
+        self._event_loop().call_soon(self._flush)
+        # The monitor sends the answer if another coroutine blocks the loop first.
+        if not self._has_work.is_set():
+            self._has_work.set()

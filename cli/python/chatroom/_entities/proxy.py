@@ -1,0 +1,94 @@
+"""Objects whose methods stand for the handlers of an entity.
+
+The mypy plugin `chatroom.mypy` knows the three subclasses by name, and gives each method the
+signature of its handler.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple
+
+from .._errors import InvalidError, UncertainError
+from . import wire
+from .codec import INFERRED
+from .definition import E, Handler, type_of
+
+
+class Invocation(NamedTuple):
+    """A call whose arguments are checked and encoded. It has no `signature` if its type was given by name."""
+
+    type: str
+    key: str
+    handler: str
+    arguments: str
+    signature: Handler | None
+
+    def load_value(self, text: str) -> Any:
+        """Parses the reply for a client."""
+        try:
+            return wire.loads(text, "result") if self.signature is None else self.signature.load_value(text)
+        except wire.Mismatch as error:
+            # Every other error promises that the call had no effect.
+            raise UncertainError(f"{self.type}.{self.handler} took effect, but its result is wrong: {error}") from None
+
+
+def type_name(target: type[Any] | str) -> str:
+    """Returns the name of an entity type that is given as a class or by name."""
+    return wire.name(target, "type") if isinstance(target, str) else type_of(target).name
+
+
+class _Proxy(Generic[E]):
+    def __init__(self, target: type[E] | str, key: str, deliver: Callable[[Invocation], Any]) -> None:
+        self._target, self._key, self._deliver = target, key, deliver
+        self._kind = None if isinstance(target, str) else type_of(target)
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        if name.startswith("_"):
+            raise AttributeError(f"{name}: expected a handler, whose name does not begin with _")
+        signature = None
+        if self._kind is not None:
+            signature = self._kind.handlers.get(name)
+            if signature is None or signature.result is not None:
+                known = [handler.name for handler in self._kind.handlers.values() if handler.result is None]
+                problem = "does not exist" if signature is None else "is a callback"
+                raise AttributeError(f"{self._kind.name}.{name} {problem}: expected {' or '.join(known)}")
+        return lambda *args, **kwargs: self._deliver(self._invocation(name, signature, args, kwargs))
+
+    def _invocation(
+        self, name: str, signature: Handler | None, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Invocation:
+        try:
+            if signature is not None:
+                arguments = signature.dump_arguments(args, kwargs)
+            elif args:
+                raise wire.expected("only keyword arguments for a type that is given by name", args, name)
+            else:
+                arguments = wire.dumps(INFERRED.encode(kwargs, None), wire.name(name, "handler"))
+            return Invocation(type_name(self._target), wire.name(self._key, "key"), name, arguments, signature)
+        except wire.Mismatch as error:
+            raise InvalidError(str(error)) from None
+
+
+class Ref(_Proxy[E]):
+    """One entity. Each method calls the handler of that name, without `ctx`, and returns its result."""
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Callable[..., Any]: ...
+
+
+class AsyncRef(_Proxy[E]):
+    """One entity. Each method is a coroutine that calls the handler of that name, without `ctx`."""
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]: ...
+
+
+class Sender(_Proxy[E]):
+    """One entity. Each method schedules a call of the handler of that name, and returns nothing."""
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Callable[..., None]: ...

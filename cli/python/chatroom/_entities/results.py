@@ -1,0 +1,65 @@
+"""The ways in which a call of an entity can end."""
+
+from __future__ import annotations
+
+from typing import Generic, TypeVar
+
+from .. import _errors
+
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Refused(_errors.Error):
+    """A handler raises this to refuse its call, which then has no effect. The client raises it in turn."""
+
+    code = "refused"
+
+
+class FailedError(_errors.Error):
+    """The handler raised an exception or exceeded a limit, or an operator skipped the call."""
+
+    code = "failed"
+
+
+class NotFoundError(_errors.Error):
+    """There is no such entity type, or it has no such handler for clients."""
+
+    code = "not-found"
+
+
+class Retry(Exception):
+    """A handler raises this to discard its effects and run again after a pause. Later calls of its key wait."""
+
+
+def error_for(code: str, reason: str) -> _errors.Error:
+    """Returns the exception for the code of a result or of a server."""
+    for kind in (Refused, FailedError, NotFoundError):
+        if kind.code == code:
+            return kind(reason)
+    return _errors.parse(f"{code} {reason}", has_codes=True)
+
+
+class Result(Generic[T_co]):
+    """The outcome of `Context.send` or `Context.ask`, as a callback receives it."""
+
+    def __init__(self, value: T_co, *, code: str = "ok", error: str = "") -> None:
+        self._value = value
+        self.code = code
+        """`ok`, or an error's code such as `refused` or `failed`."""
+        self.error = error
+        """Why the call failed. Empty if it succeeded."""
+
+    @property
+    def ok(self) -> bool:
+        """Whether the call succeeded."""
+        return self.code == "ok"
+
+    @property
+    def value(self) -> T_co:
+        """What the call returned. Raises `ValueError` if the call failed."""
+        if not self.ok:
+            raise ValueError(f"the result has no value ({self.code}: {self.error}): expected a check of `ok` first")
+        return self._value
+
+    def __repr__(self) -> str:
+        return f"Result({self._value!r})" if self.ok else f"Result(None, code={self.code!r}, error={self.error!r})"

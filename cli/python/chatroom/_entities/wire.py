@@ -1,0 +1,97 @@
+"""The tab-separated fields of the entity protocol, and their limits."""
+
+from __future__ import annotations
+
+import json
+import re
+import reprlib
+from typing import Any
+
+# Sizes are in bytes of UTF-8.
+MAX_NAME = 256
+MAX_JSON = 256 << 10
+MAX_CONTEXT = 4 << 10
+MAX_DONE = 1 << 20
+# A longer reason is cut to this many characters.
+MAX_REASON = 2000
+# The deepest nesting of arrays and objects. Every worker can read this much without exhausting its stack.
+MAX_DEPTH = 64
+
+_UNPRINTABLE = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+_encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, allow_nan=False, separators=(",", ":")).encode
+_decode = json.JSONDecoder().decode
+
+
+class Mismatch(ValueError):
+    """A value does not fit its annotation or a limit. `path` leads to the value, as in `items[2].price`."""
+
+    def __init__(self, problem: str, path: str = "") -> None:
+        super().__init__(problem)
+        self.path = path
+
+    def within(self, step: str) -> Mismatch:
+        """Prepends a step to the path."""
+        self.path = step + self.path
+        return self
+
+    def __str__(self) -> str:
+        return f"{self.path.lstrip('.')}: {self.args[0]}" if self.path else str(self.args[0])
+
+
+def expected(what: str, found: object, path: str = "") -> Mismatch:
+    """Returns the error for a wrong value."""
+    return Mismatch(f"expected {what}, got {reprlib.repr(found)}", path)
+
+
+def name(text: object, place: str) -> str:
+    """Checks a key, or the name of a route, handler or timer."""
+    if not isinstance(text, str) or not text or _UNPRINTABLE.search(text):
+        raise expected("a string that is not empty and has no control characters", text, place)
+    return bounded(text, MAX_NAME, place)
+
+
+def reason(cause: object) -> str:
+    """Turns any message into a field."""
+    return _UNPRINTABLE.sub(" ", str(cause)[:MAX_REASON])
+
+
+def bounded(text: str, limit: int, place: str) -> str:
+    """Checks the size of a field."""
+    if 4 * len(text) > limit and (size := len(text.encode())) > limit:
+        raise Mismatch(f"expected at most {limit} bytes, got {size}", place)
+    return text
+
+
+def dumps(data: object, place: str, limit: int = MAX_JSON) -> str:
+    """Returns compact JSON."""
+    text = str(data) if type(data) is int else _encode(data)
+    if len(text) > MAX_DEPTH:
+        _check_depth(bounded(text, limit, place), data, place)
+    return text
+
+
+def loads(text: str, place: str) -> Any:
+    """Parses JSON."""
+    try:
+        data = _decode(text)
+    except (ValueError, RecursionError) as error:
+        raise Mismatch(f"expected JSON: {error}", place) from None
+    if len(text) > MAX_DEPTH:
+        _check_depth(text, data, place)
+    return data
+
+
+def _check_depth(text: str, data: object, place: str) -> None:
+    if text.count("[") + text.count("{") <= MAX_DEPTH:
+        return
+    level = [data] if isinstance(data, (list, dict)) else []
+    for _ in range(MAX_DEPTH):
+        level = [
+            child
+            for parent in level
+            for child in (parent.values() if isinstance(parent, dict) else parent)
+            if isinstance(child, (list, dict))
+        ]
+        if not level:
+            return
+    raise Mismatch(f"expected at most {MAX_DEPTH} levels of nesting", place)

@@ -1,0 +1,79 @@
+"""The process that runs an application's handlers: `python -m chatroom._worker FILE.py`.
+
+`chatroom run` and `chatroom test` start it with a Unix socket as its standard input.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import io
+import os
+import signal
+import socket
+import stat
+import sys
+import threading
+
+from ._entities.application import format_exception, load
+from ._entities.pool import Pool
+from ._entities.task import Task
+
+# How many logged calls are remembered, so that their retries are not logged again.
+_MAX_LOGGED = 4096
+# How long a computing handler keeps the interpreter from the other threads, in seconds. The default is 5 ms.
+_SWITCH_INTERVAL = 0.001
+
+
+class _Log:
+    """Writes each call's exception to the standard error once."""
+
+    def __init__(self) -> None:
+        self._logged: dict[tuple[str, str, str, type], None] = {}
+        self._lock = threading.Lock()
+
+    def report(self, task: Task, error: BaseException) -> None:
+        call = task.type, task.key, task.id, type(error)
+        with self._lock:
+            if call in self._logged:
+                return
+            self._logged[call] = None
+            if len(self._logged) > _MAX_LOGGED:
+                del self._logged[next(iter(self._logged))]
+        heading = f"error in {task.type}.{task.handler}, key {task.key!r}, call {task.id}:\n"
+        with contextlib.suppress(OSError):
+            sys.stderr.write(heading + format_exception(error))
+
+
+def _take_socket() -> socket.socket:
+    """Moves the socket off the standard input, where `input()` or a child process would consume tasks."""
+    supervisor = socket.socket(fileno=os.dup(0))
+    supervisor.setblocking(True)
+    with open(os.devnull, "rb") as nothing:
+        os.dup2(nothing.fileno(), 0)
+    return supervisor
+
+
+def main() -> None:
+    mode = os.environ.pop("CHATROOM_WORKER", None)
+    if len(sys.argv) != 2 or mode not in ("serve", "test") or not stat.S_ISSOCK(os.fstat(0).st_mode):
+        sys.exit("this is a worker: expected to be started by `chatroom run FILE.py` or `chatroom test FILE.py`")
+    supervisor = _take_socket()
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
+    del sys.argv[0]
+    try:
+        types = load(sys.argv[0])
+    except Exception as error:  # noqa: BLE001 (the application's file may raise anything)
+        sys.exit(format_exception(error).rstrip())
+    if mode == "test":
+        importlib.import_module("chatroom.testing._worker").serve(supervisor, types)
+        return
+    supervisor.sendall("\t".join(["hello", "1", *types]).encode() + b"\n")
+    sys.setswitchinterval(_SWITCH_INTERVAL)
+    Pool(supervisor, types, _Log().report).serve()
+
+
+if __name__ == "__main__":
+    main()
