@@ -1,0 +1,76 @@
+//! An application's file, and how to start a worker from it.
+
+use crate::python::Python;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
+use std::path::{self, Path, PathBuf};
+use std::process::{Child, Command};
+use std::{fs, io};
+
+/// What a worker is started for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Mode {
+    /// To run the calls of real servers, concurrently.
+    Serve,
+    /// To run the calls of the simulator, one at a time and deterministically.
+    Test,
+}
+
+/// The code of an application: a Python file, or an executable that speaks the worker protocol.
+#[derive(Clone, Debug)]
+pub struct Program {
+    pub(crate) path: PathBuf,
+    pub(crate) python: Option<Python>,
+}
+
+impl Program {
+    /// Checks the file at `path` and, if its name ends in `.py`, finds an interpreter for it.
+    ///
+    /// # Errors
+    /// The file is missing or can't be run, or there is no suitable Python. The message names the
+    /// file at fault.
+    pub fn new(path: &Path) -> io::Result<Self> {
+        let wrong = |kind, why: &str| io::Error::new(kind, format!("{}: {why}", path.display()));
+        let file = fs::metadata(path).map_err(|error| wrong(error.kind(), &error.to_string()))?;
+        let is_python = path.extension().is_some_and(|extension| extension == "py");
+        if !file.is_file() || !is_python && file.permissions().mode() & 0o111 == 0 {
+            let why = "expected a file whose name ends in .py, or an executable";
+            return Err(wrong(io::ErrorKind::InvalidInput, why));
+        }
+        if path.ends_with("chatroom.py") {
+            let why = "this name hides the Python package `chatroom`: rename the file";
+            return Err(wrong(io::ErrorKind::InvalidInput, why));
+        }
+        Ok(Self {
+            // Symbolic links stay unresolved, since a deploy may redirect them.
+            path: path::absolute(path)?,
+            python: is_python.then(Python::find).transpose()?,
+        })
+    }
+
+    /// Starts a worker, and returns its process and the socket for its messages. The worker
+    /// inherits standard output and standard error, and exits when the socket closes.
+    ///
+    /// # Errors
+    /// The process can't be started.
+    pub fn spawn(&self, mode: Mode) -> io::Result<(Child, UnixStream)> {
+        let (mut command, socket) = self.command(mode)?;
+        Ok((command.spawn()?, socket))
+    }
+
+    pub(crate) fn command(&self, mode: Mode) -> io::Result<(Command, UnixStream)> {
+        let mut command = match &self.python {
+            Some(python) => python.worker(&self.path),
+            None => Command::new(&self.path),
+        };
+        match mode {
+            Mode::Serve => command.env("CHATROOM_WORKER", "serve"),
+            Mode::Test => command.envs([("CHATROOM_WORKER", "test"), ("PYTHONHASHSEED", "0")]),
+        };
+        let (ours, theirs) = UnixStream::pair()?;
+        command.stdin(OwnedFd::from(theirs));
+        Ok((command, ours))
+    }
+}

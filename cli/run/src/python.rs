@@ -1,0 +1,130 @@
+//! Finds a Python interpreter, and gives it the package `chatroom` unless that is installed.
+
+use std::ffi::OsString;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::{env, fs, io, process};
+
+/// The package, as packed by build.rs.
+static ARCHIVE: &str = include_str!(concat!(env!("OUT_DIR"), "/python"));
+
+/// Exits with 0 if the package is installed and has a worker, and with 3 if not. Importing the
+/// package would take several times as long.
+const PROBE: &str = "\
+import importlib.util, os, sys
+if sys.version_info < (3, 9): sys.exit(4)
+folders = getattr(importlib.util.find_spec('chatroom'), 'submodule_search_locations', None) or []
+sys.exit(0 if any(os.path.exists(folder + '/_worker.py') for folder in folders) else 3)";
+
+/// An interpreter that can import `chatroom`.
+#[derive(Clone, Debug)]
+pub(crate) struct Python {
+    interpreter: PathBuf,
+    /// The value for `PYTHONPATH`, if the package is not installed.
+    search_path: Option<OsString>,
+}
+
+impl Python {
+    /// Prefers the active virtual environment, then the one in which this program is installed,
+    /// then `python3` on the `PATH`.
+    pub(crate) fn find() -> io::Result<Self> {
+        let active = env::var_os("VIRTUAL_ENV").map(PathBuf::from);
+        let program = env::current_exe()?;
+        let own = program.ancestors().nth(2).map(Path::to_owned);
+        let mut environments = active.into_iter().chain(own);
+        let interpreter = environments
+            .find(|folder| folder.join("pyvenv.cfg").exists())
+            .map_or_else(|| "python3".into(), |folder| folder.join("bin/python3"));
+        let unusable = |why: String| {
+            let shown = interpreter.display();
+            io::Error::other(format!("{shown}: {why}: expected Python 3.9 or later"))
+        };
+        let mut probe = Command::new(&interpreter);
+        let status = probe.args(["-c", PROBE]).stdin(Stdio::null()).status();
+        let status = status.map_err(|error| unusable(error.to_string()))?;
+        let search_path = match status.code() {
+            Some(0) => None,
+            Some(3) => {
+                let mut path = package_folder()?.into_os_string();
+                if let Some(rest) = env::var_os("PYTHONPATH").filter(|rest| !rest.is_empty()) {
+                    path.extend([":".into(), rest]);
+                }
+                Some(path)
+            }
+            Some(4) => return Err(unusable("too old".into())),
+            _ => return Err(unusable(status.to_string())),
+        };
+        Ok(Self {
+            interpreter,
+            search_path,
+        })
+    }
+
+    /// Returns the command that runs the entities of `file`.
+    pub(crate) fn worker(&self, file: &Path) -> Command {
+        let mut command = Command::new(&self.interpreter);
+        // Unbuffered, so that what a handler prints reaches a log even if its worker is killed.
+        command.args(["-u", "-m", "chatroom._worker"]).arg(file);
+        command.envs(self.search_path.iter().map(|path| ("PYTHONPATH", path)));
+        command
+    }
+}
+
+/// Returns a folder that contains this program's copy of the package.
+fn package_folder() -> io::Result<PathBuf> {
+    let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/python"));
+    if cfg!(debug_assertions) && sources.exists() {
+        return Ok(sources.to_owned());
+    }
+    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
+    let home = env::home_dir().map(|home| home.join(".cache"));
+    let unpacked = match cache.into_iter().chain(home).find(|path| path.is_absolute()) {
+        Some(cache) => unpack(&cache.join("chatroom"))
+            .map_err(|error| format!("{}: {error}", cache.display())),
+        None => Err("there is no home directory".into()),
+    };
+    unpacked.map_err(|why| {
+        io::Error::other(format!(
+            "cannot unpack the Python package: {why}: install Chatroom's wheel, or set \
+             XDG_CACHE_HOME to a folder that you may write to"
+        ))
+    })
+}
+
+/// Writes the package to a folder in `cache` that is named after its contents, unless that exists.
+fn unpack(cache: &Path) -> io::Result<PathBuf> {
+    let mut hasher = DefaultHasher::new();
+    ARCHIVE.hash(&mut hasher);
+    let folder = cache.join(format!("python-{:016x}", hasher.finish()));
+    let mut parts = ARCHIVE.split('\0');
+    while let (Some(name), Some(text)) = (parts.next(), parts.next()) {
+        let path = folder.join(name);
+        // Comparing each file also repairs a cache that was partly cleaned.
+        if !fs::read(&path).is_ok_and(|found| found == text.as_bytes()) {
+            fs::create_dir_all(path.parent().expect("a file in a folder"))?;
+            // Another process may be importing the file.
+            let draft = path.with_extension(format!("{}.partial", process::id()));
+            fs::write(&draft, text)?;
+            fs::rename(draft, path)?;
+        }
+    }
+    Ok(folder)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unpacking_repairs_a_damaged_cache() {
+        let cache = env::temp_dir().join(format!("chatroom-python-{}", process::id()));
+        let file = unpack(&cache).unwrap().join("chatroom/__init__.py");
+        let text = fs::read_to_string(&file).unwrap();
+        assert!(text.contains("import"));
+        fs::write(&file, "").unwrap();
+        unpack(&cache).unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), text);
+        fs::remove_dir_all(cache).unwrap();
+    }
+}
