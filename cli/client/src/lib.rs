@@ -1,5 +1,5 @@
 //! Blocking clients for a grid, which is a cluster of Chatroom servers: for its key-value
-//! [`Store`], its [`Chat`] and its [`Agent`]s (named, replicated services).
+//! [`Store`], its [`Chat`], its [`Agent`]s (named, replicated services) and its [`entities`].
 //!
 //! ```no_run
 //! use chatroom_client::{Config, Store};
@@ -24,6 +24,7 @@ mod agent;
 mod chat;
 mod config;
 mod connection;
+pub mod entities;
 mod error;
 mod frames;
 mod link;

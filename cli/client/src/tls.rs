@@ -74,11 +74,19 @@ impl Tls {
         while tls.is_handshaking() {
             tls.complete_io(socket)?;
         }
+        let id = self.server_id(&tls)?;
+        Ok((tls, id))
+    }
+
+    /// Returns the id of the server with which `tls` has completed a handshake. Fails if the peer
+    /// is no server of the grid.
+    #[doc(hidden)]
+    pub fn server_id(&self, tls: &ClientConnection) -> io::Result<u32> {
         let certificate = tls.peer_certificates().and_then(<[_]>::first);
         let certificate = certificate.map_or(&[][..], |each| each);
         let why = match self.credentials.identify(certificate) {
             Ok(found) => match found.holder {
-                Holder::Node(id) if found.grid == self.grid => return Ok((tls, id)),
+                Holder::Node(id) if found.grid == self.grid => return Ok(id),
                 Holder::Node(_) | Holder::Client(_) => {
                     format!("the server at this address is {found}")
                 }

@@ -1,0 +1,148 @@
+//! An untyped client of entities, which are small durable states with a type and a key. Arguments,
+//! results, states and events are JSON, as text.
+//!
+//! ```no_run
+//! use chatroom_client::{Config, entities::Entities};
+//!
+//! let bank = Entities::new(Config::new(["10000", "10001", "10002"])?);
+//! let balance = bank.call("Account", "ann", "deposit", r#"{"amount":5}"#, None)?;
+//! # Ok::<(), chatroom_client::entities::Error>(())
+//! ```
+
+mod error;
+mod numbering;
+mod reply;
+mod request;
+mod session;
+mod threads;
+
+pub use error::{Code, Error};
+pub use reply::{Event, Summary};
+pub use request::Filter;
+
+/// The client without its threads, for the HTTP gateway. This is not a stable interface.
+#[doc(hidden)]
+pub mod sans_io {
+    pub use super::reply::parse_events;
+    pub use super::request::{EVENTS_WAIT, MAX_ARGUMENTS, Request};
+    pub use super::session::{Dial, MAX_OPEN, Outcome, Session, Step};
+}
+
+use crate::Config;
+use request::{EVENTS_WAIT, Request};
+use std::sync::Arc;
+use std::time::Duration;
+use threads::Threads;
+
+/// A blocking client of entities. Threads and clones share one connection, on which a slow call
+/// delays no other.
+///
+/// The client connects at its first request. It stays with a server until that server fails or
+/// hangs, and then repeats its open requests at the next one; a repeated call takes effect once.
+/// Each method returns within the [timeout](Config::timeout), except that [`Self::events`] may wait
+/// 30 s longer. A request that returns an error had no effect, unless the code is
+/// [`Code::Uncertain`].
+#[derive(Clone, Debug)]
+pub struct Entities {
+    threads: Arc<Threads>,
+    config: Config,
+}
+
+impl Entities {
+    /// Creates a client, without connecting.
+    #[must_use]
+    pub fn new(config: Config) -> Self {
+        let threads = Arc::new(Threads::new(config.clone()));
+        Self { threads, config }
+    }
+
+    /// Returns a client with another timeout, which shares this client's connection.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self {
+            threads: Arc::clone(&self.threads),
+            config: self.config.clone().timeout(timeout),
+        }
+    }
+
+    /// Calls a handler, and returns its result. `arguments` is a JSON object without tabs and line
+    /// breaks.
+    ///
+    /// Calls of one entity with the same `idempotency_key` take effect once and get the same
+    /// result, even if different processes make them, for 24 hours after the last attempt.
+    pub fn call(
+        &self,
+        entity_type: &str,
+        key: &str,
+        handler: &str,
+        arguments: &str,
+        idempotency_key: Option<&str>,
+    ) -> Result<String, Error> {
+        let request = Request::call(entity_type, key, handler, arguments, idempotency_key)?;
+        self.ask(request)
+    }
+
+    /// Returns an entity's next events above the number `after`, where 0 begins at the oldest
+    /// retained event. Waits up to 30 s for an event, and may return none.
+    ///
+    /// # Errors
+    /// [`Code::Expired`] if the next event is no longer retained, or `after` is in the future.
+    pub fn events(&self, entity_type: &str, key: &str, after: u64) -> Result<Vec<Event>, Error> {
+        let request = Request::events(entity_type, key, Some(after))?;
+        let limit = self.config.timeout + EVENTS_WAIT;
+        let (_, events) = reply::parse_events(&self.threads.ask(request, limit)?)?;
+        Ok(events)
+    }
+
+    /// Returns the number to pass to [`Self::events`] to get only the events from now on.
+    pub fn last_event(&self, entity_type: &str, key: &str) -> Result<u64, Error> {
+        let request = Request::events(entity_type, key, None)?;
+        let (last, _) = reply::parse_events(&self.ask(request)?)?;
+        Ok(last)
+    }
+
+    /// Returns the names of all entity types.
+    pub fn types(&self) -> Result<Vec<String>, Error> {
+        let reply = self.ask(Request::types())?;
+        Ok(reply.split_terminator('\t').map(str::to_owned).collect())
+    }
+
+    /// Returns the next page of keys above the key `after`, which is empty at first. Each key comes
+    /// with its state or status, as `filter` says. An empty page is the end.
+    pub fn keys(
+        &self,
+        entity_type: &str,
+        filter: Filter,
+        after: &str,
+    ) -> Result<Vec<(String, String)>, Error> {
+        let reply = self.ask(Request::keys(entity_type, filter, after)?)?;
+        Ok(reply::parse_keys(&reply))
+    }
+
+    /// Returns an entity's state, and a summary of its pending work.
+    pub fn show(&self, entity_type: &str, key: &str) -> Result<Summary, Error> {
+        reply::parse_summary(&self.ask(Request::show(entity_type, key)?)?)
+    }
+
+    /// Runs an entity's stuck call again at once. Needs the role `admin`.
+    ///
+    /// # Errors
+    /// [`Code::Rejected`] unless the entity's status is `retrying` or `parked`.
+    pub fn retry(&self, entity_type: &str, key: &str) -> Result<(), Error> {
+        let request = Request::repair("retry", entity_type, key)?;
+        self.ask(request).map(drop)
+    }
+
+    /// Fails an entity's stuck call, so that its next call runs. Needs the role `admin`.
+    ///
+    /// # Errors
+    /// [`Code::Rejected`] unless the entity's status is `retrying` or `parked`.
+    pub fn skip(&self, entity_type: &str, key: &str) -> Result<(), Error> {
+        let request = Request::repair("skip", entity_type, key)?;
+        self.ask(request).map(drop)
+    }
+
+    fn ask(&self, request: Request) -> Result<String, Error> {
+        self.threads.ask(request, self.config.timeout)
+    }
+}

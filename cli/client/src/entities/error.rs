@@ -1,0 +1,119 @@
+//! Why a request to an entity failed.
+
+use std::{fmt, io};
+
+/// The kind of an [`Error`], for programs to match on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Code {
+    /// The handler refused the call on purpose.
+    Refused,
+    /// The handler raised an exception or exceeded a limit, or an operator skipped the call.
+    Failed,
+    /// The request or its arguments are wrong.
+    Invalid,
+    /// There is no such type, or no such handler for clients.
+    NotFound,
+    /// The request exceeds a size limit.
+    TooLong,
+    /// The client's certificate or role does not allow the request.
+    Forbidden,
+    /// Too many calls are waiting, or the entity's shard has reached its quota.
+    Full,
+    /// No server could take the request in time.
+    Unavailable,
+    /// The request may have taken effect, or may still do so.
+    Uncertain,
+    /// The idempotency key was used for a different call, or the entity to repair is not stuck.
+    Rejected,
+    /// The requested events are not retained.
+    Expired,
+}
+
+impl Code {
+    const ALL: [Self; 11] = [
+        Self::Refused,
+        Self::Failed,
+        Self::Invalid,
+        Self::NotFound,
+        Self::TooLong,
+        Self::Forbidden,
+        Self::Full,
+        Self::Unavailable,
+        Self::Uncertain,
+        Self::Rejected,
+        Self::Expired,
+    ];
+
+    /// Returns the code's name in the protocol, such as `not-found`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Refused => "refused",
+            Self::Failed => "failed",
+            Self::Invalid => "invalid",
+            Self::NotFound => "not-found",
+            Self::TooLong => "too-long",
+            Self::Forbidden => "forbidden",
+            Self::Full => "full",
+            Self::Unavailable => "unavailable",
+            Self::Uncertain => "uncertain",
+            Self::Rejected => "rejected",
+            Self::Expired => "expired",
+        }
+    }
+
+    /// Returns the code that has this name in the protocol.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|code| code.name() == name)
+    }
+}
+
+/// Why a request failed. It had no effect, unless the code is [`Code::Uncertain`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Error {
+    /// The kind of failure. A timeout is `Unavailable` or `Uncertain`.
+    pub code: Code,
+    /// A human-readable description. For `Refused`, this is the handler's reason.
+    pub message: String,
+}
+
+impl Error {
+    /// Creates an error.
+    pub fn new(code: Code, message: impl fmt::Display) -> Self {
+        let message = message.to_string();
+        Self { code, message }
+    }
+
+    pub(super) fn unexpected(reply: impl AsRef<[u8]>) -> Self {
+        crate::Error::unexpected(reply.as_ref()).into()
+    }
+
+    /// Returns whether another attempt may succeed.
+    pub(super) const fn is_transient(&self) -> bool {
+        matches!(self.code, Code::Unavailable | Code::Uncertain)
+    }
+}
+
+impl From<crate::Error> for Error {
+    fn from(error: crate::Error) -> Self {
+        let code = Code::from_name(error.code.name()).unwrap_or(Code::Uncertain);
+        Self::new(code, error.message)
+    }
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        crate::Error::from(error).into()
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.code.name(), self.message)
+    }
+}
+
+impl std::error::Error for Error {}

@@ -1,0 +1,113 @@
+//! Parsing frames, and the fields of successful replies.
+
+use super::{Code, Error};
+use crate::words::number;
+
+/// The maximum size of a frame in bytes, far above what servers send, and its number of digits.
+const MAX_FRAME: usize = 64 << 20;
+const MAX_DIGITS: usize = 8;
+
+/// An event that an entity has published.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Event {
+    /// The event's position. An entity's events have consecutive numbers.
+    pub number: u64,
+    /// What the handler published.
+    pub json: String,
+}
+
+/// An entity's state and pending work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The state as a JSON object, if the entity has one.
+    pub state: Option<String>,
+    /// `idle`, `busy`, `retrying` or `parked`.
+    pub status: String,
+    /// The number of pending calls.
+    pub calls: u64,
+    /// The number of timers.
+    pub timers: u64,
+    /// The number of calls that were handled and still wait for their reply.
+    pub deferred: u64,
+    /// The number of the last event.
+    pub last_event: u64,
+    /// The handler of the oldest pending call, or empty.
+    pub handler: String,
+    /// The arguments of the oldest pending call, or empty.
+    pub arguments: String,
+    /// Why the oldest pending call is stuck, or empty.
+    pub reason: String,
+}
+
+/// Removes the first frame, `LENGTH-TEXT`, from `input` if it is complete, and returns its text.
+pub(super) fn take_frame<'a>(input: &mut &'a [u8]) -> Result<Option<&'a str>, Error> {
+    // A server with TLS answers plain text with an alert.
+    if input.starts_with(b"\x15\x03") {
+        let message = "the server speaks TLS: expected a client with a certificate";
+        return Err(Error::new(Code::Forbidden, message));
+    }
+    let digits = input.iter().take_while(|byte| byte.is_ascii_digit());
+    let (length, rest) = input.split_at(digits.count());
+    let split = match (rest, number::<usize>(length)) {
+        ([], _) if length.len() <= MAX_DIGITS => None,
+        ([b'-', rest @ ..], Some(length @ ..=MAX_FRAME)) => rest.split_at_checked(length),
+        _ => return Err(Error::unexpected(input)),
+    };
+    let Some((frame, rest)) = split else {
+        return Ok(None);
+    };
+    *input = rest;
+    let text = str::from_utf8(frame).map_err(|_| Error::unexpected(frame))?;
+    Ok(Some(text))
+}
+
+/// Parses the reply to `events` into the position for the next request, and the events.
+pub fn parse_events(reply: &str) -> Result<(u64, Vec<Event>), Error> {
+    let unexpected = || Error::unexpected(reply);
+    let (last, events) = reply.split_once('\t').unwrap_or((reply, ""));
+    let last: u64 = last.parse().map_err(|_| unexpected())?;
+    let events = events.split_terminator('\t');
+    let before = last.checked_sub(events.clone().count() as u64);
+    let numbered = (before.ok_or_else(unexpected)?..last).zip(events);
+    let events = numbered.map(|(previous, json)| Event {
+        number: previous + 1,
+        json: json.into(),
+    });
+    Ok((last, events.collect()))
+}
+
+pub(super) fn parse_keys(reply: &str) -> Vec<(String, String)> {
+    let mut fields = reply.split_terminator('\t').map(str::to_owned);
+    std::iter::from_fn(|| Some((fields.next()?, fields.next().unwrap_or_default()))).collect()
+}
+
+pub(super) fn parse_summary(reply: &str) -> Result<Summary, Error> {
+    let mut fields = reply.split('\t');
+    let mut next = || fields.next().unwrap_or_default();
+    let count = |field: &str| field.parse().map_err(|_| Error::unexpected(reply));
+    Ok(Summary {
+        state: Some(next().to_owned()).filter(|state| !state.is_empty()),
+        status: next().into(),
+        calls: count(next())?,
+        timers: count(next())?,
+        deferred: count(next())?,
+        last_event: count(next())?,
+        handler: next().into(),
+        arguments: next().into(),
+        reason: next().into(),
+    })
+}
+
+#[test]
+fn empty_fields_at_the_end_are_optional() {
+    assert_eq!(parse_events("7"), Ok((7, Vec::new())));
+    assert_eq!(parse_events("7\t"), parse_events("7"));
+    assert_eq!(parse_events("7\t1\t2").unwrap().1[0].number, 6);
+    assert!(parse_events("1\t1\t2").is_err());
+    assert_eq!(parse_keys(""), []);
+    assert_eq!(parse_keys("a\t{}"), [("a".into(), "{}".into())]);
+    let summary = parse_summary("\tidle\t0\t1\t2\t3").unwrap();
+    assert_eq!((summary.state, summary.last_event), (None, 3));
+}

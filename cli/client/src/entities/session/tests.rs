@@ -1,0 +1,212 @@
+use super::*;
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+/// A session under a virtual clock. Messages have spaces in place of tabs.
+struct Script {
+    session: Session<Sender<Outcome>>,
+    now: Instant,
+}
+
+impl Script {
+    /// Returns a session that has sent `request` with tag 1 to the first of `servers`.
+    fn sent(servers: u16, request: Request) -> (Self, Receiver<Outcome>, String) {
+        let mut script = Self::new(servers);
+        let outcome = script.submit(request);
+        script.accept(1);
+        let frame = script.next();
+        (script, outcome, frame)
+    }
+
+    fn new(servers: u16) -> Self {
+        let deliver = |waiter: Sender<_>, outcome| drop(waiter.send(outcome));
+        Self {
+            session: Session::new(Config::new(1..=servers).unwrap(), deliver),
+            now: Instant::now(),
+        }
+    }
+
+    fn submit(&mut self, request: Request) -> Receiver<Outcome> {
+        let (waiter, outcome) = channel();
+        self.session.submit(request, waiter).unwrap();
+        outcome
+    }
+
+    /// Advances the clock to the session's next action, and describes it.
+    fn next(&mut self) -> String {
+        loop {
+            match self.session.poll(self.now) {
+                Step::Dial(dial) => return dial.address,
+                Step::Write(bytes) => return String::from_utf8(bytes).unwrap().replace('\t', " "),
+                Step::Wait(None) => return "idle".into(),
+                Step::Wait(Some(until)) => {
+                    assert!(until > self.now);
+                    self.now = until;
+                }
+            }
+        }
+    }
+
+    fn expect_greeting(&mut self, server: u16) {
+        assert_eq!(self.next(), format!("127.0.0.1:{server}"));
+        assert_eq!(self.next().as_bytes(), GREETING);
+    }
+
+    fn accept(&mut self, server: u16) {
+        self.expect_greeting(server);
+        self.reply("codes");
+        self.reply("entities");
+    }
+
+    fn reply(&mut self, text: &str) {
+        for byte in format!("{}-{}", text.len(), text.replace(' ', "\t")).bytes() {
+            self.session.receive(self.now, Ok(&[byte]));
+        }
+    }
+
+    fn hang_up(&mut self) {
+        assert!(!self.session.receive(self.now, Ok(&[])));
+    }
+}
+
+fn call() -> Request {
+    Request::call("A", "k", "add", "{}", None).unwrap()
+}
+
+fn code(outcome: &Receiver<Outcome>) -> Code {
+    outcome.try_recv().unwrap().unwrap_err().code
+}
+
+#[test]
+fn replies_come_in_any_order() {
+    let (mut script, first, _) = Script::sent(1, call());
+    let second = script.submit(Request::call("A", "k", "add", "{}", Some("x")).unwrap());
+    let third = script.submit(Request::types());
+    assert_eq!(script.next(), "23-call 2 A k add {} x 0 07-types 3");
+    script.reply("3 ok");
+    script.reply("2 refused no");
+    script.reply("1 ok 5");
+    assert_eq!(first.try_recv(), Ok(Ok("5".into())));
+    assert_eq!(code(&second), Code::Refused);
+    assert_eq!(third.try_recv(), Ok(Ok(String::new())));
+    assert_eq!(script.next(), "idle");
+}
+
+#[test]
+fn a_slow_call_stays_and_a_paused_server_is_left() {
+    let (mut script, outcome, frame) = Script::sent(2, call());
+    for _ in 0..20 {
+        assert_eq!(script.next(), "6-ping 0");
+        script.reply("0 ok");
+    }
+    script.reply("1 pending busy");
+    assert!(script.session.wants_poll());
+    assert_eq!(script.next(), frame);
+    let paused = script.now;
+    assert_eq!(script.next(), "6-ping 0");
+    script.accept(2);
+    assert_eq!(script.now - paused, PING_AFTER + MIN_TIMEOUT);
+    assert_eq!(script.next(), frame);
+    script.reply("1 ok 5");
+    assert_eq!(outcome.try_recv(), Ok(Ok("5".into())));
+}
+
+#[test]
+fn calls_with_short_limits_also_leave_a_paused_server() {
+    let (mut script, outcome, _) = Script::sent(2, call());
+    script.session.abandon(1, BACKOFF);
+    assert_eq!(code(&outcome), Code::Uncertain);
+    assert_eq!([script.next(), script.next()], ["6-ping 0", "idle"]);
+    script.submit(call());
+    script.accept(2);
+}
+
+#[test]
+fn error_replies_switch_servers_at_a_limited_rate() {
+    let (mut script, _, frame) = Script::sent(3, call());
+    script.reply("1 unavailable down");
+    script.accept(2);
+    let switched = script.now;
+    while script.now < switched + SWITCH_INTERVAL {
+        assert_eq!(script.next(), frame);
+        script.reply("1 unavailable down");
+    }
+    script.accept(3);
+}
+
+#[test]
+fn an_error_is_uncertain_if_an_earlier_attempt_may_count() {
+    for (first, second, expected) in [
+        ("unavailable", "unavailable", Code::Unavailable),
+        ("unavailable", "full", Code::Full),
+        ("uncertain", "unavailable", Code::Uncertain),
+        ("uncertain", "full", Code::Uncertain),
+        ("uncertain", "refused", Code::Refused),
+        ("pending", "forbidden", Code::Uncertain),
+        ("unavailable", "novel", Code::Uncertain),
+    ] {
+        let (mut script, outcome, frame) = Script::sent(1, call());
+        script.reply(&format!("1 {first} why"));
+        assert_eq!(script.next(), frame);
+        script.reply(&format!("1 {second} why"));
+        script.session.abandon(1, BACKOFF);
+        assert_eq!(code(&outcome), expected, "{first}, {second}");
+    }
+    for (request, expected) in [
+        (call(), Code::Uncertain),
+        (Request::types(), Code::Unavailable),
+    ] {
+        let (mut script, outcome, _) = Script::sent(1, request);
+        script.hang_up();
+        script.session.abandon(1, BACKOFF);
+        assert_eq!(code(&outcome), expected);
+    }
+}
+
+#[test]
+fn an_uncertain_skip_is_not_repeated() {
+    let faults: [fn(&mut Script); 2] = [Script::hang_up, |script| script.reply("1 uncertain x")];
+    for fault in faults {
+        let (mut script, outcome, _) = Script::sent(2, Request::repair("skip", "A", "k").unwrap());
+        fault(&mut script);
+        assert_eq!(code(&outcome), Code::Uncertain);
+        assert_eq!(script.next(), "idle");
+    }
+}
+
+#[test]
+fn a_permanent_error_counts_once_every_server_has_one() {
+    let mut script = Script::new(2);
+    let outcome = script.submit(call());
+    for server in [1, 2] {
+        assert!(outcome.try_recv().is_err());
+        script.expect_greeting(server);
+        script.session.receive(script.now, Ok(b"\x15\x03\x03"));
+    }
+    assert_eq!(code(&outcome), Code::Forbidden);
+}
+
+#[test]
+fn distant_servers_get_more_time() {
+    let mut script = Script::new(2);
+    script.submit(call());
+    for server in [1, 2, 1] {
+        script.expect_greeting(server);
+    }
+    assert_eq!(script.session.io_timeout(), 2 * MIN_TIMEOUT);
+}
+
+#[test]
+fn open_and_abandoned_requests_are_bounded() {
+    let (mut script, _, _) = Script::sent(1, call());
+    for tag in 2..=MAX_OWED as u64 {
+        script.submit(Request::types());
+        script.next();
+        script.session.abandon(tag, BACKOFF);
+    }
+    script.accept(1);
+    for _ in 1..MAX_OPEN {
+        script.submit(Request::types());
+    }
+    let refused = script.session.submit(call(), channel().0);
+    assert_eq!(refused.unwrap_err().code, Code::Full);
+}

@@ -1,0 +1,152 @@
+//! Runs a session on blocking sockets: one thread dials and writes, and another reads. Callers do
+//! no I/O, so a server that hangs can't hold them beyond their time limits.
+
+use super::request::Request;
+use super::session::{Dial, Outcome, Session, Step};
+use super::{Code, Error};
+use crate::socket::Socket;
+use crate::stream::lock;
+use crate::{Config, Stream};
+use std::io::{self, ErrorKind, Read, Write};
+use std::sync::mpsc::{self, SyncSender};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// How much is read at once, in bytes.
+const CHUNK_SIZE: usize = 64 << 10;
+/// A request gives up this long before its time limit, because waking its thread takes time. The
+/// margin is capped at a twentieth of the limit.
+const MARGIN: Duration = Duration::from_millis(100);
+
+/// The handle of a client's threads. They start with the first request, and exit after a drop.
+#[derive(Debug)]
+pub(super) struct Threads(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    state: Mutex<State>,
+    /// Wakes the writer.
+    changed: Condvar,
+}
+
+#[derive(Debug)]
+struct State {
+    session: Session<SyncSender<Outcome>>,
+    /// Counts the connections, so that the reader of an earlier one is ignored.
+    connection: u64,
+    is_started: bool,
+    is_dropped: bool,
+}
+
+impl Threads {
+    pub(super) fn new(config: Config) -> Self {
+        let deliver = |waiter: SyncSender<_>, outcome| drop(waiter.send(outcome));
+        let state = Mutex::new(State {
+            session: Session::new(config, deliver),
+            connection: 0,
+            is_started: false,
+            is_dropped: false,
+        });
+        let changed = Condvar::new();
+        Self(Arc::new(Shared { state, changed }))
+    }
+
+    pub(super) fn ask(&self, request: Request, limit: Duration) -> Outcome {
+        let (waiter, outcome) = mpsc::sync_channel(1);
+        let mut state = lock(&self.0.state);
+        if !state.is_started {
+            let shared = Arc::clone(&self.0);
+            spawn("entities-writer", move || shared.write())?;
+            state.is_started = true;
+        }
+        let tag = state.session.submit(request, waiter)?;
+        drop(state);
+        self.0.changed.notify_one();
+        let received = outcome.recv_timeout(limit - MARGIN.min(limit / 20));
+        let received = received.or_else(|_| {
+            lock(&self.0.state).session.abandon(tag, limit);
+            outcome.recv()
+        });
+        received.map_err(|error| Error::new(Code::Uncertain, error))?
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        lock(&self.0.state).is_dropped = true;
+        self.0.changed.notify_one();
+    }
+}
+
+impl Shared {
+    fn write(self: Arc<Self>) {
+        let mut stream: Option<Stream> = None;
+        let mut state = lock(&self.state);
+        while !state.is_dropped {
+            let now = Instant::now();
+            let result = match state.session.poll(now) {
+                Step::Wait(until) => {
+                    let pause = until.map_or(Duration::MAX, |until| until - now);
+                    let woken = self.changed.wait_timeout(state, pause);
+                    (state, _) = woken.unwrap_or_else(PoisonError::into_inner);
+                    continue;
+                }
+                Step::Dial(dial) => {
+                    state.connection += 1;
+                    let connection = state.connection;
+                    drop(state);
+                    stream.take().inspect(Stream::end);
+                    self.dial(&dial, connection).map(|new| stream = Some(new))
+                }
+                Step::Write(bytes) => {
+                    let deadline = now + state.session.io_timeout();
+                    drop(state);
+                    stream.as_mut().map_or(Ok(()), |stream| {
+                        stream.socket.deadline = Some(deadline);
+                        stream.write_all(&bytes)
+                    })
+                }
+            };
+            state = lock(&self.state);
+            if let Err(error) = result {
+                state.session.fail(Instant::now(), error.into());
+            }
+        }
+        stream.inspect(Stream::end);
+    }
+
+    /// Connects, and starts the connection's reader.
+    fn dial(self: &Arc<Self>, dial: &Dial, connection: u64) -> io::Result<Stream> {
+        let tls = lock(&self.state).session.tls().cloned();
+        let socket = Socket::connect(&dial.address, dial.deadline)?;
+        let mut stream = Stream::new(socket, tls.as_ref())?;
+        stream.socket.deadline = None;
+        stream.socket().set_read_timeout(None)?;
+        let (shared, reader) = (Arc::clone(self), stream.clone());
+        spawn("entities-reader", move || shared.read(reader, connection))?;
+        Ok(stream)
+    }
+
+    fn read(&self, mut stream: Stream, connection: u64) {
+        let mut chunk = vec![0; CHUNK_SIZE];
+        let mut is_open = true;
+        while is_open {
+            let read = match stream.read(&mut chunk) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                read => read.map(|count| &chunk[..count]),
+            };
+            let mut state = lock(&self.state);
+            is_open = state.connection == connection && state.session.receive(Instant::now(), read);
+            if state.session.wants_poll() {
+                self.changed.notify_one();
+            }
+        }
+        stream.end();
+    }
+}
+
+fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let thread = thread::Builder::new().name(name.into());
+    thread.spawn(run).map(drop)
+}
