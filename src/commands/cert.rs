@@ -58,6 +58,10 @@ enum Action {
         /// The server's id.
         #[arg(value_parser = clap::value_parser!(u32).range(..i64::from(MAX_SERVERS)))]
         id: u32,
+        /// A DNS name or IP address at which HTTPS clients reach `chatroom run --http` on this
+        /// server. May be repeated.
+        #[arg(long = "host", value_name = "HOST")]
+        hosts: Vec<String>,
         #[command(flatten)]
         issue: Issue,
     },
@@ -121,8 +125,13 @@ impl Cert {
                 let (_, issued) = Authority::new(&common.grid, *days).map_err(authority_failure)?;
                 common.write("ca", &issued, false)?;
             }
-            Action::Node { common, id, issue } => {
-                common.issue(&format!("node-{id}"), Holder::Node(*id), issue)?;
+            Action::Node {
+                common,
+                id,
+                hosts,
+                issue,
+            } => {
+                common.issue(&format!("node-{id}"), Holder::Node(*id), hosts, issue)?;
             }
             Action::Client {
                 common,
@@ -131,7 +140,7 @@ impl Cert {
             } => {
                 // The files are named after the role as it was typed, where scripts expect them.
                 let holder = Holder::Client(known_role(role));
-                common.issue(&format!("client-{role}"), holder, issue)?;
+                common.issue(&format!("client-{role}"), holder, &[], issue)?;
             }
             Action::Revoke {
                 common,
@@ -173,14 +182,20 @@ impl Common {
         Authority::read(&self.grid, &read(&key)?).map_err(|error| file_failure(&key, &error))
     }
 
-    fn issue(&self, name: &str, holder: Holder, issue: &Issue) -> Result<(), Failure> {
+    fn issue(
+        &self,
+        name: &str,
+        holder: Holder,
+        hosts: &[String],
+        issue: &Issue,
+    ) -> Result<(), Failure> {
         let identity = Identity {
             grid: self.grid.clone(),
             holder,
         };
         let issued = self
             .authority()?
-            .issue(&issue.domain, &identity, issue.days);
+            .issue_for_hosts(&issue.domain, &identity, hosts, issue.days);
         self.write(name, &issued.map_err(authority_failure)?, issue.renew)
     }
 

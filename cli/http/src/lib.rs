@@ -1,1 +1,118 @@
-//! The HTTP gateway of durable entities.
+//! The HTTP gateway of entities, which are small durable states with a type and a key.
+//!
+//! `POST /Type/key/handler` calls a handler, and `GET /Type/key/events` streams an entity's events.
+//! One thread serves all HTTP connections and one connection to a server, so requests that arrive
+//! together reach the server in one write. The gateway stores nothing.
+
+#![cfg(unix)]
+
+mod arguments;
+mod connections;
+mod events;
+mod files;
+mod options;
+mod origin;
+mod response;
+mod routes;
+mod stream;
+mod tls;
+mod upstream;
+
+pub use options::Options;
+
+use chatroom_client::Config;
+use chatroom_tls::Files;
+use std::rc::Rc;
+use std::sync::mpsc;
+use std::{io, thread};
+use tokio::sync::watch;
+
+/// A running gateway. Dropping it closes the port, ends the event streams, and waits up to 5 s for
+/// open calls.
+#[derive(Debug)]
+pub struct Gateway {
+    url: String,
+    /// Dropped to stop the thread.
+    running: Option<watch::Sender<()>>,
+    thread: Option<thread::JoinHandle<()>>,
+}
+
+impl Gateway {
+    /// Returns where the gateway listens, as in `http://127.0.0.1:8080`.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+}
+
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        self.running = None;
+        // A panic of the thread has already been printed.
+        let _ = self.thread.take().map(thread::JoinHandle::join);
+    }
+}
+
+/// Starts a gateway to `servers` on a new thread, or returns `None` if `options` has no address.
+/// The servers need not be up yet. Raises the process's soft limit on open files if necessary.
+///
+/// With `tls`, the gateway serves HTTPS with that certificate. It then admits only clients with a
+/// certificate of the same grid as the client certificate in `servers`.
+///
+/// # Errors
+/// The address is in use, or would expose plain HTTP to other hosts; or a file can't be used.
+pub fn start(
+    options: &Options,
+    servers: Config,
+    tls: Option<&Files>,
+) -> io::Result<Option<Gateway>> {
+    let Some(address) = options.address() else {
+        return Ok(None);
+    };
+    if !address.ip().to_canonical().is_loopback() && tls.is_none() && !options.http_insecure {
+        return Err(io::Error::other(format!(
+            "--http {address} would let other hosts call handlers without authentication: expected \
+             a loopback address, a grid with TLS, or --http-insecure"
+        )));
+    }
+    let (options, tls) = (options.clone(), tls.cloned());
+    let (running, stopped) = watch::channel(());
+    let (report, started) = mpsc::sync_channel(1);
+    let run = move || {
+        let serve = async {
+            let site = routes::Site::new(&options, servers, tls, stopped)?;
+            let listener = connections::listen(address).map_err(|error| {
+                let message = format!("cannot listen on --http {address}: {error}");
+                io::Error::new(error.kind(), message)
+            })?;
+            let scheme = if site.tls.is_some() { "https" } else { "http" };
+            let _ = report.send(Ok(format!("{scheme}://{}", listener.local_addr()?)));
+            connections::accept(listener, Rc::new(site)).await;
+            Ok(())
+        };
+        if let Err(error) = block_on(serve) {
+            let _ = report.send(Err(error));
+        }
+    };
+    let thread = thread::Builder::new().name("http".into()).spawn(run)?;
+    Ok(Some(Gateway {
+        url: started.recv().map_err(io::Error::other)??,
+        running: Some(running),
+        thread: Some(thread),
+    }))
+}
+
+fn block_on(future: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    /// The most threads that read files and dial.
+    const MAX_BLOCKING: usize = 8;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .max_blocking_threads(MAX_BLOCKING)
+        .enable_all()
+        .build()?;
+    let tasks = tokio::task::LocalSet::new();
+    let result = tasks.block_on(&runtime, future);
+    drop(tasks);
+    // Dialling a dead host must not delay the exit.
+    runtime.shutdown_background();
+    result
+}

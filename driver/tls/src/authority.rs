@@ -12,7 +12,7 @@ use rcgen::{
     PKCS_ECDSA_P256_SHA256, PublicKeyData, RevokedCertParams, SanType, SerialNumber,
     SignatureAlgorithm,
 };
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, DnsName, PrivateKeyDer};
 use std::collections::BTreeMap;
 use std::fmt;
 use time::{Duration, OffsetDateTime};
@@ -198,6 +198,21 @@ impl Authority {
         identity: &Identity,
         days: u32,
     ) -> Result<Issued, AuthorityError> {
+        self.issue_for_hosts(domain, identity, &[], days)
+    }
+
+    /// Like [`Self::issue`], but the certificate also names `hosts`, each a DNS name or an IP
+    /// address. HTTPS clients require the host that they connect to.
+    ///
+    /// # Errors
+    /// The identity belongs to another grid, or the domain or a host is invalid.
+    pub fn issue_for_hosts(
+        &self,
+        domain: &str,
+        identity: &Identity,
+        hosts: &[String],
+        days: u32,
+    ) -> Result<Issued, AuthorityError> {
         let uri = format!("spiffe://{domain}/{identity}");
         if identity.grid != self.grid || uri.parse::<Identity>().as_ref() != Ok(identity) {
             return Err(AuthorityError(format!(
@@ -206,7 +221,18 @@ impl Authority {
             )));
         }
         let uri = uri.try_into().map_err(failed("write the id"))?;
-        self.sign(&identity.to_string(), vec![SanType::URI(uri)], days)
+        let mut names = vec![SanType::URI(uri)];
+        for host in hosts {
+            names.push(match (host.parse(), host.as_str().try_into()) {
+                (Ok(address), _) => SanType::IpAddress(address),
+                (_, Ok(name)) if DnsName::try_from(host.as_str()).is_ok() => SanType::DnsName(name),
+                _ => {
+                    let message = format!("host {host:?}: expected a DNS name or an IP address");
+                    return Err(AuthorityError(message));
+                }
+            });
+        }
+        self.sign(&identity.to_string(), names, days)
     }
 
     /// Issues a certificate with these subject alternative names.

@@ -124,6 +124,22 @@ impl Credentials {
         Arc::clone(&self.current().client)
     }
 
+    /// Returns the TLS configuration of a server, which requires that each client has a certificate
+    /// from the same authorities.
+    #[must_use]
+    pub fn server(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.current().server)
+    }
+
+    /// Verifies a peer's certificate, which is followed by any intermediate ones, and returns when
+    /// the first of them expires. `None` if the peer is not trusted now.
+    #[must_use]
+    pub fn trusted_until(&self, chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
+        self.current().check(chain).ok()?;
+        let ends = chain.iter().map(|der| Some(identity::read(der)?.not_after));
+        ends.min().flatten()
+    }
+
     /// Returns the identity in the server's own certificate.
     ///
     /// # Errors

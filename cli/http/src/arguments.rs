@@ -1,0 +1,127 @@
+//! Reads a request's body, and turns it into a call's arguments.
+
+use crate::response::Failure;
+use chatroom_client::entities::Code;
+use chatroom_client::entities::sans_io::MAX_ARGUMENTS;
+use hyper::body::{Body, Incoming};
+use serde::de::IgnoredAny;
+use std::future::poll_fn;
+use std::pin::Pin;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// The maximum nesting of arrays and objects. Workers parse JSON recursively, and serde_json stops
+/// at 128, which leaves room to store an argument inside a state.
+const MAX_DEPTH: usize = 64;
+/// The most bytes that the bodies of all open requests may have together.
+pub(crate) const BUDGET: usize = 64 << 20;
+/// A body of up to this many bytes needs no budget, so large uploads can't starve ordinary calls.
+const SMALL: usize = 4 << 10;
+
+/// Returns the arguments in a body, and their share of `budget`.
+pub(crate) async fn read(
+    mut body: Incoming,
+    budget: &Semaphore,
+) -> Result<(String, Option<SemaphorePermit<'_>>), Failure> {
+    let (mut bytes, mut share) = (Vec::new(), None);
+    loop {
+        let size = body.size_hint().lower().saturating_add(bytes.len() as u64);
+        if size > MAX_ARGUMENTS as u64 {
+            let message = format!("the body is too long: expected at most {MAX_ARGUMENTS} bytes");
+            return Err(Failure::new(Code::TooLong, message));
+        }
+        if bytes.len() > SMALL {
+            drop(share);
+            let taken = budget.try_acquire_many(bytes.len() as u32);
+            share = Some(taken.map_err(|_| Failure::busy("large requests"))?);
+        }
+        if body.is_end_stream() {
+            break;
+        }
+        let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await else {
+            break;
+        };
+        let frame = frame.map_err(|error| Failure::new(Code::Invalid, error))?;
+        bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+    }
+    let arguments = compact(bytes).map_err(|why| Failure::new(Code::Invalid, why))?;
+    Ok((arguments, share))
+}
+
+/// Validates a JSON object, and removes the white space between its tokens. Numbers and strings
+/// keep their spelling, so no precision is lost.
+fn compact(body: Vec<u8>) -> Result<String, String> {
+    const EXPECTED: &str = "expected a JSON object with each argument under its name";
+    match body.trim_ascii_start() {
+        [] => return Ok("{}".into()),
+        [b'{', ..] => {}
+        other => {
+            let begin = String::from_utf8_lossy(&other[..other.len().min(40)]);
+            return Err(format!("the body begins with `{begin}`: {EXPECTED}"));
+        }
+    }
+    let mut text = String::from_utf8(body).map_err(|error| format!("the body has {error}"))?;
+    // Skipping a value takes no recursion, and converts no number.
+    serde_json::from_str::<IgnoredAny>(&text)
+        .map_err(|error| format!("the body is not valid JSON: {error}"))?;
+    let (mut in_string, mut is_escaped, mut depth, mut deepest) = (false, false, 0, 0);
+    text.retain(|character| {
+        match character {
+            _ if is_escaped => is_escaped = false,
+            '\\' => is_escaped = true,
+            '"' => in_string = !in_string,
+            _ if in_string => {}
+            '{' | '[' => depth += 1,
+            '}' | ']' => depth -= 1,
+            _ => return !character.is_ascii_whitespace(),
+        }
+        deepest = deepest.max(depth);
+        true
+    });
+    if deepest > MAX_DEPTH {
+        return Err(format!(
+            "the body is nested {deepest} levels deep: expected at most {MAX_DEPTH}"
+        ));
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_white_space_between_tokens_is_removed() {
+        let body = "\n{ \"a\":\t[1.10, 1e999, -0,\r\n 123456789012345678901234567890] }";
+        let expected = r#"{"a":[1.10,1e999,-0,123456789012345678901234567890]}"#;
+        assert_eq!(compact(body.into()).unwrap(), expected);
+        let body = r#"{"é \" ]] \\" : " \t"}"#;
+        assert_eq!(compact(body.into()).unwrap(), r#"{"é \" ]] \\":" \t"}"#);
+        assert_eq!(compact(" \n".into()).unwrap(), "{}");
+    }
+
+    #[test]
+    fn anything_but_one_object_is_refused() {
+        let tab = "{\"a\":\"\t\"}";
+        for body in [
+            "5",
+            "[]",
+            "a=1",
+            "{",
+            "{}{}",
+            r#"{"a":1 2}"#,
+            r#"{"a":NaN}"#,
+            tab,
+        ] {
+            assert!(compact(body.into()).is_err(), "{body}");
+        }
+        assert!(compact(b"{\"\xff\":1}".into()).is_err());
+    }
+
+    #[test]
+    fn nesting_is_limited() {
+        for (arrays, is_allowed) in [(63, true), (64, false), (100_000, false)] {
+            let body = format!("{{\"a\":{}{}}}", "[".repeat(arrays), "]".repeat(arrays));
+            assert_eq!(compact(body.into()).is_ok(), is_allowed, "{arrays}");
+        }
+    }
+}

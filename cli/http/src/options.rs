@@ -1,0 +1,69 @@
+//! The gateway's command-line options.
+
+use chatroom_tls::rustls::pki_types::DnsName;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The options of the HTTP gateway, to be flattened into a command line.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "HTTP")]
+#[group(id = "http-options")]
+pub struct Options {
+    /// Serve calls and events over HTTP at IP:PORT, or at a PORT of 127.0.0.1.
+    ///
+    /// If the grid uses TLS, this is HTTPS, and each client needs a certificate of the grid.
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
+    http: Option<SocketAddr>,
+    /// Also serve the files in this directory, such as a web page that calls entities.
+    #[arg(long = "static", value_name = "DIR", requires = "http")]
+    pub(crate) static_files: Option<PathBuf>,
+    /// Accept plain HTTP requests for this host name, besides localhost and IP addresses. May be
+    /// repeated.
+    #[arg(long, value_name = "NAME", requires = "http", value_parser = parse_host)]
+    pub(crate) http_host: Vec<String>,
+    /// Allow plain HTTP at an address other than loopback. Whoever reaches it can call every public
+    /// handler, and read all events.
+    #[arg(long, requires = "http")]
+    pub(crate) http_insecure: bool,
+    /// How long to wait for a call's result, for a request's head or body, and for a client that
+    /// has stopped reading.
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_timeout)]
+    pub(crate) http_timeout: Duration,
+    /// The maximum number of HTTP connections. Event streams may take seven eighths of them.
+    #[arg(long, value_name = "N", default_value_t = 16_384)]
+    #[arg(value_parser = clap::value_parser!(u32).range(8..=MAX_CONNECTIONS))]
+    pub(crate) http_max_connections: u32,
+}
+
+/// Each connection may have one request open at the server.
+const MAX_CONNECTIONS: i64 = chatroom_client::entities::sans_io::MAX_OPEN as i64;
+
+impl Options {
+    /// Returns the address of `--http`, if the option was given.
+    #[must_use]
+    pub const fn address(&self) -> Option<SocketAddr> {
+        self.http
+    }
+}
+
+fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
+    match text.strip_prefix("localhost:").unwrap_or(text).parse() {
+        Ok(port) => Ok(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)),
+        Err(_) => text.parse().map_err(|_| "expected PORT or IP:PORT"),
+    }
+}
+
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    DnsName::try_from(text).map_err(|_| "expected a DNS name without a scheme and a port")?;
+    Ok(text.into())
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
+    let units = [("ms", 1), ("s", 1000), ("m", 60_000)];
+    let timeout = units.into_iter().find_map(|(unit, milliseconds)| {
+        let count: std::num::NonZeroU32 = text.strip_suffix(unit)?.parse().ok()?;
+        Some(Duration::from_millis(milliseconds) * count.get())
+    });
+    timeout.ok_or("expected a time above zero, such as 500ms, 30s or 5m")
+}

@@ -1,0 +1,160 @@
+//! Maps each request to a call, an event stream or a file, and checks that its sender may have it.
+
+use crate::events::Feeds;
+use crate::files::Directory;
+use crate::origin::{check_host, check_origin, header};
+use crate::response::{self, Failure, Response};
+use crate::tls::Certificates;
+use crate::upstream::Upstream;
+use crate::{Options, arguments, connections, events};
+use chatroom_client::Config;
+use chatroom_client::entities::Code;
+use chatroom_client::entities::sans_io::Request;
+use chatroom_tls::{Files, Role};
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, HeaderName};
+use hyper::{HeaderMap, Method, StatusCode};
+use percent_encoding::percent_decode_str;
+use std::borrow::Cow;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+const EXPECTED: &str = "expected POST /TYPE/KEY/HANDLER or GET /TYPE/KEY/events";
+
+/// What all connections share.
+pub(crate) struct Site {
+    pub(crate) upstream: Rc<Upstream>,
+    pub(crate) feeds: Feeds,
+    pub(crate) tls: Option<Certificates>,
+    pub(crate) timeout: Duration,
+    pub(crate) max_connections: u32,
+    hosts: Vec<String>,
+    directory: Option<Directory>,
+    /// Has a permit for each further byte that request bodies may take.
+    body_budget: Semaphore,
+    stopped: watch::Receiver<()>,
+}
+
+impl Site {
+    pub(crate) fn new(
+        options: &Options,
+        servers: Config,
+        tls: Option<Files>,
+        stopped: watch::Receiver<()>,
+    ) -> io::Result<Self> {
+        let upstream = Upstream::spawn(servers);
+        let tls = match (tls, upstream.tls()) {
+            (Some(files), Some(client)) => Some(Certificates::watch(files, &client)?),
+            (None, None) => None,
+            // Plain HTTP would lend the gateway's role at the servers to anybody.
+            _ => {
+                return Err(io::Error::other(
+                    "--http needs TLS on both sides or on none",
+                ));
+            }
+        };
+        let directory = options.static_files.as_deref().map(Directory::new);
+        let max_connections = connections::fit(options.http_max_connections);
+        Ok(Self {
+            upstream,
+            feeds: Feeds::new(max_connections as usize * 7 / 8),
+            tls,
+            timeout: options.http_timeout,
+            max_connections,
+            hosts: options.http_host.clone(),
+            directory: directory.transpose()?,
+            body_budget: Semaphore::new(arguments::BUDGET),
+            stopped,
+        })
+    }
+
+    /// Waits until the gateway is told to stop.
+    pub(crate) async fn stopped(&self) {
+        let _ = self.stopped.clone().changed().await;
+    }
+
+    pub(crate) async fn respond(
+        self: &Rc<Self>,
+        request: hyper::Request<Incoming>,
+        role: Role,
+    ) -> Result<Response, Failure> {
+        let (head, body) = request.into_parts();
+        // With TLS, the browser has checked the host against the certificate.
+        if self.tls.is_none() {
+            check_host(&head.headers, &self.hosts)?;
+        }
+        let (method, path) = (&head.method, head.uri.path());
+        let segments = decode(path)?;
+        match (method, &segments[..], &self.directory) {
+            (&Method::POST, [entity_type, key, handler], _) => {
+                check_origin(&head.headers, self.tls.is_some())?;
+                if role < Role::Speak {
+                    let message = "calls are not allowed for the role read: expected write";
+                    return Err(Failure::new(Code::Forbidden, message));
+                }
+                if let Some(query) = head.uri.query() {
+                    let message = format!("query {query:?}: expected the arguments in the body");
+                    return Err(Failure::new(Code::Invalid, message));
+                }
+                self.call(entity_type, key, handler, &head.headers, body)
+                    .await
+            }
+            (&Method::GET, [entity_type, key, last], _) if last == "events" => {
+                check_origin(&head.headers, self.tls.is_some())?;
+                events::subscribe(self, entity_type, key, &head).await
+            }
+            (&Method::GET | &Method::HEAD, _, Some(directory)) => directory.get(&segments).await,
+            (_, [_, _, last], _) => {
+                let message = format!("{method} {path}: {EXPECTED}");
+                let failure = Failure::invalid(StatusCode::METHOD_NOT_ALLOWED, message);
+                let mut response = failure.into_response();
+                let methods = if last == "events" {
+                    "GET, POST"
+                } else {
+                    "POST"
+                };
+                response::set(&mut response, ALLOW, methods);
+                Ok(response)
+            }
+            _ => {
+                let message = format!("{method} {path}: {EXPECTED}");
+                Err(Failure::new(Code::NotFound, message))
+            }
+        }
+    }
+
+    async fn call(
+        &self,
+        entity_type: &str,
+        key: &str,
+        handler: &str,
+        headers: &HeaderMap,
+        body: Incoming,
+    ) -> Result<Response, Failure> {
+        static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+        let read = timeout(self.timeout, arguments::read(body, &self.body_budget)).await;
+        let (arguments, _share) = read.map_err(|_| {
+            let message = format!("the body did not arrive within {:?}", self.timeout);
+            Failure::invalid(StatusCode::REQUEST_TIMEOUT, message)
+        })??;
+        let idempotency_key = header(headers, &IDEMPOTENCY_KEY)?;
+        let request = Request::call(entity_type, key, handler, &arguments, idempotency_key)?;
+        drop(arguments);
+        let result = self.upstream.ask(request, self.timeout).await?;
+        Ok(response::json(result))
+    }
+}
+
+/// Splits a path before decoding it, so that a key can contain `%2F`.
+fn decode(path: &str) -> Result<Vec<Cow<'_, str>>, Failure> {
+    let segments = path.split('/').skip(1).map(|segment| {
+        percent_decode_str(segment).decode_utf8().map_err(|_| {
+            let message = format!("{segment:?} in the path: expected percent-encoded UTF-8");
+            Failure::new(Code::Invalid, message)
+        })
+    });
+    segments.collect()
+}
