@@ -10,10 +10,13 @@ none takes effect twice: after an `Error` it had no effect, unless that is an `U
 The decorator `entity` defines a type of entities: durable objects that `chatroom run` serves.
 """
 
-from ._blocking import Agent, Chat, Events, Store, Watch
+from ._blocking import Agent, Chat, Entities, Events, Store, Subscription, Watch
 from ._chat import Event
 from ._entities.context import LATER, Context
 from ._entities.definition import entity, internal
+from ._entities.events import EntityEvent
+from ._entities.harness import Harness, Sent
+from ._entities.proxy import Ref
 from ._entities.results import FailedError, NotFoundError, Refused, Result, Retry
 from ._errors import (
     Error,
@@ -36,6 +39,8 @@ __all__ = [
     "Change",
     "Chat",
     "Context",
+    "Entities",
+    "EntityEvent",
     "Error",
     "Event",
     "Events",
@@ -43,15 +48,19 @@ __all__ = [
     "FailedError",
     "ForbiddenError",
     "FullError",
+    "Harness",
     "InvalidError",
     "Lock",
     "NotFoundError",
+    "Ref",
     "Refused",
     "RejectedError",
     "Result",
     "Retry",
+    "Sent",
     "Stat",
     "Store",
+    "Subscription",
     "Tls",
     "TooLongError",
     "Txn",

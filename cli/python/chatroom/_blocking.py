@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from ._chat import AgentCaller, ChatCore, Event, EventsCore, agent_name
 from ._connection import Service
+from ._entities.calls import Calls, call_steps
+from ._entities.events import EntityEvent, SubscriptionCore
+from ._entities.exchange import SERVICE
+from ._entities.proxy import Invocation, Ref
+from ._entities.waker import WakeableDriver, Waker
 from ._link import Link, Servers, addresses
 from ._pipeline import Caller, Pipeline
 from ._steps import Steps, T
@@ -262,3 +267,67 @@ class Agent(_Pipelined[AgentCaller]):
 
     server = _blocking(AgentCaller.server)
     ask = _blocking(AgentCaller.ask)
+
+
+class Subscription(_Stream[SubscriptionCore, EntityEvent]):
+    """The events of one entity: in order, each once and without a gap, even if servers fail.
+
+    As an iterator it waits for the next event, and can be continued after `UnavailableError`.
+    `ExpiredError` means that the next event is no longer retained.
+    """
+
+    def poll(self) -> list[EntityEvent]:
+        """Returns the next events, or none after about a second, which is added to the time limit."""
+        events: list[EntityEvent] = []
+        try:
+            self._take(events, limit=None, closings=self._core.closings)
+            return events
+        except BaseException:
+            self._core.put_back(events)
+            raise
+
+    @property
+    def last(self) -> int:
+        """The number up to which all events were returned. Another subscription can continue after it."""
+        return self._core.last()
+
+
+class Entities(_Client[Calls]):
+    """A client of entities. Threads may share it, and a slow call delays no other.
+
+    It repeats a call at other servers until `timeout` seconds have passed, and the call takes effect once.
+    """
+
+    def __init__(self, servers: Servers, *, timeout: float = 30.0, tls: Tls | None = None) -> None:
+        super().__init__(Calls(Link(addresses(servers), tls, SERVICE, follows_leader=False)), timeout)
+        self._waker = Waker()
+
+    @overload
+    def get(self, entity: type[T], key: str, *, idempotency_key: str | None = None) -> Ref[T]: ...
+    @overload
+    def get(self, entity: str, key: str, *, idempotency_key: str | None = None) -> Ref[Any]: ...
+    def get(self, entity: type[T] | str, key: str, *, idempotency_key: str | None = None) -> Ref[T]:
+        """Returns an entity whose methods call its handlers: `client.get(Account, "ann").deposit(5)`.
+
+        A type that is given by name takes only keyword arguments. Calls of one entity with the same
+        `idempotency_key` take effect once and get the same result, even from different processes.
+        """
+
+        def call(invocation: Invocation) -> Any:
+            driver = WakeableDriver(self._waker)
+            return driver.run(call_steps(self._turns, driver, self.timeout, invocation, idempotency_key))
+
+        return Ref(entity, key, call)
+
+    def events(self, entity: type[Any] | str, key: str, after: int | None = 0) -> Subscription:
+        """Returns an entity's events above the number `after`, on a connection of their own.
+
+        With 0 they begin at the oldest retained event, and with None at the next one to be published.
+        """
+        events = Subscription(SubscriptionCore(self._core.link.spare(), entity, key, after), self.timeout)
+        try:
+            events._call(SubscriptionCore.begin)
+        except BaseException:
+            events.close()
+            raise
+        return events

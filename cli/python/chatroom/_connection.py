@@ -26,6 +26,8 @@ class Service(NamedTuple):
 
     is_store: bool = False
     agent: str | None = None
+    # Entities take frames as the store does, but have a greeting of their own and no leader.
+    is_entities: bool = False
 
 
 class Connection:
@@ -54,6 +56,9 @@ class Connection:
 
     def greet(self, deadline: float) -> Steps[None]:
         """Asks for codes, chooses the agent, and learns whether the server leads."""
+        if self.service.is_entities:
+            yield from self._greet_entities(deadline)
+            return
         choice = [] if self.service.agent is None else [b"agent " + self.service.agent.encode()]
         options = [b"@grid lines"] if choice and not self.service.is_store else []
         greeting = b"".join(map(self.encode, [b"codes", *choice, b"status", *options]))
@@ -81,6 +86,8 @@ class Connection:
 
     def check(self, deadline: float) -> Steps[None]:
         """Asks again whether the server leads."""
+        if self.service.is_entities:
+            return
         # The grid may have been upgraded meanwhile.
         self.has_sessions |= self._counts_lines
         self._note_status((yield from self.receive(self.encode(b"status"), deadline)))
@@ -133,6 +140,19 @@ class Connection:
     def encode(self, command: bytes) -> bytes:
         """Returns a command as a frame or a line."""
         return counted(command) if self.service.is_store else command + b"\n"
+
+    def _greet_entities(self, deadline: float) -> Steps[None]:
+        reply = yield from self.receive(counted(b"codes") + counted(b"@grid entities"), deadline)
+        self._has_codes = reply == b"codes"
+        if self._has_codes:
+            reply = yield from self.receive(b"", deadline)
+        try:
+            if self.accept(reply) != b"entities":
+                raise unexpected(reply)
+        except _errors.UNSUPPORTED as error:
+            # Without codes, that is how a server says that it has too many clients.
+            kind = InvalidError if self._has_codes else UnavailableError
+            raise kind(f"the server does not serve entities: {error}") from None
 
     def _note_status(self, reply: bytes) -> None:
         head, *words = self.accept(reply).decode(errors="replace").split(" ")

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import contextlib
-import importlib
 import io
 import os
 import signal
@@ -63,12 +62,18 @@ def main() -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     del sys.argv[0]
+    # Cached bytecode would hide an edit of a module that keeps its size and the second of its last change.
+    sys.dont_write_bytecode = True
+    if mode == "test":
+        from .testing import _worker as simulated
+
+        simulated.prepare()
     try:
         types = load(sys.argv[0])
     except Exception as error:  # noqa: BLE001 (the application's file may raise anything)
         sys.exit(format_exception(error).rstrip())
     if mode == "test":
-        importlib.import_module("chatroom.testing._worker").serve(supervisor, types)
+        simulated.serve(supervisor, types)
         return
     supervisor.sendall("\t".join(["hello", "1", *types]).encode() + b"\n")
     sys.setswitchinterval(_SWITCH_INTERVAL)

@@ -10,10 +10,14 @@ from __future__ import annotations
 
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from ._chat import AgentCaller, ChatCore, Event, EventsCore, agent_name
 from ._connection import Service
+from ._entities.calls import Calls, call_steps
+from ._entities.events import EntityEvent, SubscriptionCore
+from ._entities.exchange import SERVICE
+from ._entities.proxy import AsyncRef, Invocation
 from ._link import Link, Servers, addresses
 from ._pipeline import Caller, Pipeline
 from ._steps import Steps, T
@@ -30,7 +34,7 @@ if TYPE_CHECKING:
 
     P = ParamSpec("P")
 
-__all__ = ["Agent", "Chat", "Events", "Store", "Watch"]
+__all__ = ["Agent", "AsyncRef", "Chat", "Entities", "Events", "Store", "Subscription", "Watch"]
 
 K = TypeVar("K", bound=Caller)
 S = TypeVar("S", bound=StreamCore[Any])
@@ -248,3 +252,46 @@ class Agent(_Pipelined[AgentCaller]):
 
     server = _awaitable(AgentCaller.server)
     ask = _awaitable(AgentCaller.ask)
+
+
+class Subscription(_Stream[SubscriptionCore, EntityEvent]):
+    """As `chatroom.Subscription`."""
+
+    async def poll(self) -> list[EntityEvent]:
+        """Returns the next events, or none after about a second, which is added to the time limit."""
+        return await self._take(limit=None, closings=self._core.closings)
+
+    @property
+    def last(self) -> int:
+        """The number up to which all events were returned. Another subscription can continue after it."""
+        return self._core.last()
+
+
+class Entities(_Client[Calls]):
+    """As `chatroom.Entities`."""
+
+    def __init__(self, servers: Servers, *, timeout: float = 30.0, tls: Tls | None = None) -> None:
+        super().__init__(Calls(Link(addresses(servers), tls, SERVICE, follows_leader=False)), timeout)
+
+    @overload
+    def get(self, entity: type[T], key: str, *, idempotency_key: str | None = None) -> AsyncRef[T]: ...
+    @overload
+    def get(self, entity: str, key: str, *, idempotency_key: str | None = None) -> AsyncRef[Any]: ...
+    def get(self, entity: type[T] | str, key: str, *, idempotency_key: str | None = None) -> AsyncRef[T]:
+        """Returns an entity whose methods call its handlers: `await client.get(Account, "ann").deposit(5)`."""
+
+        async def call(invocation: Invocation) -> Any:
+            driver = TaskDriver()
+            return await driver.run(call_steps(self._turns, driver, self.timeout, invocation, idempotency_key))
+
+        return AsyncRef(entity, key, call)
+
+    async def events(self, entity: type[Any] | str, key: str, after: int | None = 0) -> Subscription:
+        """Returns an entity's events above the number `after`, as `chatroom.Entities.events` does."""
+        events = Subscription(SubscriptionCore(self._core.link.spare(), entity, key, after), self.timeout)
+        try:
+            await events._call(SubscriptionCore.begin)
+        except BaseException:
+            events.close()
+            raise
+        return events

@@ -1,0 +1,85 @@
+"""Follows the events of one entity, by long polling."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any
+
+from .._connection import Connection
+from .._errors import InvalidError, unexpected
+from .._link import Link, Repeat
+from .._steps import Steps
+from .._stream import StreamCore
+from . import wire
+from .exchange import Exchange
+from .proxy import type_name
+
+
+@dataclass(frozen=True)
+class EntityEvent:
+    """What a handler has published, as parsed JSON. The events of one entity have consecutive numbers."""
+
+    number: int
+    value: Any
+
+
+class SubscriptionCore(StreamCore[EntityEvent]):
+    """The events of one entity above a number."""
+
+    def __init__(self, link: Link, entity: type[Any] | str, key: str, after: int | None) -> None:
+        super().__init__(link)
+        try:
+            self._head = f"events\tevents\t{type_name(entity)}\t{wire.name(key, 'key')}"
+            if after is not None and (type(after) is not int or after < 0):
+                raise wire.expected("an event's number, 0 or None", after, "after")
+        except wire.Mismatch as error:
+            raise InvalidError(str(error)) from None
+        # The number up to which events were received. `None` stands for the entity's latest event.
+        self._after = after
+        self._exchange: Exchange | None = None
+
+    def cancel(self) -> None:
+        """Keeps a connection that waits for events."""
+        if self._exchange is None or not self._exchange.is_resumable():
+            super().cancel()
+
+    def begin(self) -> Steps[None]:
+        """Asks for the number of the latest event, if the subscription begins there."""
+        while self._after is None:
+            yield from self.link.retry(Repeat.FREELY, self._poll)
+
+    def last(self) -> int:
+        """Returns the number up to which all events were returned."""
+        return self._received[0].number - 1 if self._received else self._after or 0
+
+    def _fill(self, *, may_wait_longer: bool) -> Steps[None]:
+        if self._received:
+            # The call that received them may have been interrupted before it noted that.
+            self._after = max(self._after or 0, self._received[-1].number)
+        else:
+            yield from self.link.retry(Repeat.FREELY, self._poll)
+
+    def _poll(self, connection: Connection) -> Steps[None]:
+        """Waits a while for the reply to a request, which then stays open for the next call."""
+        if self._exchange is None or self._exchange.connection is not connection:
+            self._exchange = Exchange(connection)
+        exchange, call = self._exchange, self.link.call
+        if not exchange.unanswered:
+            yield from exchange.send([f"{self._head}\t{'now' if self._after is None else self._after}".encode()], call)
+        ends = min(call.deadline, monotonic() + self.held)
+        while not exchange.replies:
+            if monotonic() >= ends:
+                return
+            yield from exchange.receive(ends, call)
+        reply = exchange.replies.popleft()
+        if reply.code != "ok":
+            raise reply.error()
+        last, *texts = reply.body.split("\t")
+        try:
+            numbered = enumerate(texts, int(last) - len(texts) + 1)
+            self._received.extend([EntityEvent(number, json.loads(text)) for number, text in numbered])
+        except ValueError:
+            raise unexpected(reply.body.encode()) from None
+        self._after = int(last)
