@@ -1,0 +1,48 @@
+"""Describes an exception on one line, with the place in the user's code."""
+
+from __future__ import annotations
+
+import linecache
+import os
+import re
+import sysconfig
+import traceback
+from types import FrameType
+
+from .._entities.wire import Mismatch
+from ._isolation import NetworkUse
+
+_PACKAGE = os.path.dirname(os.path.dirname(__file__))
+_LIBRARIES = ("<", _PACKAGE + os.sep, *(sysconfig.get_path(name) + os.sep for name in ("stdlib", "purelib", "platlib")))
+# A variable, with any attributes after it.
+_VARIABLE = re.compile(r"(?<![\w.\"'])[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)*")
+_MAX_VALUE = 200
+
+
+def explain(error: BaseException) -> str:
+    """Returns the message and place of an exception. An `assert` without a message is shown with its variables."""
+    speaks_for_itself = isinstance(error, (AssertionError, Mismatch, NetworkUse)) and error.args
+    message = str(error) if speaks_for_itself else f"{type(error).__name__}: {error}".removesuffix(": ")
+    for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):
+        path = frame.f_code.co_filename
+        if not path.startswith(_LIBRARIES):
+            if isinstance(error, AssertionError) and not error.args:
+                message = _with_values(linecache.getline(path, line).strip(), frame)
+            return f"{message} ({os.path.basename(path)}:{line})"
+    return message
+
+
+def _with_values(source: str, frame: FrameType) -> str:
+    values = {}
+    for variable in _VARIABLE.findall(source):
+        name, *attributes = variable.split(".")
+        if name not in frame.f_locals:
+            continue
+        value = frame.f_locals[name]
+        while attributes and attributes[0] in getattr(value, "__dict__", {}):
+            name, value = f"{name}.{attributes[0]}", vars(value)[attributes.pop(0)]
+        # An address says nothing, and would differ between two runs of one seed.
+        if " at 0x" not in (shown := repr(value)):
+            values[name] = shown if len(shown) <= _MAX_VALUE else shown[:_MAX_VALUE] + "…"
+    where = ", ".join(f"{name} = {shown}" for name, shown in values.items())
+    return f"{source}, where {where}" if where else source

@@ -1,0 +1,125 @@
+"""Makes this process deterministic: a simulated clock, seeded randomness, and no network."""
+
+from __future__ import annotations
+
+import ctypes
+import datetime
+import gc
+import os
+import random
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+
+# The date at which a run begins, 2030-01-01, in seconds since 1970.
+_EPOCH = 1_893_456_000
+# Each reading advances the clock by this many seconds, so that a loop that waits for it ends.
+_TICK = 1e-5
+# The audit events of reaching another program, each with the position of the address among its arguments.
+_NETWORK_EVENTS = {
+    "socket.connect": 1,
+    "socket.sendto": 1,
+    "socket.sendmsg": 1,
+    "socket.getaddrinfo": 0,
+    "socket.gethostbyname": 0,
+    "socket.gethostbyaddr": 0,
+    "socket.getnameinfo": 0,
+}
+
+
+class NetworkUse(BaseException):
+    """Code under test tried to use the network. It is no `Exception`, which a handler might catch and retry."""
+
+
+class Clock:
+    """Simulated time, in which sleeping costs no real time."""
+
+    def __init__(self) -> None:
+        self.elapsed = 0.0
+
+    def monotonic(self) -> float:
+        self.elapsed += _TICK
+        return self.elapsed
+
+    def time(self) -> float:
+        return _EPOCH + self.monotonic()
+
+    def sleep(self, seconds: float) -> None:
+        if seconds < 0:
+            raise ValueError(f"sleep({seconds}): expected at least 0 seconds")
+        self.elapsed += seconds
+
+
+CLOCK = Clock()
+# Apart from the module `random`, so that an application's `random.seed` does not repeat its UUIDs.
+_ENTROPY = random.Random()
+
+
+def seed(text: str) -> None:
+    """Determines all randomness until the next call."""
+    random.seed(text)
+    _ENTROPY.seed(random.getrandbits(64))
+
+
+def isolate() -> None:
+    """Replaces the clocks and the entropy, and blocks the network, for the rest of the process's life."""
+    seed("import")
+    # `uuid.uuid4` reads the first, `secrets` and `random.SystemRandom` the second.
+    vars(os)["urandom"] = vars(random)["_urandom"] = _ENTROPY.randbytes
+    _seed_new_generators()
+    _replace_time()
+    _replace_datetime()
+    sys.addaudithook(_block_network)
+
+
+def _seed_new_generators() -> None:
+    construct = random.Random.__init__
+
+    def construct_seeded(self: random.Random, x: Any = None) -> None:
+        construct(self, _ENTROPY.getrandbits(64) if x is None else x)
+
+    random.Random.__init__ = construct_seeded  # type: ignore[method-assign]
+
+
+def _replace_time() -> None:
+    def in_nanoseconds(read: Callable[[], float]) -> Callable[[], int]:
+        return lambda: int(read() * 1e9)
+
+    class FromNow:
+        # A function would become a method where it is stored in a class, as `logging` does with `localtime`.
+        def __init__(self, convert: Callable[[float], object]) -> None:
+            self._convert = convert
+
+        def __call__(self, seconds: float | None = None) -> object:
+            return self._convert(CLOCK.time() if seconds is None else seconds)
+
+    module, strftime = vars(time), time.strftime
+    for name, read in (("time", CLOCK.time), ("monotonic", CLOCK.monotonic), ("perf_counter", CLOCK.monotonic)):
+        module[name], module[f"{name}_ns"] = read, in_nanoseconds(read)
+    for name in ("gmtime", "localtime", "ctime"):
+        module[name] = FromNow(module[name])
+    module["strftime"] = lambda layout, moment=None: strftime(layout, moment or time.localtime())
+    module["sleep"] = CLOCK.sleep
+
+
+def _replace_datetime() -> None:
+    def now(cls: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
+        return cls.fromtimestamp(CLOCK.time(), tz)
+
+    def utcnow(cls: type[datetime.datetime]) -> datetime.datetime:
+        return now(cls, datetime.timezone.utc).replace(tzinfo=None)
+
+    # The class reads the clock in C, and rejects assignments. A subclass in its place would break type checks
+    # and extension modules, so this writes to the dictionary behind the class's read-only view.
+    (members,) = gc.get_referents(vars(datetime.datetime))
+    members.update(now=classmethod(now), utcnow=classmethod(utcnow))
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime.datetime))
+
+
+def _block_network(event: str, arguments: tuple[Any, ...]) -> None:
+    if event in _NETWORK_EVENTS and (address := arguments[_NETWORK_EVENTS[event]]) is not None:
+        raise NetworkUse(
+            f"a real network call to {address!r} under `chatroom test`: "
+            'replace the function that makes it, with @chatroom.testing.mock("MODULE.FUNCTION")'
+        )

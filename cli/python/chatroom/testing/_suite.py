@@ -1,0 +1,97 @@
+"""The decorators that declare invariants, workloads and mocks, and the registry that they fill."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from .._entities.definition import is_entity, type_of
+
+Function = Callable[..., Any]
+F = TypeVar("F", bound=Function)
+
+
+@dataclass
+class Suite:
+    """Declarations, in the order of their definition."""
+
+    # Each with the name of its entity type, and its number of parameters.
+    invariants: list[tuple[str, Function, int]] = field(default_factory=list)
+    at_rest: list[Function] = field(default_factory=list)
+    workloads: list[Function] = field(default_factory=list)
+    # By the dotted name of what they replace.
+    mocks: dict[str, Function] = field(default_factory=dict)
+
+
+SUITE = Suite()
+
+
+def invariant(entity: type[Any]) -> Callable[[F], F]:
+    """Declares what holds for every committed state of an entity type.
+
+    The function takes an instance and, optionally, its key. It fails by raising or by returning False.
+    """
+    if not is_entity(entity):
+        raise TypeError(f"@invariant of {_name(entity)}: expected an entity class, as in @invariant(Account)")
+
+    def declare(function: F) -> F:
+        count = _count_parameters(function, "(entity)", "(entity, key)")
+        SUITE.invariants.append((type_of(entity).name, function, count))
+        return function
+
+    return declare
+
+
+def at_rest(function: F) -> F:
+    """Declares what holds across all entities at the end of a run, when no call is pending.
+
+    The function takes a `World`. It fails by raising or by returning False.
+    """
+    _count_parameters(function, "(world)")
+    SUITE.at_rest.append(function)
+    return function
+
+
+def workload(function: F) -> F:
+    """Declares a source of calls, in place of those that are generated from the handlers' annotations.
+
+    The function takes a `Client`, and makes one call or a few, chosen with the module `random`.
+    It is repeated until the run has enough calls. Of several workloads, each repetition uses a random one.
+    """
+    _count_parameters(function, "(client)")
+    SUITE.workloads.append(function)
+    return function
+
+
+def mock(target: str) -> Callable[[F], F]:
+    """Replaces the function or object with a dotted name, such as `"bank.approve"`, under `chatroom test`.
+
+    A decorated function is the replacement itself. For a class, each run has a new instance, made without
+    arguments. Like an outside service, the instance keeps its state when a handler's effects are discarded.
+    """
+    if not isinstance(target, str) or "." not in target:
+        raise TypeError(f'@mock of {_name(target)}: expected a dotted name, as in @mock("bank.approve")')
+
+    def declare(replacement: F) -> F:
+        SUITE.mocks[target] = replacement
+        return replacement
+
+    return declare
+
+
+def _name(value: object) -> str:
+    return getattr(value, "__name__", repr(value))
+
+
+def _count_parameters(function: Function, *forms: str) -> int:
+    """Checks a declared function. `forms` shows its allowed signatures, from that with one parameter upwards."""
+    # Calling one of these would not run its body, so it would always pass.
+    lazy = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+    if not inspect.isfunction(function) or any(is_lazy(function) for is_lazy in lazy):
+        raise TypeError(f"{_name(function)}: expected a function without `async` or `yield`")
+    count = len(inspect.signature(function).parameters)
+    if not 1 <= count <= len(forms):
+        raise TypeError(f"{_name(function)} has {count} parameters: expected {' or '.join(forms)}")
+    return count

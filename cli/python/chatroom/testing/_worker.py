@@ -1,0 +1,140 @@
+"""The worker under `chatroom test`. It answers each of the simulator's messages before it reads the next."""
+
+from __future__ import annotations
+
+import collections
+import importlib
+import json
+import pkgutil
+import random
+import socket
+import sys
+from pathlib import Path
+
+from .._entities import task as tasks
+from .._entities import wire
+from .._entities.application import format_exception
+from ._explain import explain
+from ._isolation import CLOCK, NetworkUse, isolate, seed
+from ._suite import SUITE, Function
+from ._workload import make_calls
+from ._world import World
+
+
+def prepare() -> None:
+    """Isolates the process. It must precede the application's imports, which may bind `time.time` and the like."""
+    if sys.flags.optimize:
+        sys.exit("PYTHONOPTIMIZE is set, so Python would skip each `assert`: expected it to be unset")
+    sys.dont_write_bytecode = True
+    isolate()
+
+
+def serve(simulator: socket.socket, types: tasks.Types) -> None:
+    """Loads the tests beside the application, and answers messages until the socket closes."""
+    try:
+        application = Path(sys.argv[0])
+        if application.with_name(f"test_{application.stem}.py").exists():
+            importlib.import_module(f"test_{application.stem}")
+        for name, function, _ in SUITE.invariants:
+            if name not in types:
+                raise TypeError(f"the invariant {function.__name__} is for {name}: expected {' or '.join(types)}")
+        run = _Run(types, "0")
+        simulator.sendall("\t".join(["hello", "1", *types]).encode() + b"\n")
+        for received in simulator.makefile("rb"):
+            line = received.decode().removesuffix("\n")
+            if line.startswith("reset\t"):
+                run, answer = _Run(types, line.split("\t")[1]), "ready"
+            else:
+                answer = run.answer(line)
+            simulator.sendall(answer.encode() + b"\n")
+    except (Exception, NetworkUse) as error:  # noqa: BLE001 (the user's tests may raise anything)
+        sys.exit(format_exception(error).rstrip())
+
+
+class _Run:
+    """One simulated run, with mocks of its own."""
+
+    def __init__(self, types: tasks.Types, run_seed: str) -> None:
+        self._types, self._seed = types, run_seed
+        self._attempts: collections.Counter[str] = collections.Counter()
+        # The verdict on a handler's first exception. The answer to a task can't carry it, so the next check does.
+        self._violation: str | None = None
+        seed(run_seed)
+        CLOCK.elapsed = 0.0
+        self._mocks = _install_mocks()
+
+    def answer(self, line: str) -> str:
+        kind, *fields = line.split("\t")
+        if kind == "task":
+            return self._run_task(tasks.parse(line))
+        if kind == "check":
+            return self._violation or self._check_entity(*fields)
+        if kind == "rest":
+            return self._violation or self._check_world(*fields)
+        if kind == "workload":
+            seed(f"workload {fields[0]}")
+            calls = make_calls(self._types, SUITE.workloads, int(fields[1]))
+            return "calls\t" + json.dumps(calls, ensure_ascii=False, separators=(",", ":"))
+        if kind == "ping":
+            return "pong"
+        raise wire.expected("task, reset, workload, check, rest or ping", kind, "the simulator's message")
+
+    def _run_task(self, task: tasks.Task) -> str:
+        # Randomness that depended on other calls, as the id does, would change when the shrinker removes them.
+        call = f"{task.type}\t{task.key}\t{task.handler}\t{task.arguments}"
+        self._attempts[call] += 1
+        seed(f"{self._seed}\t{call}\t{self._attempts[call]}")
+        # As on real servers, a repeated call reads a later time, even in whole seconds.
+        CLOCK.elapsed = int(task.time) / 1000 + self._attempts[call] + random.random()
+        answer = tasks.start(self._types, task, self._report)
+        if isinstance(answer, str):
+            return answer
+        # Importing asyncio would double the start-up time of an application that does not need it.
+        from ._loop import complete
+
+        return complete(answer)
+
+    def _report(self, task: tasks.Task, error: BaseException) -> None:
+        if self._violation is None:
+            name = "no-network" if isinstance(error, NetworkUse) else "no-exception"
+            self._violation = _violated(name, f"{task.type}({task.key!r}).{task.handler}: {explain(error)}")
+
+    def _check_entity(self, type_name: str, key: str, state: str = "") -> str:
+        for name, function, count in SUITE.invariants:
+            if name == type_name and (verdict := _check(function, *(self._types[name].load(state), key)[:count])):
+                return verdict
+        return "holds"
+
+    def _check_world(self, rest: str) -> str:
+        for function in SUITE.at_rest:
+            if verdict := _check(function, World(json.loads(rest), self._mocks)):
+                return verdict
+        return "holds"
+
+
+def _install_mocks() -> dict[object, object]:
+    """Puts each mock in its place, and returns the new instance of each mock class."""
+    classes = dict.fromkeys(mock for mock in SUITE.mocks.values() if isinstance(mock, type))
+    instances: dict[object, object] = {cls: cls() for cls in classes}
+    for target, mock in SUITE.mocks.items():
+        path, _, name = target.rpartition(".")
+        try:
+            owner = pkgutil.resolve_name(path)
+            getattr(owner, name)
+        except (ImportError, AttributeError, ValueError) as error:
+            raise ValueError(f"@mock({target!r}): expected the name of something that exists: {error}") from None
+        setattr(owner, name, instances.get(mock, mock))
+    return instances
+
+
+def _check(invariant: Function, *arguments: object) -> str | None:
+    """Returns the verdict if an invariant fails."""
+    try:
+        returned = invariant(*arguments)
+    except BaseException as error:  # noqa: BLE001 (what `pytest.fail` raises is no `Exception`)
+        return _violated(invariant.__name__, explain(error))
+    return None if returned is None or returned else _violated(invariant.__name__, f"it returned {returned!r}")
+
+
+def _violated(name: str, reason: str) -> str:
+    return f"violated\t{name}\t{wire.reason(reason)}"

@@ -1,0 +1,79 @@
+"""What must be true of the bank. Run `chatroom test bank.py`, or `pytest`."""
+
+import random
+
+import bank
+from bank import Account, Transfer
+
+from chatroom import testing
+
+NAMES = ["ann", "bob", "cat"]
+
+
+@testing.mock("bank.approve")
+class ApprovalService:
+    """Decides once for each idempotency key, and sometimes loses its reply."""
+
+    def __init__(self) -> None:
+        self.decisions: dict[str, tuple[object, bool]] = {}
+
+    def __call__(self, idempotency_key: str, transfer: dict[str, object]) -> bool:
+        _, approved = self.decisions.setdefault(idempotency_key, (transfer["transfer"], random.random() < 0.8))
+        if random.random() < 0.2:
+            raise TimeoutError("no reply")
+        return approved
+
+
+@testing.workload
+def customers(client: testing.Client) -> None:
+    source, target = random.choices(NAMES, k=2)
+    client.get(Account, source).deposit(random.randint(1, 10))
+    client.get(Transfer, f"t{random.randrange(100)}").start(source, target, random.randint(1, 10))
+
+
+@testing.workload
+def careless_customers(client: testing.Client) -> None:
+    client.generate()
+
+
+@testing.invariant(Account)
+def no_overdraft(account: Account) -> None:
+    assert account.balance >= 0
+
+
+@testing.at_rest
+def money_is_conserved(world: testing.World) -> None:
+    deposited = sum(call.arguments["amount"] for call in world.calls(Account, "deposit") if call.ok)
+    held = sum(account.balance for account in world.states(Account).values())
+    assert held == deposited
+
+
+@testing.at_rest
+def replies_are_true(world: testing.World) -> None:
+    done = [call.arguments for call in world.calls(Transfer, "start") if call.value == "done"]
+    deposits = [call for call in world.calls(Account, "deposit") if call.ok]
+    for name, account in world.states(Account).items():
+        deposited = sum(call.arguments["amount"] for call in deposits if call.key == name)
+        received = sum(transfer["amount"] for transfer in done if transfer["target"] == name)
+        sent = sum(transfer["amount"] for transfer in done if transfer["source"] == name)
+        assert account.balance == deposited + received - sent
+
+
+@testing.at_rest
+def events_add_up(world: testing.World) -> None:
+    for name, account in world.states(Account).items():
+        changes = [event["change"] for event in world.events(Account, name)]
+        assert sum(changes) == account.balance
+
+
+@testing.at_rest
+def approved_once(world: testing.World) -> None:
+    decided = world.mock(ApprovalService).decisions.values()
+    for key, transfer in world.states(Transfer).items():
+        decisions = [approved for subject, approved in decided if subject == key]
+        assert len(decisions) <= 1
+        assert transfer.status != "done" or decisions == [True]
+
+
+def test_bank() -> None:
+    testing.simulate(bank.__file__, seeds=20)
