@@ -16,8 +16,8 @@ pub fn register(types: impl IntoIterator<Item = AgentType>) {
 }
 
 /// Returns all agent types that this program knows: the [registered](register) ones, the
-/// [built-in](chatroom_agents::types) ones, and two group agents, each of which is a whole
-/// protocol: `fifo` (the chat) and `commit` (a playlist under three-phase commit).
+/// [built-in](chatroom_agents::types) ones, `entity`, and two group agents, each of which is a
+/// whole protocol: `fifo` (the chat) and `commit` (a playlist under three-phase commit).
 #[must_use]
 pub fn types() -> Vec<AgentType> {
     let own = CUSTOM_TYPES.get().into_iter().flatten().copied();
@@ -29,7 +29,10 @@ fn built_in() -> impl Iterator<Item = AgentType> {
         AgentType::group::<Chat>("fifo"),
         AgentType::group::<Commit>("commit"),
     ];
-    chatroom_agents::types().into_iter().chain(groups)
+    chatroom_agents::types()
+        .into_iter()
+        .chain([chatroom_agents::entity_type()])
+        .chain(groups)
 }
 
 /// Returns the number of custom types in `types`, where they precede the built-in ones.

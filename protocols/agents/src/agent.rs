@@ -1,6 +1,7 @@
 //! The [`Agent`] trait, which developers implement, and the types that its methods use.
 
 use crate::codec::{Read, Write};
+use crate::entities::Entities;
 use crate::format::Format;
 use crate::probe::Probe;
 use crate::supervisor::Supervisor;
@@ -270,7 +271,7 @@ pub struct Turn<'a> {
     pub(crate) epoch: u64,
     pub(crate) index: u64,
     pub(crate) now: Duration,
-    /// For a key-value store, how many bytes of the shard's quota its other buckets use.
+    /// For a type with a quota, how many bytes of the shard's quota its other buckets use.
     pub(crate) used_by_others: usize,
     pub(crate) port: &'a str,
     pub(crate) sender: &'a Address,
@@ -600,6 +601,23 @@ impl AgentType {
         (self.type_id)() == TypeId::of::<Store>()
     }
 
+    pub(crate) fn is_entity(&self) -> bool {
+        (self.type_id)() == TypeId::of::<Entities>()
+    }
+
+    pub(crate) fn has_quota(&self) -> bool {
+        self.is_store() || self.is_entity()
+    }
+
+    /// Returns the name of the route in an [`Output::Send`] of this type. An entity appends a tab
+    /// and its callback, which come back as the port of the reply.
+    pub(crate) fn route_name<'a>(&self, route: &'a str) -> &'a str {
+        match route.split_once('\t') {
+            Some((name, _)) if self.is_entity() => name,
+            Some(_) | None => route,
+        }
+    }
+
     /// Returns whether the reply to a message is known to be a few words, whatever the state is.
     pub(crate) fn has_short_reply(&self, message: &[u8]) -> bool {
         if self.is_store() {
@@ -724,7 +742,7 @@ impl AgentType {
     }
 }
 
-fn is_error(message: &[u8]) -> bool {
+pub(crate) fn is_error(message: &[u8]) -> bool {
     message.split(|byte| b" :".contains(byte)).next() == Some(b"error")
 }
 

@@ -5,7 +5,6 @@
 
 use crate::agent::AgentType;
 use crate::keys::BUCKETS;
-use crate::types::Store;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -207,6 +206,27 @@ impl Composition {
         }
     }
 
+    /// Gives each entity type a route to every entity type, under the receiver's name, unless it
+    /// has a route with that name already.
+    pub(crate) fn with_entity_routes(mut self) -> Self {
+        let entities = (self.agents.iter())
+            .filter(|agent| self.kind(&agent.kind).is_some_and(AgentType::is_entity));
+        let names: BTreeSet<_> = entities.map(|agent| agent.name.clone()).collect();
+        for agent in self
+            .agents
+            .iter_mut()
+            .filter(|agent| names.contains(&agent.name))
+        {
+            for name in &names {
+                agent
+                    .routes
+                    .entry(name.clone())
+                    .or_insert_with(|| [name.clone()].into());
+            }
+        }
+        self
+    }
+
     /// Marks a server as removed from the grid, so that it gets no replicas. Its id stays taken,
     /// and the mark replaces its entry in `zones`.
     pub fn remove_server(&mut self, server: u32) {
@@ -286,11 +306,17 @@ impl Composition {
             let (setting, value) = (format!("attrs.{name}"), format!("{value:?}"));
             check.name(setting, value, name, "attribute", &attributes);
         }
-        if kind.is_store()
-            && let Some(quota) = agent.attributes.get(Store::QUOTA)
-            && parse_size(quota).is_none_or(|bytes| bytes == 0)
-        {
-            check.add("attrs.quota", format!("{quota:?}"), EXPECTED_SIZE.into());
+        // All attributes of the built-in types with a quota are sizes.
+        for name in kind.attributes.iter().filter(|_| kind.has_quota()) {
+            if let Some(size) = agent.attributes.get(*name)
+                && parse_size(size).is_none_or(|bytes| bytes == 0)
+            {
+                check.add(
+                    format!("attrs.{name}"),
+                    format!("{size:?}"),
+                    EXPECTED_SIZE.into(),
+                );
+            }
         }
         let routes: BTreeSet<_> = kind.routes.iter().copied().collect();
         for (route, targets) in &agent.routes {

@@ -152,6 +152,12 @@ impl Directory {
         self.by_name.get(name).copied()
     }
 
+    /// Returns the agent with a name, if it is an entity type.
+    pub(crate) fn find_entity(&self, name: &str) -> Option<usize> {
+        self.find(name)
+            .filter(|agent| self.agents[*agent].kind.is_entity())
+    }
+
     /// Returns the names of the agents that clients can reach.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         let names = self.agents.iter().map(|agent| &*agent.name);

@@ -64,6 +64,8 @@ pub(crate) enum Item<'a> {
     /// The leader of `group`, which has sessions with `links` servers, asks the receiver to take
     /// over as leader. A receiver with fewer sessions declines.
     Offer { group: GroupId, links: u32 },
+    /// The entity types whose handlers the sender can run now.
+    EntityTypes(Vec<String>),
 }
 
 /// The handshake in which a server describes itself to a peer.
@@ -136,6 +138,10 @@ impl<'a> Item<'a> {
                 out.push(41);
                 out.number(*group);
                 out.number((*links).into());
+            }
+            Self::EntityTypes(types) => {
+                out.push(60);
+                out.list(types, |out, name| out.bytes(name.as_bytes()));
             }
             Self::Follows(group) => {
                 out.push(4);
@@ -215,6 +221,7 @@ impl<'a> Item<'a> {
             },
             8 => Self::Elects(from.number()?, from.flag()?),
             9 => Self::Format(Format::read(from)?),
+            60 => Self::EntityTypes(from.list(|from| from.text().map(String::from))?),
             40 => Self::Listed(from.small()?),
             41 => Self::Offer {
                 group: from.number()?,

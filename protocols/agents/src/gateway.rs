@@ -79,6 +79,10 @@ pub(crate) struct Gateway {
     requests: Window<(Option<Conn>, Option<BucketAddress>)>,
     /// The replies to the server's own requests.
     pub(crate) own: Vec<(u64, Reply)>,
+    /// The client of each open *detached* request, which is outside its connection's order of
+    /// replies. Its replies go to `detached_replies`, first `Text(None)` if it is deferred.
+    pub(crate) detached: BTreeMap<u64, Conn>,
+    pub(crate) detached_replies: Replies,
     /// Requests up to this number may never get their reply, because this server installed a
     /// snapshot or new cluster metadata while they were open. They get the short timeout, which
     /// `LEADER_TIMEOUT_FACTOR` does not extend.
@@ -337,6 +341,12 @@ impl Gateway {
         if self.given_up.len() > MAX_GIVEN_UP {
             self.given_up.pop_first();
         }
+    }
+
+    /// Stops waiting for the deferred reply to a detached request.
+    pub(crate) fn abandon(&mut self, request: u64) {
+        self.detached.remove(&request);
+        self.give_up(request);
     }
 
     /// Returns whether a request is known to have had an answer from its agent.
@@ -647,12 +657,20 @@ impl Gateway {
                 }
             }
         }
+        let detached = self.detached.get(&request).copied();
         match reply {
             Reply::Text(Some(_)) | Reply::AgentError { .. } | Reply::Handled | Reply::OneWay => {
                 self.requests.remove(request)
             }
-            Reply::Text(None) if conn.is_some_and(|conn| self.knows(conn)) => {}
+            Reply::Text(None)
+                if detached.is_some() || conn.is_some_and(|conn| self.knows(conn)) => {}
             Reply::Text(None) | Reply::Error(..) => self.give_up(request),
+        }
+        if let Some(client) = detached {
+            if reply != Reply::Text(None) {
+                self.detached.remove(&request);
+            }
+            return self.detached_replies.push((client, request, reply));
         }
         let Some(conn) = conn else {
             return self.own.push((request, reply));

@@ -51,6 +51,7 @@ mod codec;
 mod composition;
 mod consensus_codec;
 mod directory;
+mod entities;
 mod envelope;
 mod event;
 pub mod examples;
@@ -80,6 +81,7 @@ mod window;
 
 pub use agent::{Address, Agent, AgentType, Guard, Key, MAX_MESSAGE, Output, Turn, TurnId};
 pub use composition::{AgentSpec, Composition, MAX_AGENTS, Mistake};
+pub use entities::entity_type;
 pub use event::AgentsEvent;
 pub use keys::BUCKETS;
 pub use reference::{Answer, Dependency, Fault, Pending, Reference, Unfinished};

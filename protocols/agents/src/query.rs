@@ -32,7 +32,7 @@ pub(crate) enum Query {
         wait: Duration,
         is_framed: bool,
     },
-    /// A scan of some buckets of a sharded store.
+    /// A scan of some buckets of a sharded store or an entity type.
     Scan { scan: Scan, buckets: Vec<u16> },
 }
 

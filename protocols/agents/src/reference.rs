@@ -294,7 +294,10 @@ impl Reference {
             return Err(mistake);
         }
         // This can't fail: validation has already rejected unknown types.
-        let table = Arc::new(Table::of(composition, servers));
+        let table = Arc::new(Table::of(
+            &composition.clone().with_entity_routes(),
+            servers,
+        ));
         let directory = Directory::new(table, &composition.types).unwrap_or_default();
         let mut reference = Self {
             directory: Arc::default(),
@@ -507,6 +510,8 @@ impl Reference {
             return;
         };
         let directory = self.directory_of(server);
+        // Replies of entities carry a tag, and have no order.
+        let is_ordered = directory.find_entity(agent).is_none();
         let agent = directory.find(agent).and_then(|index| {
             Some((
                 Arc::clone(&directory.agents[index].name),
@@ -536,7 +541,7 @@ impl Reference {
             .clients
             .entry(client)
             .or_default()
-            .push_back(request);
+            .extend(is_ordered.then_some(request));
     }
 
     fn answered(
@@ -973,7 +978,12 @@ impl Reference {
                     Origin::Timer => {}
                 },
                 Output::Send(route, body) => {
-                    for target in settings.routes.get(&*route).into_iter().flatten() {
+                    for target in settings
+                        .routes
+                        .get(spec.kind.route_name(&route))
+                        .into_iter()
+                        .flatten()
+                    {
                         if let Some(to) = self.directory.target(target, &body) {
                             send(to, &target.port, &route, body.clone());
                         } else {

@@ -290,6 +290,20 @@ impl Replica {
             }
     }
 
+    /// Returns whether entities' calls are worth running from this replica's state: it has caught
+    /// up with the log, and the log would not refuse their results.
+    pub(crate) fn takes_results(&self) -> bool {
+        let has_caught_up = match &self.log {
+            Log::Direct => true,
+            Log::Decided(consensus) if self.leads() => consensus.has_settled(),
+            Log::Decided(consensus) => !consensus.is_behind(),
+        };
+        has_caught_up
+            && self.follows_log()
+            && self.state.takes_queries()
+            && self.pressure < Backpressure::Clients
+    }
+
     /// Returns the leader's replica id, if another replica is known to lead.
     pub(crate) fn leader(&self) -> Option<u32> {
         match &self.log {
@@ -491,7 +505,7 @@ impl Replica {
             (message.bucket, message.from, message.last(), message.after);
         let applied = self.state.last_applied(bucket, from, at.epoch);
         let is_held_off = if from.is_agent() {
-            self.pressure >= Backpressure::Agents
+            self.pressure >= Backpressure::Agents || self.state.is_overdrawn(env.scope)
         } else {
             // Once limits are in the log, the request is logged and refused when it is applied.
             // That way the refusal also reaches a server without a replica.

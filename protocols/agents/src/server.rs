@@ -10,6 +10,7 @@ mod backup;
 mod balance;
 mod chains;
 mod clients;
+mod entities;
 mod inbound;
 #[doc(hidden)]
 pub mod injected_bugs;
@@ -68,6 +69,7 @@ use chatroom_core::{
     ServiceList, Times,
 };
 use chatroom_machine::{Conn, Duration, Instant, Role, Volume, VolumeId, VolumeKind};
+use entities::EntityHost;
 use isolation::Parked;
 use membership::Membership;
 use preload::Preload;
@@ -145,6 +147,7 @@ pub struct Agents {
     /// The size of each group's state, as its leader last announced it.
     sizes: BTreeMap<GroupId, u64>,
     gateway: Gateway,
+    entities: EntityHost,
     /// When each recent warning about an agent's answers was given, by (agent id, warning).
     answer_warnings: BTreeMap<(u64, &'static str), Instant>,
     journal: Journal,
@@ -206,6 +209,8 @@ struct Peer {
     /// The groups whose replicas on the peer are electing a leader. This server's own entry lists
     /// its local ones.
     electing: BTreeSet<GroupId>,
+    /// The entity types whose handlers the peer can run.
+    entity_types: BTreeSet<String>,
     /// The encoded items of the next frame to the peer.
     frame: Vec<u8>,
     backlog: Backlog,
@@ -217,7 +222,7 @@ pub enum Command<'a> {
     /// `agent NAME`: sends the connection's further requests to this agent.
     Choose(&'a str),
     /// A request to the selected agent, which may open or use a client session. Also `@grid lines`,
-    /// `@grid backup` and `@grid restore`.
+    /// `@grid entities`, `@grid backup` and `@grid restore`.
     Message(&'a str),
     /// An administrative command, which begins with `@grid`.
     Order(Order<'a>),
@@ -244,9 +249,10 @@ impl Protocol for Agents {
         if let Some(mistake) = config.protocol.mistakes(config.servers).first() {
             refusal.refuse(mistake.to_string());
         }
+        let file = config.protocol.clone().with_entity_routes();
         let table = match refusal.reason() {
             Some(_) => Table::default(),
-            None => Table::of(&config.protocol, config.servers),
+            None => Table::of(&file, config.servers),
         };
         // This can't fail: validation has already rejected unknown types.
         let directory = Directory::new(table.into(), &config.protocol.types).unwrap_or_default();
@@ -261,7 +267,7 @@ impl Protocol for Agents {
             lag: config.limits.lag,
             max_message: config.limits.text.max(crate::MAX_MESSAGE),
             high_water: config.limits.high_water,
-            file: config.protocol.clone(),
+            file,
             directory: Arc::new(directory),
             versions: Versions::default(),
             membership: Membership::default(),
@@ -274,6 +280,7 @@ impl Protocol for Agents {
             peers: (0..config.servers).map(|_| Peer::default()).collect(),
             routes: (0..groups).map(|_| None).collect(),
             gateway: Gateway::new(config.id, config.incarnation, &config.limits),
+            entities: EntityHost::default(),
             answer_warnings: BTreeMap::new(),
             journal: Journal::new(config.limits.high_water),
             recovery: Recovery::default(),
@@ -311,6 +318,7 @@ impl Protocol for Agents {
         }
         if let Some(order) = line.strip_prefix("@grid ").filter(|_| {
             line != COUNT_LINES
+                && line != entities::GREETING
                 && !is_session_command(line.as_bytes())
                 && !is_backup_command(line.as_bytes())
         }) {
@@ -362,9 +370,11 @@ impl Protocol for Agents {
     fn client_closed(&mut self, client: Conn) {
         self.cancel_batch(client);
         self.gateway.close(client);
+        self.entities.disconnect(client);
     }
 
     fn client_finished(&mut self, client: Conn) -> bool {
+        self.entities.dismiss(client);
         let Some(reads) = self.gateway.reads(client) else {
             return false;
         };
@@ -517,7 +527,13 @@ impl Protocol for Agents {
         if let Some(problem) = self.membership_problem() {
             return Some(problem);
         }
-        let (name, reason) = self.lacking().find(|(_, reason)| *reason != DIVERGED)?;
+        let lacking = self.lacking().find(|(_, reason)| *reason != DIVERGED);
+        let (name, reason) = lacking.or_else(|| {
+            Some((
+                self.unsupervised_type()?,
+                "it has no worker: start `chatroom run`",
+            ))
+        })?;
         Some(format!("agent {name}: {reason}"))
     }
 
@@ -568,7 +584,7 @@ impl Protocol for Agents {
     }
 
     fn owes(&self, client: Conn) -> bool {
-        self.gateway.owes(client)
+        self.gateway.owes(client) || self.entities.owes(client)
     }
 
     fn timeout(&mut self, cx: &mut Cx<'_>) {
@@ -580,6 +596,9 @@ impl Protocol for Agents {
             self.balance_leaders(cx);
         }
         self.expire_batches(cx);
+        if self.entities.sweeps_at.is_some_and(|at| at <= now) {
+            self.sweep_entities(cx);
+        }
         if self.works_at.take_if(|at| *at <= now).is_some() {
             self.work(cx);
         }
@@ -598,6 +617,7 @@ impl Protocol for Agents {
         alarm
             .into_iter()
             .chain(self.balancer.due)
+            .chain(self.entities.sweeps_at)
             .chain(self.ticks_at)
             .chain(self.works_at)
             .chain(self.gateway.readers.by_deadline.first().map(|(at, _)| *at))

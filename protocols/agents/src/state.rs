@@ -8,6 +8,7 @@
 
 mod audit;
 mod backlog;
+mod entities;
 mod epoch;
 mod expiry;
 mod export;
@@ -141,9 +142,12 @@ pub(crate) struct State {
     pub(crate) rehash: Rehash,
     /// No lock of a lock agent expires before this log time. Not stored in snapshots.
     next_expiry: Option<u64>,
-    /// The cached total size of a key-value store's buckets, which each turn updates. Not stored in
+    /// The cached total size of the buckets that share a quota, which each turn updates. Not stored in
     /// snapshots.
     used: Option<usize>,
+    /// The buckets that have changed since the server last looked for entities' calls to run, or
+    /// `None` if any may have. Not stored in snapshots.
+    pub(crate) changed: Option<BTreeSet<u16>>,
     /// The pending timers: (due time, creation order) maps to (bucket, payload).
     pub(crate) timers: BTreeMap<(u64, u64), (u16, Vec<u8>)>,
     /// The number of timers that were ever set.
@@ -530,7 +534,7 @@ impl State {
 
     /// Switches to `settings`, and converts every bucket's state if the agent's type changes.
     pub(crate) fn set(&mut self, scope: Scope<'_>, settings: Settings) -> Result<(), Stop> {
-        self.forget_usage();
+        self.reset_caches();
         let upgrades = settings.kind != self.settings.kind;
         // Share the table's `Arc`, so that later comparisons only compare pointers.
         let known = &scope.agent.settings;

@@ -97,7 +97,11 @@ pub(crate) fn marks(
             }
             Output::Answer(..) => {}
             Output::Send(route, body) => {
-                let targets = settings.routes.get(&**route).into_iter().flatten();
+                let targets = settings
+                    .routes
+                    .get(scope.agent.kind.route_name(route))
+                    .into_iter()
+                    .flatten();
                 let addresses =
                     targets.filter_map(|target| scope.receiver(Format::LATEST, target, body));
                 marks.extend(addresses.map(|to| mark(own, to, body)));

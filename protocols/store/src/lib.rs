@@ -13,3 +13,5 @@ mod pairs;
 pub use key_value::KeyValue;
 #[doc(hidden)]
 pub use key_value::{Host, Scan, ScanPage};
+#[doc(hidden)]
+pub use pairs::{Pair, Pairs};

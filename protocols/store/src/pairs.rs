@@ -9,7 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 use leaf::Leaf;
-pub(crate) use pair::Pair;
+pub use pair::Pair;
 
 /// The maximum number of pairs in a leaf, and of children in any other node.
 const WIDTH: usize = 64;
@@ -18,7 +18,7 @@ const LOADED: usize = WIDTH * 7 / 8;
 
 /// Values by key, in the order of the keys.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Pairs {
+pub struct Pairs {
     /// `None` while there are no pairs. A sharded store has thousands of empty trees.
     root: Option<Node>,
     count: usize,
@@ -190,7 +190,9 @@ impl Pairs {
         self.count
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Pair<'_>> {
+    /// Returns the pair with a key.
+    #[must_use]
+    pub fn get(&self, key: &[u8]) -> Option<Pair<'_>> {
         let mut node = self.root.as_ref()?;
         loop {
             match node {
@@ -215,7 +217,7 @@ impl Pairs {
     }
 
     /// Inserts or overwrites a pair. Returns whether its key is new.
-    pub(crate) fn insert(&mut self, pair: Pair<'_>) -> bool {
+    pub fn insert(&mut self, pair: Pair<'_>) -> bool {
         self.replace(pair, |_| ()).is_none()
     }
 
@@ -245,7 +247,7 @@ impl Pairs {
 
     /// Appends pairs in bulk. Returns `false` without a change unless their keys ascend from the
     /// last key of the tree.
-    pub(crate) fn append(&mut self, mut pairs: &[Pair<'_>]) -> bool {
+    pub fn append(&mut self, mut pairs: &[Pair<'_>]) -> bool {
         let last = self.nth(self.count.saturating_sub(1));
         if !last
             .iter()
@@ -276,7 +278,7 @@ impl Pairs {
     }
 
     /// Removes a key. Returns `Some(read(pair))` if it existed.
-    pub(crate) fn take<T>(&mut self, key: &[u8], read: impl FnOnce(Pair<'_>) -> T) -> Option<T> {
+    pub fn take<T>(&mut self, key: &[u8], read: impl FnOnce(Pair<'_>) -> T) -> Option<T> {
         let before = read(self.get(key)?);
         self.count -= 1;
         self.root.as_mut()?.remove(key);
@@ -299,7 +301,8 @@ impl Pairs {
     }
 
     /// Returns the number of keys that are less than `key`.
-    pub(crate) fn rank(&self, key: &[u8]) -> usize {
+    #[must_use]
+    pub fn rank(&self, key: &[u8]) -> usize {
         let (mut node, mut before) = (self.root.as_ref(), 0);
         loop {
             match node {
@@ -339,7 +342,7 @@ impl Pairs {
     }
 
     /// Returns the pairs in order, without the first `rank` of them.
-    pub(crate) fn skip(&self, mut rank: usize) -> impl Iterator<Item = Pair<'_>> + use<'_> {
+    pub fn skip(&self, mut rank: usize) -> impl Iterator<Item = Pair<'_>> + use<'_> {
         let leaves = core::iter::from_fn(move || {
             let (leaf, first) = self.locate(rank)?;
             rank += leaf.len() - first;

@@ -32,6 +32,13 @@ pub(crate) struct Readers {
     pub(crate) version: Option<u64>,
 }
 
+impl Readers {
+    pub(crate) const fn next_batch(&mut self) -> u64 {
+        self.last_batch += 1;
+        self.last_batch
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     /// Bounded by [`Gateway::has_room_for_reads`].
@@ -172,8 +179,7 @@ impl Gateway {
         awaited: VecDeque<GroupId>,
         deadline: Instant,
     ) -> u64 {
-        self.readers.last_batch += 1;
-        let number = self.readers.last_batch;
+        let number = self.readers.next_batch();
         self.readers.by_batch.insert(number, conn);
         self.readers.by_deadline.insert((deadline, conn));
         self.client(conn).reads.batch = Some(Batch {

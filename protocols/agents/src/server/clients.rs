@@ -1,7 +1,7 @@
 //! Passes clients' requests to the *gateway*, which tracks each request until its reply is ready,
 //! and writes the replies to the clients' connections.
 
-use super::{Agents, COUNT_LINES, Command, Cx, TICK, timeouts};
+use super::{Agents, COUNT_LINES, Command, Cx, TICK, entities, timeouts};
 use crate::agent::BucketAddress;
 use crate::envelope::Content;
 use crate::event::AgentsEvent;
@@ -12,6 +12,7 @@ use crate::request::{Header, Request};
 use crate::trace;
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::Conn;
@@ -28,6 +29,11 @@ impl Agents {
                 self.flush_reads(cx, client);
                 self.gateway.count_lines(client);
                 let replies = self.gateway.reply(client, Reply::text("lines"));
+                self.reply(cx, replies);
+            }
+            Command::Message(entities::GREETING) => {
+                self.entities.connect(client);
+                let replies = self.gateway.reply(client, Reply::text("entities"));
                 self.reply(cx, replies);
             }
             Command::Message(line) => self.handle_request(cx, client, line.as_bytes()),
@@ -93,6 +99,31 @@ impl Agents {
         address: BucketAddress,
     ) -> u64 {
         self.submit_request(cx, client, &Request::new(Header::None, message), address)
+    }
+
+    /// Queues a message whose reply does not wait for the client's earlier ones, but appears in
+    /// the gateway's `detached_replies`. Returns its request number.
+    pub(super) fn submit_detached(
+        &mut self,
+        cx: &mut Cx<'_>,
+        client: Conn,
+        address: BucketAddress,
+        message: &[u8],
+    ) -> u64 {
+        let request = self.submit(cx, (None, message), address);
+        self.gateway.detached.insert(request, client);
+        if trace::observes(cx)
+            && let Some(agent) = self.directory.agent(address.agent)
+        {
+            let asked = AgentsEvent::Asked {
+                client,
+                sender: self.gateway.sender(request),
+                agent: Arc::clone(&self.directory.agents[agent].name),
+                message: message.into(),
+            };
+            trace::emit(cx, asked);
+        }
+        request
     }
 
     /// Queues a request from a client or from the server itself for a key bucket. Returns its
@@ -196,6 +227,24 @@ impl Agents {
             .extend(envelopes.into_iter().map(|envelope| (0, envelope)));
     }
 
+    pub(super) fn trace_reply(&self, cx: &mut Cx<'_>, client: Conn, request: u64, reply: &Reply) {
+        if trace::observes(cx) {
+            let answered = AgentsEvent::Answered {
+                client,
+                sender: self.gateway.sender(request),
+                is_error: matches!(reply, Reply::Error(..)),
+                text: match reply {
+                    Reply::OneWay => Vec::new(),
+                    Reply::Handled => NO_LINES.into(),
+                    Reply::AgentError { reason, .. } => format!("error {reason}").into(),
+                    Reply::Text(text) => text.as_deref().unwrap_or_default().into(),
+                    Reply::Error(_, why) => why.clone().into(),
+                },
+            };
+            trace::emit(cx, answered);
+        }
+    }
+
     pub(super) fn reply(&mut self, cx: &mut Cx<'_>, replies: Replies) {
         self.throttle(cx);
         // Answers in a row to one client are queued together.
@@ -207,21 +256,7 @@ impl Agents {
             }
         };
         for (client, request, reply) in replies {
-            if trace::observes(cx) {
-                let answered = AgentsEvent::Answered {
-                    client,
-                    sender: self.gateway.sender(request),
-                    is_error: matches!(reply, Reply::Error(..)),
-                    text: match &reply {
-                        Reply::OneWay => Vec::new(),
-                        Reply::Handled => NO_LINES.into(),
-                        Reply::AgentError { reason, .. } => format!("error {reason}").into(),
-                        Reply::Text(text) => text.as_deref().unwrap_or_default().into(),
-                        Reply::Error(_, why) => why.clone().into(),
-                    },
-                };
-                trace::emit(cx, answered);
-            }
+            self.trace_reply(cx, client, request, &reply);
             let text = match &reply {
                 Reply::Text(Some(text)) => text,
                 Reply::Handled => NO_LINES,

@@ -9,6 +9,8 @@
 mod changes;
 mod reads;
 
+pub use crate::entities::ENTITY_BUGS;
+
 use super::{Agents, Command, Cx};
 use crate::agent::{Address, BucketAddress, Origin};
 use crate::codec::{Read, Write};
@@ -282,6 +284,7 @@ impl Flawed {
                 | Item::BackupCall { .. }
                 | Item::BackupOutcome { .. }
                 | Item::Format(_)
+                | Item::EntityTypes(_)
                 | Item::Done { .. }) => item.write(&mut out),
             }
         }

@@ -188,7 +188,7 @@ impl Agents {
             }
         }
         // Group agents are configured by each server's file, not by the table.
-        let mut goal = goal.without_groups();
+        let mut goal = goal.without_groups().with_entity_routes();
         if goal.agents.is_empty() {
             return Err("there are no agents: expected at least one".into());
         }

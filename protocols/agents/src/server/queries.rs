@@ -180,7 +180,7 @@ impl Agents {
         }
     }
 
-    fn send_query(&mut self, cx: &mut Cx<'_>, group: usize, batch: u64, query: Query) {
+    pub(super) fn send_query(&mut self, cx: &mut Cx<'_>, group: usize, batch: u64, query: Query) {
         let (id, directory) = (self.query_id(batch), Arc::clone(&self.directory));
         let env = self.env(cx, &directory, group);
         if self.queries_locally(group)
@@ -202,9 +202,11 @@ impl Agents {
         cx: &mut Cx<'_>,
         Response { id, group, result }: Response,
     ) {
-        let client = self.gateway.readers.by_batch.get(&id.batch);
-        let Some(&client) = client.filter(|_| id.incarnation == self.incarnation) else {
+        if id.incarnation != self.incarnation {
             return;
+        }
+        let Some(&client) = self.gateway.readers.by_batch.get(&id.batch) else {
+            return self.entities.handle_page(cx, id.batch, &result);
         };
         // Many clients may have asked before the first replies used up their memory budget. A read
         // has no effect, so it starts over once there is room.

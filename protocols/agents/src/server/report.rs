@@ -108,7 +108,11 @@ impl Agents {
                 label: "agent",
                 values: handled.collect(),
             },
-self.removed_peers(),
-].into_iter().chain(self.usage_gauges()).collect()
+            self.removed_peers(),
+        ]
+        .into_iter()
+        .chain(self.usage_gauges())
+        .chain(self.entity_gauges())
+        .collect()
     }
 }

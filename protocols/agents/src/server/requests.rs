@@ -29,6 +29,9 @@ type Refusal = (ErrorCode, String);
 impl Agents {
     /// Handles a line or frame for the client's agent.
     pub(super) fn handle_request(&mut self, cx: &mut Cx<'_>, client: Conn, input: &[u8]) {
+        if self.entities.serves(client) {
+            return self.handle_entity_message(cx, client, input);
+        }
         let routed = self.selected_agent(client).and_then(|agent| {
             if is_backup_command(input) {
                 return self.queue_backup_command(cx, client, input);
@@ -77,6 +80,13 @@ impl Agents {
         let agent = &self.directory.agents[agent];
         let (is_store, is_framed) = (agent.kind.is_store(), cx.is_framed(client));
         let invalid = |why| (ErrorCode::Invalid, why);
+        // A message that reached the agent unchecked could pose as the result of a handler.
+        if agent.kind.is_entity() {
+            let name = &agent.name;
+            return Err(invalid(format!(
+                "{name} is an entity type: expected `chatroom entity call`, or a client of entities"
+            )));
+        }
         // `chatroom backup` tries the command of `--protocol kv` first, also without a quorum.
         if is_store && is_store_backup(input) {
             return Err(invalid(

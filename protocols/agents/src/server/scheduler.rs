@@ -41,6 +41,7 @@ impl Agents {
                 self.send_again_to_reachable(cx.now());
                 self.start_reads(cx);
                 self.dispatch(cx);
+                self.serve_entities(cx);
                 self.unthrottle(cx);
                 self.request_checkpoints(cx.now());
                 if !self.is_busy() {
@@ -65,7 +66,9 @@ impl Agents {
             && self.dirty.is_empty()
             && self.reachable.is_empty()
             && self.gateway.readers.ready.is_empty()
+            && self.gateway.detached_replies.is_empty()
             && self.gateway.unsent.is_empty())
+            || self.entities.has_news()
     }
 
     pub(super) fn tick(&mut self, cx: &mut Cx<'_>) {

@@ -1,5 +1,6 @@
 //! Replies and flow control, on a few servers with small limits whose links carry little at a time.
 
+mod entities;
 mod sessions;
 
 use crate::{Address, Agent, AgentSpec, AgentType, Agents, AgentsEvent, Composition, Turn, types};
@@ -93,7 +94,11 @@ impl Grid {
             size,
             ..Self::default()
         };
-        grid.composition.types = [types(), vec![AgentType::of::<Puppet>("puppet")]].concat();
+        grid.composition.types = [
+            types(),
+            vec![AgentType::of::<Puppet>("puppet"), crate::entity_type()],
+        ]
+        .concat();
         grid.composition.agents = agents.into();
         (0..size).for_each(|id| grid.start(id));
         grid.run(2_000);

@@ -405,6 +405,7 @@ impl Agents {
         self.pair_all(peer);
         self.announce_all(cx, peer);
         self.announce_all_stranded(cx, peer);
+        self.introduce_supervisors(cx, peer);
         let done: Vec<_> = self.versions.done.iter().copied().collect();
         self.report(cx, peer, &done);
         self.send_again(cx.now(), |agents, endpoint| {

@@ -149,7 +149,13 @@ fn entry_size(outgoing: &OutboxEntry) -> usize {
             reply_port: route,
             body,
             ..
-        } if !route.is_empty() => body.len() + OVERHEAD,
+        } if !route.is_empty() => {
+            // An entity appends its callback, with arguments, to the route.
+            let callback = route
+                .split_once('\t')
+                .map_or(0, |(_, callback)| callback.len());
+            body.len() + callback + OVERHEAD
+        }
         OutboxEntry::Message { body: reply, .. }
         | OutboxEntry::Answer {
             text: Some(reply), ..

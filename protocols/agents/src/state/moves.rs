@@ -232,7 +232,7 @@ impl State {
             self.hold_bucket(id, effects);
         }
         let bucket = self.buckets.remove(&id)?;
-        self.forget_usage();
+        self.reset_caches();
         self.waiting -= bucket.waiting();
         let mut timers = Vec::new();
         self.timers.retain(|(at, _), (of, message)| {
@@ -349,7 +349,7 @@ impl State {
             self.backlog.add(to, outgoing);
         }
         self.buckets.insert(id, bucket);
-        self.forget_usage();
+        self.reset_caches();
         self.note_expiry(id);
     }
 }

@@ -8,6 +8,7 @@
 use super::audit::Checksum;
 use super::{Bucket, Scope, State, bucket_address, first_id};
 use crate::agent::{Address, AnyAgent, Origin, Outcome, Output, Turn};
+use crate::entities::Entities;
 use crate::format::Format;
 use crate::query::{QueryResult, ReadReply};
 use crate::types::Store;
@@ -184,15 +185,18 @@ impl State {
         Some(store)
     }
 
-    /// Scans those of a store's `buckets` that this group holds.
+    /// Scans those `buckets` of a store or an entity type that this group holds.
     pub(crate) fn scan(&self, scope: Scope<'_>, scan: &Scan, mut buckets: Vec<u16>) -> QueryResult {
         buckets.retain(|id| self.holds(scope, *id));
         let mut page = ScanPage::default();
         for bucket in buckets.iter().filter_map(|id| self.buckets.get(id)) {
-            let Some(store) = bucket.agent_as::<Store>() else {
+            if let Some(store) = bucket.agent_as::<Store>() {
+                page.add_store(store.key_value(), scan);
+            } else if let Some(entities) = bucket.agent_as::<Entities>() {
+                entities.list(scan, &mut page);
+            } else {
                 return QueryResult::Declined;
-            };
-            page.add_store(store.key_value(), scan);
+            }
         }
         QueryResult::Pairs { page, buckets }
     }

@@ -357,7 +357,7 @@ impl State {
     }
 
     fn store_mut(&mut self, id: u16) -> Option<&mut Store> {
-        self.forget_usage();
+        self.reset_caches();
         self.buckets.get_mut(&id)?.agent_as_mut()
     }
 

@@ -249,7 +249,7 @@ impl State {
         }
         restoration.step = step.number;
         self.restoration = Some(restoration);
-        self.forget_usage();
+        self.reset_caches();
         self.find_next_expiry();
     }
 

@@ -67,7 +67,7 @@ impl State {
         let Source {
             sender, sent_in, ..
         } = source;
-        // Built-in types answer every request at once.
+        // Built-in types answer every request.
         let is_probed = is_client(sender) && !scope.agent.kind.is_built_in;
         let probed = is_probed.then(|| Address(sender.0.clone(), Probe::armed()));
         let mut turn = Turn {
@@ -112,6 +112,9 @@ impl State {
             });
         }
         bucket.handled += 1;
+        if let Some(changed) = &mut self.changed {
+            changed.insert(id);
+        }
         effects.turns += 1;
         self.used = Some(used_by_others + bucket.used());
         let answer = if effects.outputs.is_empty() {
@@ -336,7 +339,7 @@ impl State {
 
     fn send(&mut self, scope: Scope<'_>, id: u16, route: &str, body: &[u8], effects: &mut Effects) {
         let settings = Arc::clone(&self.settings);
-        let Some(targets) = settings.routes.get(route) else {
+        let Some(targets) = settings.routes.get(scope.agent.kind.route_name(route)) else {
             let known = Vec::from_iter(settings.routes.keys().take(20));
             return effects.warn(format!("a message by the route {route:?} is dropped: the grid's file gives it the routes {known:?}"));
         };

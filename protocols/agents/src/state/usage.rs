@@ -1,16 +1,19 @@
-//! Adds up the sizes of a key-value store's key buckets, which share the quota of their shard.
+//! Adds up the sizes of the key buckets that share a shard's quota, in a store or an entity type.
 
 use super::{Bucket, Scope, State};
+use crate::entities::Entities;
 use crate::types::{Machine, Store};
 use chatroom_paxos::OrderedChat;
 use chatroom_replica::StateMachine;
 use chatroom_replica::usage::Usage;
 
 impl Bucket {
-    /// Returns how many bytes count against the quota; 0 unless the agent is a store.
+    /// Returns how many bytes count against the quota; 0 if the agent's type has none.
     pub(super) fn used(&self) -> usize {
-        self.agent_as::<Store>()
-            .map_or(0, |store| store.key_value().used())
+        match self.agent_as::<Store>() {
+            Some(store) => store.key_value().used(),
+            None => self.agent_as().map_or(0, Entities::used),
+        }
     }
 }
 
@@ -21,14 +24,14 @@ impl State {
     }
 
     /// Must be called when buckets are added, removed or changed other than by the agent's handler,
-    /// to reset the cached total.
-    pub(crate) const fn forget_usage(&mut self) {
-        self.used = None;
+    /// to reset what is cached about them.
+    pub(crate) fn reset_caches(&mut self) {
+        (self.used, self.changed) = (None, None);
     }
 
     /// Returns how full the group is, if its agent has a quota.
     pub(crate) fn usage(&self, scope: Scope<'_>) -> Option<Usage> {
-        if !self.kind(scope).is_store() {
+        if !self.kind(scope).has_quota() {
             return self
                 .buckets
                 .get(&0)?

@@ -3,12 +3,16 @@
 
 use alloc::vec::Vec;
 
+/// A key with its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Pair<'a> {
-    pub(crate) key: &'a [u8],
-    pub(crate) value: &'a [u8],
+#[non_exhaustive]
+pub struct Pair<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The value.
+    pub value: &'a [u8],
     /// A number that is stored with the pair, such as its revision. Small ones take less space.
-    pub(crate) tag: u64,
+    pub tag: u64,
 }
 
 const fn varint_len(number: u64) -> usize {
@@ -41,7 +45,9 @@ fn read_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 impl<'a> Pair<'a> {
-    pub(crate) const fn new(key: &'a [u8], value: &'a [u8], tag: u64) -> Self {
+    /// Creates a pair.
+    #[must_use]
+    pub const fn new(key: &'a [u8], value: &'a [u8], tag: u64) -> Self {
         Self { key, value, tag }
     }
 
@@ -58,7 +64,8 @@ impl<'a> Pair<'a> {
         write(self.value);
     }
 
-    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+    /// Appends the pair's encoding to `out`.
+    pub fn encode(self, out: &mut Vec<u8>) {
         self.write(|bytes| out.extend_from_slice(bytes));
     }
 
@@ -75,7 +82,8 @@ impl<'a> Pair<'a> {
         read_bytes(bytes)
     }
 
-    pub(crate) fn decode(bytes: &mut &'a [u8]) -> Option<Self> {
+    /// Reads a pair from the front of `bytes`, or returns `None` if it is incomplete.
+    pub fn decode(bytes: &mut &'a [u8]) -> Option<Self> {
         Some(Self {
             key: read_bytes(bytes)?,
             tag: read_varint(bytes)?,

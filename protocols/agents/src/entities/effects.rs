@@ -1,0 +1,147 @@
+//! Commits the effects of a handler: all of them, or none if one is invalid.
+
+use super::Entities;
+use super::mailbox::{Call, Caller};
+use super::records::Kind;
+use super::sends::send;
+use super::syntax::{Effect, Failure, Fields};
+use crate::agent::Turn;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+
+/// How many timers an entity may have, and how many replies it may owe. A call that would exceed
+/// either limit fails.
+const MAX_PENDING: usize = 1_024;
+
+impl Entities {
+    /// Ends the oldest call of `key` with the effects in `fields`, and starts the next one.
+    pub(super) fn commit(&mut self, turn: &mut Turn<'_>, key: &str, fields: Fields<'_>) {
+        let (_, call) = self
+            .records
+            .pop_first(&Kind::Call.key(key))
+            .expect("a head has a call");
+        let call = Call::decode(&call);
+        if let Caller::Timer { record } = call.caller {
+            self.records.remove(record);
+        }
+        match Effect::parse_all(fields) {
+            Ok(effects) => self.apply(turn, key, &call, &effects),
+            Err(failure) => self.answer(turn, &call.caller, &failure.to_result()),
+        }
+        self.start_oldest(key);
+    }
+
+    /// Checks the numbers of timers and deferred replies that the oldest call of `key` would leave
+    /// with these effects. Only that call can change them, so this may precede the log.
+    pub(crate) fn check_limits(&self, key: &str, effects: &[Effect<'_>]) -> Result<(), Failure> {
+        let grows = effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Timer { .. } | Effect::Defer));
+        let Some(call) = grows.then(|| self.oldest_call(key)).flatten() else {
+            return Ok(());
+        };
+        // Whether each record that the call touches exists after it.
+        let mut touched = BTreeMap::new();
+        if let Caller::Timer { record } = call.caller {
+            touched.insert(record.to_vec(), false);
+        }
+        touched.extend(effects.iter().filter_map(|effect| match effect {
+            Effect::Timer { name, .. } => Some((Kind::Timer.with(key, name), true)),
+            Effect::Cancel(name) => Some((Kind::Timer.with(key, name), false)),
+            Effect::Defer => Some((Kind::Deferred.with(key, call.id), true)),
+            Effect::Reply { id, .. } => Some((Kind::Deferred.with(key, id), false)),
+            Effect::Return(_)
+            | Effect::State(_)
+            | Effect::Delete
+            | Effect::Send(_)
+            | Effect::Event(_) => None,
+        }));
+        for (what, kind) in [
+            ("timers", Kind::Timer),
+            ("deferred replies", Kind::Deferred),
+        ] {
+            let mut count = self.records.count(kind.key(key));
+            for (record, exists) in touched.iter().filter(|(record, _)| kind.is_kind_of(record)) {
+                count += usize::from(*exists);
+                count -= usize::from(self.records.get(record).is_some());
+            }
+            if count > MAX_PENDING {
+                let reason =
+                    format!("the entity would have {count} {what}: expected at most {MAX_PENDING}");
+                return Err(Failure::new(ErrorCode::Full, reason));
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, turn: &mut Turn<'_>, key: &str, call: &Call<'_>, effects: &[Effect<'_>]) {
+        // This comes first, because the handler may also have replied to the call that it deferred.
+        if effects.iter().any(|effect| matches!(effect, Effect::Defer))
+            && matches!(call.caller, Caller::Client { .. } | Caller::Entity(Some(_)))
+        {
+            let mut caller = Vec::new();
+            call.caller.write(&mut caller);
+            self.records
+                .put(&Kind::Deferred.with(key, call.id), &caller);
+        }
+        let (mut events, mut is_deleted) = (Vec::new(), false);
+        for effect in effects {
+            match effect {
+                Effect::Return(result) => self.answer(turn, &call.caller, result),
+                Effect::Defer => {}
+                Effect::Reply { id, result } => {
+                    self.answer_deferred(turn, &Kind::Deferred.with(key, id), result)
+                }
+                Effect::State("") => self.records.remove(&Kind::State.key(key)),
+                Effect::State(state) => self.records.put(&Kind::State.key(key), state.as_bytes()),
+                Effect::Delete => is_deleted = true,
+                Effect::Send(outgoing) => send(turn, key, *outgoing),
+                Effect::Timer {
+                    name,
+                    millis,
+                    invocation,
+                } => {
+                    self.set_timer(turn, &Kind::Timer.with(key, name), *millis, *invocation);
+                }
+                Effect::Cancel(name) => self.cancel_timer(&Kind::Timer.with(key, name)),
+                Effect::Event(event) => events.push(*event),
+            }
+        }
+        if !events.is_empty() {
+            self.publish(turn, key, &events);
+        }
+        if is_deleted {
+            self.delete(turn, key);
+        }
+    }
+
+    fn answer(&mut self, turn: &mut Turn<'_>, caller: &Caller<'_>, result: &str) {
+        match caller {
+            Caller::Client { record } => self.answer_client(turn, record, result),
+            Caller::Entity(Some(address)) => turn.answer(address, result),
+            Caller::Entity(None) | Caller::Timer { .. } | Caller::Callback { .. } => {}
+        }
+    }
+
+    fn answer_deferred(&mut self, turn: &mut Turn<'_>, record: &[u8], result: &str) {
+        if let Some(caller) = self.records.get(record).map(Vec::from) {
+            self.records.remove(record);
+            let caller = Caller::read(&mut &*caller).expect("the caller was encoded here");
+            self.answer(turn, &caller, result);
+        }
+    }
+
+    fn delete(&mut self, turn: &mut Turn<'_>, key: &str) {
+        self.records.remove(&Kind::State.key(key));
+        while let Some(timer) = self.records.first(&Kind::Timer.key(key)) {
+            self.cancel_timer(&Vec::from(timer.key));
+        }
+        while let Some(deferred) = self.records.first(&Kind::Deferred.key(key)) {
+            let result = "failed\tthe entity deleted itself before it replied";
+            self.answer_deferred(turn, &Vec::from(deferred.key), result);
+        }
+        self.close_stream(turn, key);
+    }
+}

@@ -1,0 +1,211 @@
+//! The storage of entities: records of several kinds in one ordered tree.
+//!
+//! The tree is that of the key-value store. It packs small records and is copied on write, so a
+//! snapshot can be written in steps while calls go on. A record may have a *deadline*, a log time
+//! in microseconds at which its owner wants to act on it.
+
+use alloc::vec::Vec;
+use chatroom_store::{Pair, Pairs};
+
+/// The bytes that a record counts towards the quota, in addition to its key and value.
+const OVERHEAD: usize = 16;
+
+/// The kinds of records. A record's key is its kind's byte, an owner, a zero byte and a suffix. The
+/// owner is an entity's key, unless stated otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum Kind {
+    State = b's',
+    /// A call in a mailbox, by its number.
+    Call = b'm',
+    /// The attempts at the oldest call of a mailbox. The deadline ends a backoff.
+    Head = b'h',
+    /// Marks a mailbox whose oldest call has had a failed attempt.
+    Stuck = b'k',
+    /// The key of a call that may run, by its ticket. It has no owner.
+    Ready = b'q',
+    /// A timer, by its name. It has a deadline until it fires.
+    Timer = b't',
+    /// A caller who waits for a later reply, by the id of the call.
+    Deferred = b'l',
+    /// The oldest call that a client, the owner, may still repeat. It expires at its deadline.
+    Client = b'c',
+    /// The result of a call, by its client, the owner, and the client's number for it.
+    Result = b'r',
+    /// The extent of an entity's events. It has a deadline once the entity is deleted.
+    Stream = b'f',
+    /// An event, by its number.
+    Event = b'e',
+    /// A request that waits for the next event, by its server. It expires at its deadline.
+    Poll = b'p',
+    /// The index of deadlines. It has no owner; the suffix is a deadline and its record's key.
+    Deadline = b'd',
+}
+
+impl Kind {
+    /// Returns the key without a suffix, which is also the prefix of all keys of `owner`.
+    pub(super) fn key(self, owner: &str) -> Vec<u8> {
+        self.with(owner, [])
+    }
+
+    pub(super) fn with(self, owner: &str, suffix: impl AsRef<[u8]>) -> Vec<u8> {
+        [&[self as u8], owner.as_bytes(), &[0], suffix.as_ref()].concat()
+    }
+
+    pub(super) fn numbered(self, owner: &str, number: u64) -> Vec<u8> {
+        self.with(owner, number.to_be_bytes())
+    }
+
+    pub(super) fn is_kind_of(self, record: &[u8]) -> bool {
+        record.first() == Some(&(self as u8))
+    }
+}
+
+/// Returns the owner in a record's key.
+pub(super) fn owner_of(record: &[u8]) -> &str {
+    text(
+        record[1..]
+            .split(|byte| *byte == 0)
+            .next()
+            .unwrap_or_default(),
+    )
+}
+
+/// Returns the suffix of a [numbered](Kind::numbered) key.
+pub(super) fn number_of(record: &[u8]) -> u64 {
+    u64::from_be_bytes(*record.last_chunk().expect("the key is numbered"))
+}
+
+pub(super) fn text(value: &[u8]) -> &str {
+    str::from_utf8(value).expect("it was stored as text")
+}
+
+fn deadline_key(deadline: u64, record: &[u8]) -> Vec<u8> {
+    let mut key = Kind::Deadline.numbered("", deadline);
+    key.extend_from_slice(record);
+    key
+}
+
+const fn size(pair: Pair<'_>) -> usize {
+    pair.key.len() + pair.value.len() + OVERHEAD
+}
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Records {
+    /// A pair's tag is its deadline, or 0.
+    pairs: Pairs,
+    used: usize,
+}
+
+impl Records {
+    pub(super) const fn used(&self) -> usize {
+        self.used
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        self.pairs.get(key).map(|pair| pair.value)
+    }
+
+    /// Decodes the record at `key`, if there is one.
+    pub(super) fn read<'a, T>(
+        &'a self,
+        key: &[u8],
+        decode: impl FnOnce(&mut &'a [u8]) -> Option<T>,
+    ) -> Option<T> {
+        Some(decode(&mut self.get(key)?).expect("the record was encoded here"))
+    }
+
+    /// Stores a record without a deadline.
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8]) {
+        self.put_until(key, value, 0);
+    }
+
+    pub(super) fn put_until(&mut self, key: &[u8], value: &[u8], deadline: u64) {
+        let pair = Pair::new(key, value, deadline);
+        let (freed, before) = self
+            .pairs
+            .get(key)
+            .map_or((0, 0), |old| (size(old), old.tag));
+        self.pairs.insert(pair);
+        self.used = self.used + size(pair) - freed;
+        self.move_deadline(key, before, deadline);
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        if let Some((freed, deadline)) = self.pairs.take(key, |old| (size(old), old.tag)) {
+            self.used -= freed;
+            self.move_deadline(key, deadline, 0);
+        }
+    }
+
+    fn move_deadline(&mut self, key: &[u8], old: u64, new: u64) {
+        if old != new && old != 0 {
+            self.remove(&deadline_key(old, key));
+        }
+        if old != new && new != 0 {
+            self.put(&deadline_key(new, key), &[]);
+        }
+    }
+
+    /// Returns the earliest deadline, and the key of its record.
+    pub(super) fn next_deadline(&self) -> Option<(u64, &[u8])> {
+        let prefix = [Kind::Deadline as u8, 0];
+        let (deadline, key) = self.first(&prefix)?.key[prefix.len()..].split_first_chunk()?;
+        Some((u64::from_be_bytes(*deadline), key))
+    }
+
+    /// Returns the records in order, from the key `start` on.
+    pub(super) fn starting_at(&self, start: &[u8]) -> impl Iterator<Item = Pair<'_>> + use<'_> {
+        self.pairs.skip(self.pairs.rank(start))
+    }
+
+    pub(super) fn first(&self, prefix: &[u8]) -> Option<Pair<'_>> {
+        self.starting_at(prefix)
+            .next()
+            .filter(|pair| pair.key.starts_with(prefix))
+    }
+
+    /// Removes the first record with a prefix, and returns its key and value.
+    pub(super) fn pop_first(&mut self, prefix: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+        let pair = self.first(prefix)?;
+        let (key, value) = (pair.key.to_vec(), pair.value.to_vec());
+        self.remove(&key);
+        Some((key, value))
+    }
+
+    pub(super) fn remove_all(&mut self, prefix: &[u8]) {
+        while self.pop_first(prefix).is_some() {}
+    }
+
+    /// Counts the records with a prefix that ends in a kind or a zero byte.
+    pub(super) fn count(&self, mut prefix: Vec<u8>) -> usize {
+        let start = self.pairs.rank(&prefix);
+        *prefix.last_mut().expect("a prefix has a kind") += 1;
+        self.pairs.rank(&prefix) - start
+    }
+
+    /// Encodes about `size` bytes of records from the key `cursor` on, and advances the cursor.
+    /// Returns whether it has reached the end.
+    pub(super) fn write_part(&self, cursor: &mut Vec<u8>, size: usize, out: &mut Vec<u8>) -> bool {
+        let end = out.len().saturating_add(size);
+        for pair in self.starting_at(cursor) {
+            if out.len() > end {
+                *cursor = pair.key.into();
+                return false;
+            }
+            pair.encode(out);
+        }
+        true
+    }
+
+    /// Decodes and appends about `most` bytes of records. Returns `None` if they are invalid.
+    pub(super) fn read_part(&mut self, from: &mut &[u8], most: usize) -> Option<()> {
+        let (mut pairs, length) = (Vec::new(), from.len());
+        while !from.is_empty() && length - from.len() <= most {
+            let pair = Pair::decode(from)?;
+            self.used += size(pair);
+            pairs.push(pair);
+        }
+        self.pairs.append(&pairs).then_some(())
+    }
+}

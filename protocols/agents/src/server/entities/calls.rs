@@ -1,0 +1,206 @@
+//! Logs clients' requests for single entities, and waits for the replies.
+//!
+//! A *poll* is a request for the next events of an entity. Equal polls share one logged request. A
+//! *sweep* is the check for timeouts, once a second.
+
+use super::Waiter;
+use crate::agent::BucketAddress;
+use crate::entities::Entities;
+use crate::entities::syntax::{ClientCall, Failure, Fields};
+use crate::gateway::Availability;
+use crate::message::Endpoint;
+use crate::reply::Reply;
+use crate::server::{Agents, Cx};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use chatroom_core::ErrorCode;
+
+/// For how many sweeps a call and a poll wait before their client is told to ask again.
+const CALL_SWEEPS: u32 = 10;
+const POLL_SWEEPS: u32 = 30;
+
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    /// The open requests, by their numbers at this server.
+    open: BTreeMap<u64, Open>,
+    /// The number of the open request for each poll.
+    polls: BTreeMap<Poll, u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Poll {
+    agent: u64,
+    key: String,
+    after: u64,
+}
+
+impl Poll {
+    fn empty_reply(&self) -> String {
+        format!("ok\t{}", self.after)
+    }
+}
+
+#[derive(Debug)]
+struct Open {
+    address: BucketAddress,
+    waiters: Vec<Waiter>,
+    poll: Option<Poll>,
+    /// The sweeps since the request was applied without a reply. Until then, the timeouts of all
+    /// agents' requests apply.
+    sweeps: Option<u32>,
+}
+
+impl Agents {
+    /// Returns the local replica's entities in a bucket. They may lag behind the leader's.
+    pub(super) fn local_entities(&self, address: BucketAddress) -> Option<&Entities> {
+        let replica = self.replicas[self.group_of(Endpoint::Agent(address))?].as_ref()?;
+        replica.state.entities(address.bucket)
+    }
+
+    /// Validates and logs a request, whose `fields` begin with the entity's key.
+    pub(super) fn submit_call(
+        &mut self,
+        cx: &mut Cx<'_>,
+        waiter: &Waiter,
+        agent: usize,
+        verb: &str,
+        mut fields: Fields<'_>,
+    ) -> Result<(), Failure> {
+        let message = [verb, fields.0].join("\t");
+        let key = fields.name("key")?;
+        let after = match verb {
+            "call" => ClientCall::parse(fields).map(|_| None)?,
+            "events" => fields.position()?,
+            _ => None,
+        };
+        let address = self.admit(agent, Some(message.as_bytes()));
+        let address = address.map_err(|(code, reason)| server_failure(code, reason))?;
+        let poll = after.map(|after| Poll {
+            agent: address.agent,
+            key: key.into(),
+            after,
+        });
+        if let Some(poll) = &poll {
+            // Events never change, so any replica that has them can serve them.
+            let local = self.local_entities(address);
+            if let Some(page) = local.and_then(|entities| entities.events_after(key, poll.after)) {
+                self.answer_poll(cx, waiter, poll, page.as_bytes());
+                return Ok(());
+            }
+            let Calls { open, polls } = &mut self.entities.calls;
+            if let Some(shared) = polls.get(poll).and_then(|request| open.get_mut(request)) {
+                shared.waiters.push(waiter.clone());
+                return Ok(());
+            }
+        }
+        if let Some(reason) = self
+            .loss_at(address)
+            .or_else(|| self.gateway.overload(address.agent))
+        {
+            return Err(Failure::new(ErrorCode::Unavailable, reason));
+        }
+        let request = self.submit_detached(cx, waiter.client, address, message.as_bytes());
+        let Calls { open, polls } = &mut self.entities.calls;
+        polls.extend(poll.clone().map(|poll| (poll, request)));
+        let waiters = [waiter.clone()].into();
+        open.insert(
+            request,
+            Open {
+                address,
+                waiters,
+                poll,
+                sweeps: None,
+            },
+        );
+        Ok(())
+    }
+
+    /// Answers a poll. One connection may carry thousands of subscribers, so while it has no room
+    /// they get no events, and ask again.
+    fn answer_poll(&mut self, cx: &mut Cx<'_>, waiter: &Waiter, poll: &Poll, result: &[u8]) {
+        if cx.is_backpressured(waiter.client) {
+            self.entities.answer(cx, waiter, poll.empty_reply());
+        } else {
+            self.entities.answer(cx, waiter, result);
+        }
+    }
+
+    pub(super) fn finish_call(&mut self, cx: &mut Cx<'_>, request: u64, reply: Reply) {
+        let calls = &mut self.entities.calls;
+        let result = match reply {
+            Reply::Text(Some(result)) => result,
+            Reply::Error(code, reason) | Reply::AgentError { code, reason } => {
+                server_failure(code, reason).to_result().into()
+            }
+            Reply::Text(None) | Reply::Handled | Reply::OneWay => {
+                calls
+                    .open
+                    .entry(request)
+                    .and_modify(|open| open.sweeps = Some(0));
+                return;
+            }
+        };
+        let Some(Open { waiters, poll, .. }) = calls.open.remove(&request) else {
+            return;
+        };
+        if let Some(poll) = &poll {
+            calls.polls.remove(poll);
+        }
+        for waiter in &waiters {
+            match &poll {
+                Some(poll) => self.answer_poll(cx, waiter, poll, &result),
+                None => self.entities.answer(cx, waiter, &result),
+            }
+        }
+    }
+
+    /// Gives up on the requests that have waited long enough, or whose shard is out of reach.
+    pub(super) fn expire_calls(&mut self, cx: &mut Cx<'_>) {
+        for open in self.entities.calls.open.values_mut() {
+            open.sweeps = open.sweeps.map(|sweeps| sweeps + 1);
+        }
+        let open = self.entities.calls.open.iter();
+        let expired = open.filter_map(|(request, open)| Some((*request, self.expiry_reply(open)?)));
+        for (request, reply) in Vec::from_iter(expired) {
+            self.gateway.abandon(request);
+            self.finish_call(cx, request, reply);
+        }
+    }
+
+    fn expiry_reply(&self, open: &Open) -> Option<Reply> {
+        let (sweeps, group) = (open.sweeps?, self.group_of(Endpoint::Agent(open.address))?);
+        let availability = self.availability(group);
+        if availability != Availability::Deciding {
+            return Some(Reply::Error(
+                ErrorCode::Uncertain,
+                availability.timeout_reason().into(),
+            ));
+        }
+        match &open.poll {
+            Some(poll) => (sweeps >= POLL_SWEEPS).then(|| Reply::text(poll.empty_reply())),
+            None if sweeps < CALL_SWEEPS => None,
+            None if self.executor(group).is_none() => Some(Reply::text(
+                "pending\tthe call is accepted, but no worker runs its type: start one with `chatroom run`",
+            )),
+            None => Some(Reply::text(
+                "pending\tthe call is accepted, and has no result yet: `chatroom entity show` says why",
+            )),
+        }
+    }
+}
+
+/// Converts a refusal that did not come from the entity. Only the entity knows whether a call is a
+/// retry, so only its own `full` may say that the call has had no effect.
+fn server_failure(code: ErrorCode, reason: String) -> Failure {
+    let is_full = code == ErrorCode::Full;
+    Failure::new(
+        if is_full {
+            ErrorCode::Unavailable
+        } else {
+            code
+        },
+        reason,
+    )
+}

@@ -1,0 +1,177 @@
+//! Tracks the *supervisors*, the clients that run entities' handlers, and chooses the server whose
+//! supervisors run a shard's calls.
+//!
+//! That server, the *executor*, is the shard's leader if possible. Any replica will do, because it
+//! sees only committed states and the log accepts one result for each call. So restarting a
+//! supervisor needs no election, and servers that briefly disagree only run a handler twice.
+
+use super::EntityHost;
+use super::dispatch::Task;
+use crate::entities::syntax::{Failure, Fields};
+use crate::format::Format;
+use crate::frame::Item;
+use crate::server::{Agents, Cx};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use chatroom_machine::Conn;
+
+/// The most tasks that a supervisor may ask to have at a time.
+const MAX_WINDOW: u64 = 4_096;
+/// After this many checks without a message, one a second, a supervisor loses its tasks.
+const MAX_SILENCE: u32 = 6;
+
+#[derive(Debug, Default)]
+pub(super) struct Supervisors {
+    pub(super) by_client: BTreeMap<Conn, Supervisor>,
+    /// The entity types for which a supervisor takes tasks, as the peers were last told.
+    pub(super) types: BTreeSet<String>,
+    have_changed: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Supervisor {
+    pub(super) types: BTreeSet<String>,
+    window: usize,
+    /// The tasks without a result, by their numbers.
+    pub(super) tasks: BTreeMap<u64, Task>,
+    silence: u32,
+}
+
+impl Supervisor {
+    const fn is_active(&self) -> bool {
+        self.window > 0 && self.silence < MAX_SILENCE
+    }
+}
+
+impl Supervisors {
+    pub(super) fn are_present(&self) -> bool {
+        !self.by_client.is_empty()
+    }
+
+    /// Handles the request `work`.
+    pub(super) fn enlist(&mut self, client: Conn, mut fields: Fields<'_>) -> Result<(), Failure> {
+        let window = fields.number("window")?;
+        if window > MAX_WINDOW {
+            return Err(Failure::unexpected(
+                "window",
+                &window.to_string(),
+                &format!("at most {MAX_WINDOW}"),
+            ));
+        }
+        let mut types = BTreeSet::new();
+        while !fields.0.is_empty() {
+            types.insert(fields.name("entity type")?.into());
+        }
+        let supervisor = self.by_client.entry(client).or_default();
+        (supervisor.window, supervisor.types) = (window as usize, types);
+        self.have_changed = true;
+        Ok(())
+    }
+
+    /// Notes a sign of life from a client, if it is a supervisor.
+    pub(super) fn hear(&mut self, client: Conn) {
+        if let Some(supervisor) = self.by_client.get_mut(&client) {
+            self.have_changed |= core::mem::take(&mut supervisor.silence) >= MAX_SILENCE;
+        }
+    }
+
+    /// Returns the supervisors that can take another task now.
+    pub(super) fn with_room(
+        &mut self,
+        cx: &Cx<'_>,
+    ) -> impl Iterator<Item = (&Conn, &mut Supervisor)> {
+        self.by_client.iter_mut().filter(|(client, supervisor)| {
+            supervisor.is_active()
+                && supervisor.tasks.len() < supervisor.window
+                && !cx.is_backpressured(**client)
+        })
+    }
+}
+
+impl EntityHost {
+    /// Takes the tasks of a supervisor that has left, so that they are handed out again.
+    pub(in crate::server) fn dismiss(&mut self, client: Conn) {
+        if let Some(supervisor) = self.supervisors.by_client.remove(&client) {
+            self.supervisors.have_changed = true;
+            self.dispatcher.release(supervisor.tasks.into_values());
+        }
+    }
+
+    /// Returns whether [`Agents::serve_entities`] has to act on a change of supervisors.
+    pub(in crate::server) const fn has_news(&self) -> bool {
+        self.supervisors.have_changed
+    }
+
+    pub(super) fn expire_supervisors(&mut self) {
+        for supervisor in self.supervisors.by_client.values_mut() {
+            supervisor.silence = supervisor.silence.saturating_add(1);
+            if supervisor.silence == MAX_SILENCE {
+                self.supervisors.have_changed = true;
+                self.dispatcher
+                    .release(core::mem::take(&mut supervisor.tasks).into_values());
+            }
+        }
+    }
+}
+
+impl Agents {
+    /// Tells all peers if the types that this server can run have changed.
+    pub(super) fn announce_supervisors(&mut self, cx: &mut Cx<'_>) {
+        let supervisors = &mut self.entities.supervisors;
+        if !core::mem::take(&mut supervisors.have_changed) {
+            return;
+        }
+        let active = supervisors
+            .by_client
+            .values()
+            .filter(|supervisor| supervisor.is_active());
+        supervisors.types = active
+            .flat_map(|supervisor| supervisor.types.clone())
+            .collect();
+        for peer in 0..self.peers.len() as u32 {
+            self.send_entity_types(cx, peer);
+        }
+    }
+
+    /// Tells a peer that has just connected which types this server can run, if any.
+    pub(in crate::server) fn introduce_supervisors(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        if self.entities.supervisors.are_present() {
+            self.send_entity_types(cx, peer);
+        }
+    }
+
+    fn send_entity_types(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        if self.peers[peer as usize].is_up && cx.version_of(peer) >= Format::V2 as u32 {
+            let types = self.entities.supervisors.types.iter().cloned().collect();
+            self.push(cx, peer, &Item::EntityTypes(types));
+        }
+    }
+
+    /// Returns the server that should run the calls of a replica group: its leader if that has a
+    /// supervisor for the type, and otherwise the first voter that has one.
+    pub(super) fn executor(&self, group: usize) -> Option<u32> {
+        let name = &*self.directory.agent_of(group).name;
+        let voters = self.directory.group(group).voters.iter().copied();
+        self.leader(group).into_iter().chain(voters).find(|server| {
+            if *server == self.id {
+                self.entities.supervisors.types.contains(name)
+            } else {
+                self.peers[*server as usize].entity_types.contains(name)
+            }
+        })
+    }
+
+    /// Returns an entity type of which this server has a replica, but for which it has no
+    /// supervisor.
+    pub(in crate::server) fn unsupervised_type(&self) -> Option<&str> {
+        let agents = self
+            .owners
+            .values()
+            .map(|group| self.directory.agent_of(*group));
+        let mut names = agents
+            .filter(|agent| agent.kind.is_entity())
+            .map(|agent| &*agent.name);
+        names.find(|name| !self.entities.supervisors.types.contains(*name))
+    }
+}
