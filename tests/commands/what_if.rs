@@ -33,7 +33,9 @@ fn record(folder: &Path, host: Ipv4Addr) {
     let servers = [0, 1, 2].map(|id| Server::spawn(command(id), host, master_port(id)));
     talk(&servers[0], "codes\nagent stock\nadd tea 2\nadd milk 1", 3);
     talk(&servers[1], "buy tea", 1);
-    talk(&servers[1], "agent nobody\nhello\nagent receipts\nscan", 3);
+    // The till replies before its receipt is stored, so the scan must not cover that receipt.
+    let lines = "agent nobody\nhello\nagent receipts\nput gift tea\nscan gift";
+    talk(&servers[1], lines, 4);
     talk(&servers[2], "agent stock\ntake milk", 1);
     for mut server in servers {
         server.end(Signal::TERM);
@@ -59,7 +61,7 @@ fn replies_that_would_differ_are_listed_with_reasons() {
     assert_eq!(run("replay --grid shop.toml 0.rec 1.rec 2.rec").0, 0);
     let (status, same) = run("grid what-if shop.toml 0.rec 1.rec 2.rec --faults crash,power");
     assert_eq!(
-        same.matches(": 0 of 6 replies differ\n").count(),
+        same.matches(": 0 of 7 replies differ\n").count(),
         5,
         "{same}"
     );
@@ -67,11 +69,11 @@ fn replies_that_would_differ_are_listed_with_reasons() {
     let (status, text) = run("grid what-if new.toml 2.rec 0.rec 1.rec");
     assert_eq!(status, 1);
     for expected in [
-        "without faults: 2 of 6 replies differ\n  request 3, \"buy tea\": \"receipt 1: tea, bye\" \
+        "without faults: 2 of 7 replies differ\n  request 3, \"buy tea\": \"receipt 1: tea, bye\" \
          instead of \"receipt 1: tea, come again\"\n    the agents' code answers so",
         "it is refused with these settings: receipts type=kv voters=3 shards=2 without=scan\n",
         "stock answers only while its client's server reaches 2 of its 3 replicas\n",
-        "if all servers lose power: 1 of 6 replies differ\n  request 6, \"take milk\" to stock: \
+        "if all servers lose power: 1 of 7 replies differ\n  request 7, \"take milk\" to stock: \
          \"no milk\" instead of \"took milk\"\n    stock is not durable",
     ] {
         assert!(text.contains(expected), "{expected}\nis not in\n{text}");
