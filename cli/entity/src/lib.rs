@@ -1,1 +1,62 @@
-//! Durable entities in Rust: handlers, a typed client and tests.
+//! Durable entities in Rust.
+//!
+//! An *entity* is a small state with a type and a key, such as the account of `ann`. Servers store
+//! and replicate the state, and hand the entity's calls, one at a time, to your program. Implement
+//! [`Entity`] for each type, list the types in an [`App`], and start the executable with
+//! `chatroom run`.
+//!
+//! ```no_run
+//! use chatroom_entity::{App, Context, Entity, Reply, Result, reply};
+//! use serde::{Deserialize, Serialize};
+//!
+//! #[derive(Default, Serialize, Deserialize)]
+//! struct Counter {
+//!     count: u64,
+//! }
+//!
+//! #[derive(Serialize, Deserialize)]
+//! #[serde(rename_all = "snake_case")]
+//! enum Call {
+//!     Add { amount: u64 },
+//!     Get,
+//! }
+//!
+//! impl Entity for Counter {
+//!     const NAME: &str = "Counter";
+//!     type Call = Call;
+//!
+//!     fn handle(&mut self, _: &mut Context<Self>, call: Call) -> Result<Reply> {
+//!         if let Call::Add { amount } = call {
+//!             self.count += amount;
+//!         }
+//!         reply(self.count)
+//!     }
+//! }
+//!
+//! App::new().entity::<Counter>().run()
+//! ```
+//!
+//! [`testing`] has unit tests and simulations. The default feature `client` adds the module
+//! `client`, through which other programs call entities.
+
+mod app;
+mod call;
+#[cfg(feature = "client")]
+pub mod client;
+mod context;
+mod effect;
+mod entity;
+mod error;
+mod names;
+mod panics;
+mod pool;
+mod state;
+mod task;
+pub mod testing;
+mod worker;
+
+pub use app::App;
+pub use context::{Context, Sent, Service};
+pub use entity::{Entity, Reply, reply};
+pub use error::{Error, ErrorKind, Result};
+pub use serde_json::{Map, Value, json};

@@ -1,0 +1,146 @@
+//! Converts between an entity's enum of calls and a handler's name with JSON arguments.
+
+use crate::entity::to_json;
+use crate::{Entity, Error, ErrorKind, Map, Result, Value, names};
+use serde::Deserialize;
+use serde_ignored::Path;
+
+/// The field of a callback that receives the result.
+pub(crate) const RESULT: &str = "result";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub(crate) handler: String,
+    /// A JSON object, unless a client has sent something else.
+    pub(crate) arguments: Value,
+}
+
+impl Call {
+    pub(crate) fn encode<E: Entity>(call: &E::Call) -> Result<Self> {
+        let mut json = to_json("the call", call)?;
+        let variant = if let Value::String(handler) = &json {
+            Some((handler.clone(), Map::new().into()))
+        } else {
+            json.as_object_mut()
+                .filter(|object| object.len() == 1)
+                .and_then(|object| object.iter_mut().next())
+                .filter(|(_, arguments)| arguments.is_object())
+                .map(|(handler, arguments)| (handler.clone(), arguments.take()))
+        };
+        let (handler, arguments) = variant.ok_or_else(|| {
+            Error::failed(format!(
+                "the call {json} of {} must be a variant with named fields or none",
+                E::NAME
+            ))
+        })?;
+        Ok(Self { handler, arguments })
+    }
+
+    /// Encodes a call and checks that it can be read back, which fails for a NaN, for example.
+    /// An unreadable call from an entity would block its receiver's mailbox.
+    pub(crate) fn encode_checked<E: Entity>(call: &E::Call) -> Result<Self> {
+        let call = Self::encode::<E>(call)?;
+        match call.decode::<E>() {
+            Ok(_) => Ok(call),
+            Err(error) => Err(Error::failed(format!("can't call {}", error.reason()))),
+        }
+    }
+
+    pub(crate) fn decode<E: Entity>(&self) -> Result<E::Call> {
+        self.decode_allowing::<E>(|_| false)
+    }
+
+    pub(crate) fn decode_public<E: Entity>(&self) -> Result<E::Call> {
+        if self.is_internal::<E>() {
+            return Err(self.not_found::<E>());
+        }
+        let call = self.decode::<E>()?;
+        // The client may have named an internal handler by a `serde(alias)`.
+        if !E::INTERNAL.is_empty() && Self::encode::<E>(&call)?.is_internal::<E>() {
+            return Err(self.not_found::<E>());
+        }
+        Ok(call)
+    }
+
+    pub(crate) fn decode_callback<E: Entity>(mut self, result: &Result<Value>) -> Result<E::Call> {
+        if let Some(arguments) = self.arguments.as_object_mut() {
+            arguments.insert(RESULT.to_owned(), to_json("the result", result)?);
+        }
+        // A callback may leave all or part of a result unread.
+        self.decode_allowing::<E>(|field| field.split('.').next() == Some(RESULT))
+    }
+
+    pub(crate) fn is_internal<E: Entity>(&self) -> bool {
+        E::INTERNAL.contains(&self.handler.as_str())
+    }
+
+    fn decode_allowing<E: Entity>(&self, may_ignore: fn(&str) -> bool) -> Result<E::Call> {
+        let Self { handler, arguments } = self;
+        if !names::of::<E::Call>().variants.contains(&handler.as_str()) {
+            return Err(self.not_found::<E>());
+        }
+        let invalid = |problem: &str| {
+            Error::new(
+                ErrorKind::Invalid,
+                format!("{}.{handler}: {problem}", E::NAME),
+            )
+        };
+        let Some(fields) = arguments.as_object() else {
+            return Err(invalid("the arguments must be a JSON object"));
+        };
+        let mut unknown = Vec::new();
+        let call = if let Ok(without_fields) = E::Call::deserialize(Value::from(&**handler)) {
+            unknown.extend(fields.keys().cloned());
+            Ok(without_fields)
+        } else {
+            let json = Value::from_iter([(&**handler, arguments.clone())]);
+            let mut note = |path: Path<'_>| unknown.push(segments(&path).join("."));
+            serde_path_to_error::deserialize(serde_ignored::Deserializer::new(json, &mut note))
+        };
+        let unknown = unknown.iter().find(|field| !may_ignore(field));
+        let call = call.map_err(|error| {
+            let path = error.path().to_string();
+            match path.strip_prefix(&format!("{handler}.")) {
+                Some(field) => format!("field `{field}`: {}", error.inner()),
+                None => error.inner().to_string(),
+            }
+        });
+        match (call, unknown) {
+            (Ok(call), None) => Ok(call),
+            (Ok(_), Some(field)) => Err(invalid(&format!("unknown field `{field}`"))),
+            (Err(problem), None) => Err(invalid(&problem)),
+            (Err(problem), Some(field)) => {
+                Err(invalid(&format!("unknown field `{field}`; {problem}")))
+            }
+        }
+    }
+
+    fn not_found<E: Entity>(&self) -> Error {
+        let public = public_handlers::<E>().join(", ");
+        let public = if public.is_empty() { "none" } else { &public };
+        let reason = format!(
+            "{} has no handler `{}`; clients may call: {public}",
+            E::NAME,
+            self.handler
+        );
+        Error::new(ErrorKind::NotFound, reason)
+    }
+}
+
+pub(crate) fn public_handlers<E: Entity>() -> Vec<&'static str> {
+    let handlers = names::of::<E::Call>().variants.iter().copied();
+    handlers
+        .filter(|name| !E::INTERNAL.contains(name))
+        .collect()
+}
+
+fn segments(path: &Path<'_>) -> Vec<String> {
+    match path {
+        Path::Root => Vec::new(),
+        Path::Seq { parent, index } => [segments(parent), vec![index.to_string()]].concat(),
+        Path::Map { parent, key } => [segments(parent), vec![key.clone()]].concat(),
+        Path::Some { parent }
+        | Path::NewtypeStruct { parent }
+        | Path::NewtypeVariant { parent } => segments(parent),
+    }
+}

@@ -1,0 +1,65 @@
+//! The trait that an application implements.
+
+use crate::{Context, Error, Map, Result, Value};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The state of one key, and the code that handles its calls.
+///
+/// The type must be a struct with named fields. A key that has no state yet begins with
+/// [`Default`], which also supplies the fields that a stored state lacks. Stored fields that the
+/// struct lacks are kept, so old and new code can overlap during a deploy.
+pub trait Entity: Default + Serialize + DeserializeOwned + 'static {
+    /// The name under which clients call this type and servers store its states.
+    const NAME: &'static str;
+
+    /// The handlers that clients may not call, under their serialized names. Every callback must
+    /// be listed, since a client could otherwise forge its result.
+    const INTERNAL: &'static [&'static str] = &[];
+
+    /// The version of the state's format. Raise it and implement [`Entity::upgrade`] when older
+    /// code would misread the state. Calls wait while only older code is running.
+    const VERSION: u32 = 1;
+
+    /// An enum in serde's default representation. Each variant is a *handler*, and its named
+    /// fields are the handler's arguments.
+    type Call: Serialize + DeserializeOwned;
+
+    /// Handles one call. The changed state, the reply and the effects requested through `ctx`
+    /// commit together.
+    ///
+    /// It may block, which delays only this key. It may also run several times for a call, of
+    /// which one run takes effect, so give outside services [`Context::id`] as an idempotency key.
+    ///
+    /// # Errors
+    /// After an error or a panic, the call has no effect.
+    fn handle(&mut self, ctx: &mut Context<Self>, call: Self::Call) -> Result<Reply>;
+
+    /// Converts a stored state from `version` to `version + 1`. It runs before a call, once for
+    /// each version that the state is behind. By default it changes nothing.
+    ///
+    /// # Errors
+    /// After an error or a panic, the call is retried until corrected code is deployed.
+    fn upgrade(state: &mut Map<String, Value>, version: u32) -> Result<()> {
+        let _ = (state, version);
+        Ok(())
+    }
+}
+
+/// The value that a handler returns to its caller. [`reply`] makes one.
+#[derive(Debug)]
+pub struct Reply(pub(crate) Value);
+
+/// Ends a handler with `value` as its result. Use `reply(())` if there is nothing to return, and
+/// after [`Context::defer`].
+///
+/// # Errors
+/// Fails if `value` has no JSON form, such as a map with tuples as keys.
+pub fn reply(value: impl Serialize) -> Result<Reply> {
+    to_json("the reply", value).map(Reply)
+}
+
+pub(crate) fn to_json(what: &str, value: impl Serialize) -> Result<Value> {
+    serde_json::to_value(value)
+        .map_err(|error| Error::failed(format!("{what} has no JSON form: {error}")))
+}

@@ -1,0 +1,134 @@
+//! A thread pool in which a blocked job does not delay the others.
+//!
+//! The last idle thread starts a spare one before it takes a job. So the pool grows with the number
+//! of jobs that run at once, and a burst of short jobs needs few threads.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{io, thread};
+
+/// A thread exits after this long without a job, unless it is the only idle one.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Pool<Job> {
+    run: Box<dyn Fn(Job) + Send + Sync>,
+    /// Maximum number of threads, and also of queued jobs.
+    limit: usize,
+    state: Mutex<State<Job>>,
+    queued: Condvar,
+}
+
+struct State<Job> {
+    queue: VecDeque<Job>,
+    threads: usize,
+    idle: usize,
+}
+
+impl<Job: Send + 'static> Pool<Job> {
+    pub(crate) fn start(
+        limit: usize,
+        run: impl Fn(Job) + Send + Sync + 'static,
+    ) -> io::Result<Arc<Self>> {
+        let state = Mutex::new(State {
+            queue: VecDeque::new(),
+            threads: 0,
+            idle: 0,
+        });
+        let pool = Arc::new(Self {
+            run: Box::new(run),
+            limit,
+            state,
+            queued: Condvar::new(),
+        });
+        pool.grow(&mut pool.lock())?;
+        Ok(pool)
+    }
+
+    /// Queues a job, or gives it back if the queue is full.
+    pub(crate) fn submit(&self, job: Job) -> Result<(), Job> {
+        let mut state = self.lock();
+        if state.queue.len() >= self.limit {
+            return Err(job);
+        }
+        state.queue.push_back(job);
+        let is_first = state.queue.len() == 1;
+        drop(state);
+        // The thread that takes a job wakes another for the next one.
+        if is_first {
+            self.queued.notify_one();
+        }
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State<Job>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn grow(self: &Arc<Self>, state: &mut State<Job>) -> io::Result<()> {
+        let pool = Arc::clone(self);
+        thread::Builder::new()
+            .name("handler".to_owned())
+            .spawn(move || pool.work())?;
+        state.threads += 1;
+        state.idle += 1;
+        Ok(())
+    }
+
+    fn work(self: Arc<Self>) {
+        let mut state = self.lock();
+        loop {
+            (state, _) = self
+                .queued
+                .wait_timeout_while(state, IDLE_TIMEOUT, |state| state.queue.is_empty())
+                .unwrap_or_else(PoisonError::into_inner);
+            if let Some(job) = state.queue.pop_front() {
+                state.idle -= 1;
+                if state.idle == 0 && state.threads < self.limit {
+                    // If the system has no more threads, jobs wait for the existing ones.
+                    let _ = self.grow(&mut state);
+                }
+                let has_more = !state.queue.is_empty();
+                drop(state);
+                if has_more {
+                    self.queued.notify_one();
+                }
+                (self.run)(job);
+                state = self.lock();
+                state.idle += 1;
+            } else if state.idle > 1 {
+                state.idle -= 1;
+                state.threads -= 1;
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::{RwLock, mpsc};
+
+    #[test]
+    fn threads_and_queue_are_bounded() {
+        static GATE: RwLock<()> = RwLock::new(());
+        let closed = GATE.write().unwrap();
+        let (sender, started) = mpsc::channel();
+        let run = move |job| {
+            sender.send(job).unwrap();
+            drop(GATE.read());
+        };
+        let pool = Pool::start(2, run).unwrap();
+        let next = || started.recv_timeout(Duration::from_secs(120)).unwrap();
+        assert_eq!([1, 2].map(|job| pool.submit(job)), [Ok(()), Ok(())]);
+        assert_eq!(next() + next(), 3);
+        assert_eq!(
+            [3, 4, 5].map(|job| pool.submit(job)),
+            [Ok(()), Ok(()), Err(5)]
+        );
+        assert_eq!(pool.lock().threads, 2);
+        drop(closed);
+        assert_eq!(next() + next(), 7);
+    }
+}

@@ -1,0 +1,82 @@
+//! What an invariant over all entities can see.
+
+use super::mocks::Mocks;
+use crate::call::Call;
+use crate::{Entity, Error, ErrorKind, Result, Value, state};
+use std::collections::BTreeMap;
+
+/// All entities and calls of a simulated run, once no call is pending.
+///
+/// Its methods panic, which counts as a violation, if the data does not fit the requested type.
+pub struct World<'a> {
+    /// The object of the `rest` message.
+    pub(super) json: Value,
+    pub(super) mocks: &'a Mocks,
+}
+
+/// A simulated client's call to an entity of type `E`, with its result.
+#[non_exhaustive]
+pub struct Completed<E: Entity> {
+    /// The entity's key.
+    pub key: String,
+    /// The handler and its arguments.
+    pub call: E::Call,
+    /// What the client received.
+    pub result: Result<Value>,
+}
+
+impl World<'_> {
+    /// Returns the entities of type `E` that have a stored state, by key.
+    #[must_use]
+    pub fn entities<E: Entity>(&self) -> BTreeMap<String, E> {
+        let read = |json: &Value| state::load(&json.to_string()).expect("unreadable state").0;
+        let states = self.json["entities"][E::NAME]
+            .as_object()
+            .into_iter()
+            .flatten();
+        states
+            .map(|(key, json)| (key.clone(), read(json)))
+            .collect()
+    }
+
+    /// Returns an entity's events, oldest first.
+    #[must_use]
+    pub fn events<E: Entity>(&self, key: &str) -> &[Value] {
+        self.json["events"][E::NAME][key]
+            .as_array()
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the clients' calls to entities of type `E`.
+    #[must_use]
+    pub fn calls<E: Entity>(&self) -> Vec<Completed<E>> {
+        let calls = self.json["calls"].as_array().into_iter().flatten();
+        calls
+            .filter(|call| call["type"] == E::NAME)
+            .map(completed)
+            .collect()
+    }
+
+    /// Returns what the mocks with a memory of this type have remembered in this run.
+    #[must_use]
+    #[track_caller]
+    pub fn memory<Memory: 'static>(&self) -> &Memory {
+        self.mocks.memory()
+    }
+}
+
+fn completed<E: Entity>(json: &Value) -> Completed<E> {
+    let text = |field| json[field].as_str().unwrap_or_default();
+    let call = Call {
+        handler: text("handler").to_owned(),
+        arguments: json["arguments"].clone(),
+    };
+    Completed {
+        key: text("key").to_owned(),
+        call: call.decode::<E>().expect("unreadable call"),
+        result: match text("code") {
+            "ok" => Ok(json["value"].clone()),
+            code => Err(Error::new(ErrorKind::from_code(code), text("reason"))),
+        },
+    }
+}

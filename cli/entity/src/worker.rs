@@ -1,0 +1,121 @@
+//! The connection to `chatroom run` or `chatroom test`, which started this process.
+
+use crate::pool::Pool;
+use crate::task::{Failure, Task, Types, fields};
+use crate::testing::simulation::Simulation;
+use crate::{Error, Result, panics};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Write};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{env, process};
+
+const PROTOCOL_VERSION: u32 = 1;
+/// Maximum number of threads, and of tasks waiting for one. A server hands out no more at a time.
+const MAX_TASKS: usize = 4096;
+
+/// Answers messages until the socket closes.
+pub(crate) fn run(types: Types, mut simulation: Simulation) -> Result<()> {
+    let mode = env::var("CHATROOM_WORKER").unwrap_or_default();
+    if mode != "serve" && mode != "test" {
+        let program = env::args_os().next().unwrap_or_default();
+        let program = program.display();
+        return Err(Error::failed(format!(
+            "start this program with `chatroom run {program}` or `chatroom test {program}`"
+        )));
+    }
+    let socket = take_socket()?;
+    let output = Arc::new(Output(Mutex::new(socket.try_clone()?)));
+    panics::install_hook();
+    let names = Vec::from_iter(types.keys().copied()).join("\t");
+    output.send(format!("hello\t{PROTOCOL_VERSION}\t{names}"));
+    if mode == "serve" {
+        return serve(types, lines(socket), &output);
+    }
+    for line in lines(socket) {
+        output.send(simulation.answer(&types, &line)?);
+    }
+    Ok(())
+}
+
+pub(crate) fn exit(result: Result<()>) -> ! {
+    if let Err(error) = result {
+        log(error.reason());
+        process::exit(2)
+    }
+    process::exit(0)
+}
+
+fn serve(types: Types, lines: impl Iterator<Item = String>, output: &Arc<Output>) -> Result<()> {
+    let answers = Arc::clone(output);
+    let pool = Pool::start(MAX_TASKS, move |line: String| {
+        let task = Task::parse(&line).unwrap_or_else(|error| exit(Err(error)));
+        let (answer, failure) = task.answer(&types, None);
+        if let Some(Failure { summary, backtrace }) = failure {
+            let backtrace = backtrace.map(|backtrace| backtrace.to_string());
+            log(format!("{summary}\n{}", backtrace.unwrap_or_default()).trim_end());
+        }
+        answers.send(answer);
+    })?;
+    for line in lines {
+        match fields(&line) {
+            ["ping"] => output.send("pong".to_owned()),
+            ["task"] => {
+                if let Err(line) = pool.submit(line) {
+                    let [_, number] = fields(&line);
+                    output.send(format!(
+                        "again\t{number}\t{MAX_TASKS} calls wait for a thread"
+                    ));
+                }
+            }
+            [name] => return Err(unknown_message(name)),
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn unknown_message(name: &str) -> Error {
+    Error::failed(format!(
+        "version {PROTOCOL_VERSION} of the worker protocol has no message {name:?}"
+    ))
+}
+
+/// Logs with one write, so that processes do not interleave, and survives a closed standard error.
+fn log(message: &str) {
+    let _ = io::stderr().write_all(format!("error: {message}\n").as_bytes());
+}
+
+/// Yields only complete lines: a task that is cut off before its state would look like a new key.
+fn lines(socket: File) -> impl Iterator<Item = String> {
+    let mut reader = BufReader::new(socket);
+    std::iter::from_fn(move || {
+        let mut line = String::new();
+        reader.read_line(&mut line).ok()?;
+        (line.pop() == Some('\n')).then_some(line)
+    })
+}
+
+/// Takes the socket away from the standard input, where a handler's subprocess could read tasks.
+#[cfg(unix)]
+fn take_socket() -> io::Result<File> {
+    let socket = rustix::stdio::stdin().try_clone_to_owned()?;
+    rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
+    Ok(socket.into())
+}
+
+#[cfg(not(unix))]
+fn take_socket() -> io::Result<File> {
+    Err(io::Error::other("workers need Unix sockets"))
+}
+
+struct Output(Mutex<File>);
+
+impl Output {
+    fn send(&self, mut message: String) {
+        message.push('\n');
+        let mut socket = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // The supervisor has gone, so the servers hand its tasks out again.
+        if socket.write_all(message.as_bytes()).is_err() {
+            exit(Ok(()));
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! A bank whose transfers are sagas: withdraw, get an outside approval, then credit or refund.
+//!
+//! ```sh
+//! cargo build -p chatroom-entity --example bank
+//! chatroom run target/debug/examples/bank --http 127.0.0.1:8080
+//! chatroom test target/debug/examples/bank
+//! ```
+//!
+//! A transfer is posted to `$APPROVAL_URL` (plain HTTP), which approves it with the status 2xx or
+//! declines it with 403. Without that variable, every transfer is approved. This program and
+//! bank.py have the same states and calls, so either can take over from the other.
+
+use chatroom_entity::testing::{Random, Workload, World};
+use chatroom_entity::{App, Context, Entity, Error, Reply, Result, Service, Value, json, reply};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const APPROVAL_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_AMOUNT: i64 = 1_000_000_000;
+
+fn main() {
+    App::new()
+        .entity::<Account>()
+        .entity::<Transfer>()
+        .entity::<Approval>()
+        // The rest is for `chatroom test`.
+        .workload(deposits_and_transfers)
+        .mock(unreliable_approval)
+        .invariant("no overdraft", |_, account: &Account| {
+            assert!(account.balance >= 0)
+        })
+        .at_rest("money is conserved", money_is_conserved)
+        .at_rest("done transfers are approved once", approved_once)
+        .run()
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Account {
+    pub(crate) balance: i64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AccountCall {
+    Get,
+    Deposit { amount: i64 },
+    Withdraw { amount: i64 },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Changed {
+    pub(crate) change: i64,
+    pub(crate) balance: i64,
+}
+
+impl Entity for Account {
+    const NAME: &str = "Account";
+    const INTERNAL: &[&str] = &["withdraw"];
+    type Call = AccountCall;
+
+    fn handle(&mut self, ctx: &mut Context<Self>, call: AccountCall) -> Result<Reply> {
+        let change = match call {
+            AccountCall::Get => return reply(self.balance),
+            AccountCall::Deposit { amount } => checked(amount)?,
+            AccountCall::Withdraw { amount } if amount <= self.balance => -amount,
+            AccountCall::Withdraw { .. } => return Err(Error::refused("insufficient funds")),
+        };
+        self.balance += change;
+        let balance = self.balance;
+        ctx.publish(Changed { change, balance });
+        reply(balance)
+    }
+}
+
+/// The saga. Its key is the transfer's id.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Transfer {
+    status: Status,
+    #[serde(flatten)]
+    order: Order,
+    caller: String,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Order {
+    pub(crate) source: String,
+    pub(crate) target: String,
+    pub(crate) amount: i64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Status {
+    #[default]
+    New,
+    Withdrawing,
+    Refused,
+    Approving,
+    Done,
+    Declined,
+    #[serde(rename = "timed out")]
+    TimedOut,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum TransferCall {
+    Start(Order),
+    Withdrawn { result: Result<i64> },
+    Decided { result: Result<bool> },
+    Expire,
+    Pay,
+    Paid { result: Result<i64> },
+}
+
+impl Entity for Transfer {
+    const NAME: &str = "Transfer";
+    const INTERNAL: &[&str] = &["withdrawn", "decided", "expire", "pay", "paid"];
+    type Call = TransferCall;
+
+    fn handle(&mut self, ctx: &mut Context<Self>, call: TransferCall) -> Result<Reply> {
+        use TransferCall::{Decided, Expire, Paid, Pay, Start, Withdrawn};
+        match call {
+            Start(_) if self.status != Status::New => {
+                return Err(Error::refused("this transfer id is already used"));
+            }
+            Start(order) => {
+                let amount = checked(order.amount)?;
+                ctx.send::<Account>(&order.source, AccountCall::Withdraw { amount })
+                    .then(|result| Withdrawn { result });
+                (self.status, self.order, self.caller) = (Status::Withdrawing, order, ctx.defer());
+            }
+            Withdrawn { result: Err(error) } => {
+                self.status = Status::Refused;
+                ctx.refuse(&self.caller, error.reason());
+            }
+            Withdrawn { result: Ok(_) } => {
+                self.status = Status::Approving;
+                ctx.send::<Approval>(ctx.key(), ApprovalCall::Request(self.order.clone()))
+                    .then(|result| Decided { result });
+                ctx.set_timer("timeout", APPROVAL_TIMEOUT, Expire);
+            }
+            Decided { result: Ok(true) } => self.settle(ctx, Status::Done),
+            Decided { .. } => self.settle(ctx, Status::Declined),
+            Expire => self.settle(ctx, Status::TimedOut),
+            Pay => self.pay(ctx),
+            Paid { result: Ok(_) } => ctx.reply(&self.caller, self.status),
+            Paid { result: Err(_) } => ctx.set_timer("pay", Duration::from_secs(1), Pay),
+        }
+        reply(())
+    }
+}
+
+impl Transfer {
+    fn settle(&mut self, ctx: &mut Context<Self>, outcome: Status) {
+        // An approval can arrive after the timeout has refunded the money.
+        if self.status == Status::Approving {
+            self.status = outcome;
+            ctx.cancel("timeout");
+            self.pay(ctx);
+        }
+    }
+
+    fn pay(&self, ctx: &mut Context<Self>) {
+        let Order { source, target, .. } = &self.order;
+        let (amount, is_done) = (self.order.amount, self.status == Status::Done);
+        let payee = if is_done { target } else { source };
+        ctx.send::<Account>(payee, AccountCall::Deposit { amount })
+            .then(|result| TransferCall::Paid { result });
+    }
+}
+
+/// Waits for the outside service, so that the transfer remains free to handle its timeout.
+#[derive(Default, Serialize, Deserialize)]
+struct Approval {}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ApprovalCall {
+    Request(Order),
+}
+
+impl Entity for Approval {
+    const NAME: &str = "Approval";
+    const INTERNAL: &[&str] = &["request"];
+    type Call = ApprovalCall;
+
+    fn handle(&mut self, ctx: &mut Context<Self>, call: ApprovalCall) -> Result<Reply> {
+        let ApprovalCall::Request(order) = call;
+        let mut body = json!(order);
+        body["transfer"] = ctx.key().into();
+        reply(ctx.call(Approve {
+            idempotency_key: ctx.id().to_owned(),
+            body,
+        })?)
+    }
+}
+
+struct Approve {
+    idempotency_key: String,
+    body: Value,
+}
+
+impl Service for Approve {
+    type Response = bool;
+
+    fn call(self) -> Result<bool> {
+        let url = std::env::var("APPROVAL_URL").unwrap_or_default();
+        if url.is_empty() {
+            return Ok(true);
+        }
+        let request = minreq::post(url)
+            .with_header("Content-Type", "application/json")
+            .with_header("Idempotency-Key", self.idempotency_key)
+            .with_body(self.body.to_string())
+            .with_timeout(10);
+        let problem = match request.send().map(|response| response.status_code) {
+            Ok(200..300) => return Ok(true),
+            Ok(403) => return Ok(false),
+            Ok(status) => format!("status {status}"),
+            Err(error) => error.to_string(),
+        };
+        Err(Error::retry(format!(
+            "the approval service failed: {problem}"
+        )))
+    }
+}
+
+fn checked(amount: i64) -> Result<i64> {
+    if !(1..=MAX_AMOUNT).contains(&amount) {
+        let reason = format!("amount {amount}: expected 1 to {MAX_AMOUNT}");
+        return Err(Error::refused(reason));
+    }
+    Ok(amount)
+}
+
+/// Gives each transfer its own id. Generated calls have only four keys, so most would be refused.
+fn deposits_and_transfers(workload: &mut Workload, random: &mut Random) {
+    workload.generate::<Account>(random);
+    if random.chance(0.5) {
+        let order = Order {
+            source: random.name().to_owned(),
+            target: random.name().to_owned(),
+            amount: random.choose(&[1, 2, 5, 50]),
+        };
+        let id = format!("t{}", workload.count());
+        workload.call::<Transfer>(&id, TransferCall::Start(order));
+    }
+}
+
+/// Each request to the mocked service with its decision, by idempotency key.
+type Decisions = BTreeMap<String, (Value, bool)>;
+
+fn unreliable_approval(
+    request: Approve,
+    seen: &mut Decisions,
+    random: &mut Random,
+) -> Result<bool> {
+    let decision = (request.body, random.chance(0.8));
+    let (_, is_approved) = seen.entry(request.idempotency_key).or_insert(decision);
+    if random.chance(0.3) {
+        return Err(Error::retry("the response was lost"));
+    }
+    Ok(*is_approved)
+}
+
+fn money_is_conserved(world: &World) {
+    let mut deposited = 0;
+    for completed in world.calls::<Account>() {
+        if let (AccountCall::Deposit { amount }, Ok(_)) = (completed.call, completed.result) {
+            deposited += amount;
+        }
+    }
+    let accounts = world.entities::<Account>();
+    let held: i64 = accounts.values().map(|account| account.balance).sum();
+    assert!(held == deposited, "{deposited} deposited, {held} held");
+}
+
+fn approved_once(world: &World) {
+    for (id, transfer) in world.entities::<Transfer>() {
+        let approvals = (world.memory::<Decisions>().values())
+            .filter(|(body, is_approved)| body["transfer"] == id && *is_approved)
+            .count();
+        if transfer.status == Status::Done {
+            assert!(approvals == 1, "{id} has {approvals} approvals");
+        }
+    }
+}
