@@ -140,6 +140,14 @@ pub struct Judged {
     pub hash: u64,
 }
 
+impl Judged {
+    /// Creates the result of a run, for an [`AnySubject`] that drives the engine itself.
+    #[must_use]
+    pub const fn new(verdict: Verdict, hash: u64) -> Self {
+        Self { verdict, hash }
+    }
+}
+
 /// The outcome of a run with an optional recorder and a checker.
 type ObservedOutcome<J> = Outcome<(Option<Recorder>, J)>;
 

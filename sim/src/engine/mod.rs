@@ -167,7 +167,7 @@ impl<'a, O: 'a> Engine<'a, O> {
 
     /// Leaves [`Outcome::hash`] at 0. Formatting every event for it takes a fifth of a run.
     #[must_use]
-    pub(crate) fn without_hash(mut self) -> Self {
+    pub fn without_hash(mut self) -> Self {
         self.run.reporter.digest = None;
         self
     }
