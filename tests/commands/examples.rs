@@ -108,7 +108,11 @@ fn the_shop_sells_what_it_has_although_a_server_dies() {
     assert!(ask(0, "till", "buy tea").starts_with("receipt "));
     servers.push(server(2, "smol"));
     assert_eq!(ask(2, "till", "buy tea"), "no tea left");
-    assert!(ask(2, "receipts", "scan").starts_with("pairs 2 of 2 1 tea "));
+    // The till replies before its receipt is stored.
+    wait_for(
+        || ask(2, "receipts", "scan"),
+        |pairs| pairs.starts_with("pairs 2 of 2 1 tea "),
+    );
     let wrong = ask(1, "tills", "buy tea");
     assert_eq!(
         wrong,
