@@ -145,3 +145,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, agent: store/1}
             exp_annotations: {summary: a has used 80% of a quota}
+  - name: Entities are stuck on both replicas of a shard
+    interval: 1m
+    input_series:
+      - {series: 'chatroom_entity_stuck{instance="a", agent="Account/0"}', values: "2x10"}
+      - {series: 'chatroom_entity_stuck{instance="b", agent="Account/0"}', values: "2x10"}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: ChatroomEntitiesStuck
+        exp_alerts:
+          - exp_labels: {severity: warning, agent: Account/0}
+            exp_annotations: {summary: 2 entities of Account/0 can't finish a call}

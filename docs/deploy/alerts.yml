@@ -62,6 +62,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of a quota"
+      - alert: ChatroomEntitiesStuck
+        expr: max without (instance) (chatroom_entity_stuck) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} entities of {{ $labels.agent }} can't finish a call"
       - alert: ChatroomOutOfResources
         expr: increase(chatroom_starved_accepts_total[5m]) > 0
         labels: {severity: warning}
