@@ -459,6 +459,8 @@ def codec_for(hint: Any, enclosing: dict[type, Codec] | None = None) -> Codec:
             return _Choice(hint)
         if dataclasses.is_dataclass(hint):
             return enclosing.get(hint) or _Dataclass(hint, enclosing)
+    if isinstance(hint, str):
+        raise TypeError(f"Python before 3.11 can't resolve {hint!r} here: expected quotes around the whole annotation")
     raise TypeError(f"unsupported type {hint!r}: expected {_SUPPORTED}")
 
 

@@ -3,7 +3,7 @@
 Handing a task to another thread costs more than a trivial handler. So one thread, the *leader*, reads
 a batch of tasks, runs them itself, and writes their answers together. A monitor checks on the leader
 every few milliseconds. If the leader has been in one handler for that long, the monitor sends the
-finished answers and appoints a new leader. Calls of a handler that was slow get a thread each, until
+finished answers and appoints a new leader. Calls of a handler that is often slow get a thread each, until
 the handler has been fast many times in a row. Coroutines run on one event loop, in a further thread.
 """
 
@@ -32,8 +32,8 @@ _TICK = 0.005
 # A handler is slow if it takes longer than this, which is several times the cost of a hand-off.
 _SLOW = 0.0005
 # A preempted process makes any handler look slow once. Each slow call adds `_PENALTY` to its handler's
-# score, up to `_MAX_SCORE`, and each fast call subtracts 1. Above `_PENALTY`, calls are handed off.
-_PENALTY, _MAX_SCORE = 16, 48
+# score, up to `_MAX_SCORE`, and each fast call subtracts 1. Above `_HAND_OFF`, calls are handed off.
+_PENALTY, _HAND_OFF, _MAX_SCORE = 12, 24, 48
 # A thread without work ends after this time.
 _IDLE = 30.0
 # The most bytes that are read at once.
@@ -103,6 +103,9 @@ class Pool:
         self._writing = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._starting_loop = threading.Lock()
+        # Waking the event loop is a system call, so one wake-up starts all of these.
+        self._unstarted: deque[Coroutine[Any, Any, str]] = deque()
+        self._is_spawn_scheduled = False
         # The event loop keeps only weak references to its tasks.
         self._coroutines: set[asyncio.Task[None]] = set()
 
@@ -133,7 +136,7 @@ class Pool:
             if not line.startswith("task\t"):
                 raise ValueError(f"the supervisor sent {line[:40]!r}: expected `task` or `ping`")
             task = parse(line)
-            if self._scores.get((task.type, task.handler), 0) > _PENALTY:
+            if self._scores.get((task.type, task.handler), 0) > _HAND_OFF:
                 self._threads.run(functools.partial(self._run_alone, task))
                 continue
             self._running[id(task)] = task
@@ -166,7 +169,10 @@ class Pool:
         if isinstance(answer, str):
             self._answers.append(answer)
         else:
-            self._event_loop().call_soon_threadsafe(self._spawn, answer)
+            self._unstarted.append(answer)
+            if not self._is_spawn_scheduled:
+                self._is_spawn_scheduled = True
+                self._event_loop().call_soon_threadsafe(self._spawn)
 
     def _score(self, task: Task, change: int) -> None:
         # An update that is lost in a race only delays the decision by a call.
@@ -205,10 +211,13 @@ class Pool:
                 self._threads.run(self._loop.run_forever)
             return self._loop
 
-    def _spawn(self, answer: Coroutine[Any, Any, str]) -> None:
-        coroutine = self._event_loop().create_task(self._await(answer))
-        self._coroutines.add(coroutine)
-        coroutine.add_done_callback(self._coroutines.discard)
+    def _spawn(self) -> None:
+        self._is_spawn_scheduled = False
+        loop = self._event_loop()
+        for _ in range(len(self._unstarted)):
+            coroutine = loop.create_task(self._await(self._unstarted.popleft()))
+            self._coroutines.add(coroutine)
+            coroutine.add_done_callback(self._coroutines.discard)
 
     async def _await(self, answer: Coroutine[Any, Any, str]) -> None:
         self._answer_from_loop(await answer)

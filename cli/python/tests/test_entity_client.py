@@ -1,0 +1,156 @@
+"""The client of entities, with the test as its servers."""
+
+import asyncio
+import copy
+import socket
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+import chatroom
+import chatroom.aio
+
+TIMEOUT = 90
+
+
+class Peer:
+    """The server's end of a client's next connection."""
+
+    def __init__(self, test):
+        self.socket, _ = test.listener.accept()
+        self.socket.settimeout(TIMEOUT)
+        self.input = self.socket.makefile("rb")
+        test.addCleanup(self.close)
+        test.assertEqual([self.read(), self.read()], [["codes"], ["@grid entities"]])
+        self.send("codes")
+        self.send("entities")
+
+    def close(self):
+        self.input.close()
+        self.socket.close()
+
+    def send(self, *fields):
+        message = "\t".join(fields).encode()
+        self.socket.sendall(b"%d-%b" % (len(message), message))
+
+    def read(self):
+        length = b""
+        while (byte := self.input.read(1)).isdigit():
+            length += byte
+        fields = self.input.read(int(length)).decode().split("\t")
+        if fields[0] != "ping":
+            return fields
+        self.send(fields[1], "ok")
+        return self.read()
+
+
+class Dialogues(unittest.TestCase):
+    def setUp(self):
+        # However busy the machine is, the client must not take the test for a server that hangs.
+        patience = mock.patch("chatroom._link._PATIENCE", TIMEOUT)
+        patience.start()
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.listener.settimeout(TIMEOUT)
+        self.servers = [self.listener.getsockname()[1]]
+        self.client = chatroom.Entities(self.servers, timeout=TIMEOUT)
+        self.threads = ThreadPoolExecutor(4)
+        for cleanup in (patience.stop, self.listener.close, self.client.close, self.threads.shutdown):
+            self.addCleanup(cleanup)
+
+    def call(self, **options):
+        return self.threads.submit(self.client.get("T", "k", **options).add, by=1)
+
+    def test_every_retry_is_the_same_call(self):
+        result, peer = self.call(), Peer(self)
+        first = peer.read()
+        for code in ("pending", "unavailable", "uncertain", None):
+            peer.send(first[1], code, "why") if code else peer.close()
+            peer = peer if code == "pending" else Peer(self)
+            self.assertEqual(peer.read(), first)
+        peer.send(first[1], "ok", "7")
+        self.assertEqual(result.result(), 7)
+
+    def test_a_waiting_call_delays_no_other_and_stays_the_oldest(self):
+        slow, peer = self.call(), Peer(self)
+        self.assertEqual(peer.read()[7:], ["1", "1"])
+        fast = self.call()
+        self.assertEqual(peer.read()[7:], ["2", "1"])
+        peer.send("2", "refused", "no")
+        self.assertIsInstance(fast.exception(), chatroom.Refused)
+        peer.send("1", "ok", "null")
+        self.assertIsNone(slow.result())
+        self.call()
+        self.assertEqual(peer.read()[7:], ["3", "3"])
+        peer.send("3", "ok", "null")
+
+    def test_a_refusal_of_a_retry_is_uncertain_only_if_an_attempt_may_have_counted(self):
+        for code, error in [("unavailable", chatroom.FullError), ("uncertain", chatroom.UncertainError)]:
+            result = self.call(idempotency_key="once")
+            for answer in (code, "full"):
+                peer = Peer(self)
+                request = peer.read()
+                self.assertEqual(request[6:], ["once", "0", "0"])
+                peer.send(request[1], answer, "why")
+            self.assertIsInstance(result.exception(), error)
+            self.client.close()
+
+    def test_a_copy_has_another_identity(self):
+        identities = set()
+        for client in (self.client, copy.deepcopy(self.client)):
+            with client:
+                result, peer = self.threads.submit(client.get("T", "k").add), Peer(self)
+                identities.add(peer.read()[6])
+                peer.send("1", "ok", "1")
+                result.result()
+        self.assertEqual(len(identities), 2)
+
+    def test_wrong_input_is_not_sent(self):
+        for attempt in (
+            self.client.get("T", "a\tb").add,
+            self.client.get("T", "k", idempotency_key="").add,
+            lambda: self.client.get("T", "k").add(1),
+            lambda: self.client.events("T", "k", after=-1),
+        ):
+            self.assertRaises(chatroom.InvalidError, attempt)
+
+    def test_events_resume_after_the_last_one(self):
+        def follow():
+            with self.client.events("T", "k", after=None) as events:
+                found = [next(events) for _ in range(3)]
+                self.assertRaises(chatroom.ExpiredError, next, events)
+                return [(event.number, event.value) for event in found], events.last
+
+        result = self.threads.submit(follow)
+        for dialogue in ({"now": "ok\t4", "4": "ok\t6\t50\t60"}, {"6": "ok\t7\t70", "7": "expired\tgone"}):
+            peer = Peer(self)
+            for after, reply in dialogue.items():
+                request = peer.read()
+                self.assertEqual(request[4], after)
+                peer.send(request[1], reply)
+            peer.close()
+        self.assertEqual(result.result(), ([(5, 50), (6, 60), (7, 70)], 7))
+
+    def test_a_cancelled_task_leaves_the_connection_to_the_others(self):
+        async def calls():
+            async with chatroom.aio.Entities(self.servers, timeout=TIMEOUT) as client:
+                first, second = (asyncio.create_task(client.get("T", key).add()) for key in "ab")
+                peer = await asyncio.to_thread(Peer, self)
+                tags = [(await asyncio.to_thread(peer.read))[1] for _ in range(2)]
+                first.cancel()
+                await asyncio.wait([first])
+                for tag in tags:
+                    peer.send(tag, "ok", tag)
+                return await second
+
+        self.assertEqual(asyncio.run(calls()), 2)
+
+    def test_large_calls_and_large_replies_do_not_block_each_other(self):
+        async def calls():
+            async with chatroom.aio.Entities(self.servers, timeout=TIMEOUT) as client:
+                return await asyncio.gather(*(client.get("T", "k").echo(text="x" * 250_000) for _ in range(80)))
+
+        result, peer = self.threads.submit(asyncio.run, calls()), Peer(self)
+        for _ in range(80):
+            request = peer.read()
+            peer.send(request[1], "ok", request[5])
+        self.assertEqual([len(reply["text"]) for reply in result.result()], [250_000] * 80)

@@ -1,0 +1,165 @@
+"""Handlers and their effects under `chatroom.Harness`, including those of the examples."""
+
+# An entity's defaults are copied for each key.
+# ruff: noqa: RUF012
+
+import asyncio
+import runpy
+import unittest
+from pathlib import Path
+
+import chatroom
+
+EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
+BANK = runpy.run_path(str(EXAMPLES / "bank/bank.py"))
+Account, Transfer = BANK["Account"], BANK["Transfer"]
+Limiter = runpy.run_path(str(EXAMPLES / "limiter/limiter.py"))["Limiter"]
+
+
+@chatroom.entity
+class Notes:
+    notes: list[str] = []
+    # What `act` does.
+    _action = None
+
+    def act(self, ctx):
+        return self._action(ctx)
+
+    async def add(self, ctx, note: str) -> list[str]:
+        await asyncio.sleep(0)
+        self.notes.append(note)
+        return self.notes
+
+    def answered(self, ctx, result: chatroom.Result[str], prefix: str = "") -> None:
+        self.notes.append(prefix + (result.value if result.ok else result.error))
+
+
+class Effects(unittest.TestCase):
+    def setUp(self):
+        self.harness = chatroom.Harness(Notes)
+
+    def act(self, action):
+        Notes._action = action
+        return self.harness.start(Notes, "a").act()
+
+    def notes(self):
+        state = self.harness.state(Notes, "a")
+        return state and state.notes
+
+    def test_keys_do_not_share_a_mutable_default(self):
+        self.assertEqual([self.harness.get(Notes, key).add(key) for key in "aba"], [["a"], ["b"], ["a", "a"]])
+
+    def test_reading_a_new_entity_stores_nothing(self):
+        self.assertEqual(self.act(lambda entity, ctx: (ctx.key, entity.notes)).result(0), ["a", []])
+        self.assertIsNone(self.notes())
+
+    def test_a_mistake_fails_its_own_call_without_any_effect(self):
+        for message, mistake in {
+            r"Notes.notes\[0\]: expected a string": lambda entity, ctx: entity.notes.append(1),
+            "Notes.nots: expected a field": lambda entity, ctx: setattr(entity, "nots", []),
+            "state of Notes: expected at most": lambda entity, ctx: entity.notes.append("é" * 140_000),
+            "Notes.add.note: expected a string": lambda entity, ctx: ctx.send(Notes, "b").add(1),
+            "Notes.add.note: missing": lambda entity, ctx: ctx.after(1).add(),
+            "Notes.ad does not exist": lambda entity, ctx: ctx.after(1).ad(""),
+            "key: expected": lambda entity, ctx: ctx.send(Notes, "a\tb").add(""),
+            "then=Notes.add": lambda entity, ctx: ctx.ask("kv", "get", then=entity.add),
+            "answered.x: unknown": lambda entity, ctx: ctx.ask("kv", "get", then=entity.answered, context={"x": 1}),
+            "without tabs": lambda entity, ctx: ctx.ask("kv", "a\nb"),
+            "ctx.after: expected 0 to": lambda entity, ctx: ctx.after(float("nan")),
+            "effects of the call": lambda entity, ctx: [ctx.publish("x" * 250_000) for _ in range(5)],
+            "after ctx.defer": lambda entity, ctx: ctx.defer(),
+            "a call of ctx.defer": lambda entity, ctx: chatroom.LATER,
+        }.items():
+            with self.subTest(message), self.assertRaisesRegex(Exception, message):
+                self.act(lambda entity, ctx, mistake=mistake: ctx.publish("early") or mistake(entity, ctx))
+        self.assertEqual(self.harness.events(Notes, "a"), [])
+        self.assertEqual(self.harness.get(Notes, "a").add("fine"), ["fine"])
+
+    def test_only_named_timers_replace_each_other(self):
+        def set_timers(_, ctx):
+            for seconds, name in [(3, None), (2, None), (1, "replaced"), (4, "replaced"), (1, "cancelled")]:
+                ctx.after(seconds, name).add(str(seconds))
+            ctx.cancel("cancelled")
+
+        self.act(set_timers)
+        self.harness.advance(3.999)
+        self.assertEqual(self.notes(), ["2", "3"])
+        self.harness.advance(0.001)
+        self.assertEqual(self.notes(), ["2", "3", "4"])
+
+    def test_a_callback_gets_its_result_and_context(self):
+        for prefix in "12":
+            self.act(lambda entity, ctx, p=prefix: ctx.ask("kv", "get", then=entity.answered, context={"prefix": p}))
+        self.assertEqual(self.harness.sent, [chatroom.Sent("kv", text="get")] * 2)
+        self.harness.sent[1].refuse("no")
+        self.harness.sent[0].reply("yes")
+        self.assertEqual(self.notes(), ["2no", "1yes"])
+
+    def test_deleting_ends_timers_and_deferred_calls(self):
+        waiting = self.act(lambda entity, ctx: entity.notes.append(ctx.defer()) or ctx.after(1).add("late"))
+        self.act(lambda entity, ctx: ctx.delete())
+        self.harness.advance(2)
+        self.assertIsNone(self.notes())
+        self.assertIsInstance(waiting.exception(0), chatroom.FailedError)
+
+    def test_a_retry_keeps_its_id_and_its_place(self):
+        attempts = []
+
+        def flaky(entity, ctx):
+            entity.notes.append("first")
+            attempts.append((ctx.id, ctx.now))
+            if len(attempts) < 3:
+                raise chatroom.Retry
+
+        self.act(flaky)
+        with self.assertRaises(chatroom.UncertainError):
+            self.harness.get(Notes, "a").add("second")
+        self.harness.advance(0.3)
+        self.assertEqual((self.notes(), attempts), (["first", "second"], attempts[:1] * 3))
+
+    def test_an_older_state_is_upgraded_once_and_a_newer_one_is_left_alone(self):
+        @chatroom.entity(version=2, upgrade=lambda state, version: {"cents": 100 * state["euros"]})
+        class Purse:
+            cents: int = 0
+
+            def get(self, ctx) -> int:
+                return self.cents
+
+        harness = chatroom.Harness(Purse)
+        harness.set_state(Purse, "old", {"euros": 2}, version=1)
+        self.assertEqual([harness.get(Purse, "old").get() for _ in range(2)], [200, 200])
+        harness.set_state(Purse, "new", {}, version=3)
+        with self.assertRaisesRegex(ValueError, "a version up to 2, got 3"):
+            harness.get(Purse, "new").get()
+
+
+class Examples(unittest.TestCase):
+    def test_a_transfer_conserves_money_however_it_ends(self):
+        for delay, is_approved, outcome, balances in [
+            (0, True, "done", [7, 3]),
+            (0, False, "declined", [10, 0]),
+            (60, True, "timed out", [10, 0]),
+        ]:
+            harness = chatroom.Harness(Account, Transfer)
+            harness.get(Account, "ann").deposit(10)
+            reply = harness.start(Transfer, "t").start("ann", "bob", 3)
+            harness.advance(delay)
+            harness.sent[0].reply(is_approved)
+            harness.advance(60)
+            self.assertEqual(reply.result(0), outcome)
+            self.assertEqual([harness.get(Account, key).get() for key in ("ann", "bob")], balances)
+
+    def test_a_transfer_needs_funds_and_a_new_id(self):
+        transfer = chatroom.Harness(Account, Transfer).get(Transfer, "t")
+        for reason in ("insufficient funds", "already used"):
+            with self.assertRaisesRegex(chatroom.Refused, reason):
+                transfer.start("ann", "bob", 3)
+
+    def test_the_limiter_refills_and_forgets(self):
+        harness = chatroom.Harness(Limiter)
+        limiter = harness.get(Limiter, "ann")
+        self.assertEqual([limiter.acquire().allowed for _ in range(11)], [True] * 10 + [False])
+        harness.advance(limiter.acquire(3).retry_after)
+        self.assertEqual([limiter.acquire(3).allowed, limiter.acquire().allowed], [True, False])
+        harness.advance(10)
+        self.assertIsNone(harness.state(Limiter, "ann"))

@@ -1,0 +1,158 @@
+"""The worker process, with the test as its supervisor."""
+
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+TIMEOUT = 90
+APPLICATION = """
+import asyncio, sys, threading, chatroom
+
+released, blocked = threading.Event(), threading.Event()
+crowd = threading.Barrier(300)
+
+@chatroom.entity
+class T:
+    n: int = 0
+
+    def add(self, ctx, by: int = 1) -> int:
+        self.n += by
+        return self.n
+
+    def echo(self, ctx, value):
+        return value
+
+    def spin(self, ctx):
+        while True:
+            pass
+
+    def meet(self, ctx):
+        crowd.wait()
+
+    async def meet_async(self, ctx):
+        await asyncio.to_thread(crowd.wait)
+
+    async def block(self, ctx):
+        blocked.set()
+        released.wait()
+
+    def await_block(self, ctx):
+        blocked.wait()
+
+    def release(self, ctx):
+        released.set()
+
+    def boom(self, ctx):
+        raise ValueError("two\\nlines")
+
+    def leave(self, ctx):
+        sys.exit(3)
+
+    async def cancelled(self, ctx):
+        raise asyncio.CancelledError
+
+    @chatroom.internal
+    def hidden(self, ctx): ...
+
+    def back(self, ctx, result: chatroom.Result[int]): ...
+"""
+
+
+def task(handler, arguments="{}", state="", origin="client", number=1, result=""):
+    fields = ["task", number, "T", f"k{number}", f"id{number}", 0, 0, origin, handler, arguments, state, result]
+    return "\t".join(map(str, fields)).rstrip("\t")
+
+
+class Worker(unittest.TestCase):
+    def start(self, source=APPLICATION, hello="hello 1 T"):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        file, self.log = Path(folder.name, "app.py"), Path(folder.name, "log")
+        file.write_text(source)
+        self.socket, theirs = socket.socketpair()
+        self.socket.settimeout(TIMEOUT)
+        self.lines = self.socket.makefile(encoding="utf-8")
+        with theirs, self.log.open("w") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", "chatroom._worker", file],
+                stdin=theirs,
+                stderr=log,
+                cwd=Path(__file__).resolve().parents[1],
+                env={**os.environ, "CHATROOM_WORKER": "serve"},
+            )
+        for cleanup in (self.socket.close, self.lines.close, self.process.wait, self.process.kill):
+            self.addCleanup(cleanup)
+        self.assertEqual(self.ask(), hello)
+
+    def ask(self, *lines):
+        """Sends any lines, and returns the next answer with spaces for tabs."""
+        if lines:
+            self.socket.sendall("\n".join([*lines, ""]).encode())
+        return self.lines.readline().rstrip("\n").replace("\t", " ")
+
+    def test_answers(self):
+        self.start()
+        long = '"' + "é\u2028" * 50_000 + '"'
+        for line, answer in [
+            (task("add", state='{"n":1,"new":2}'), 'done 1 return ok 2 state {"n":2,"new":2}'),
+            (task("echo", f'{{"value":{long}}}'), f"done 1 return ok {long}"),
+            (task("add", '{"by":"1"}'), "done 1 return invalid by: expected an integer, got '1'"),
+            (task("add", '{"b\\ty":1}'), "done 1 return invalid b y: unknown field, expected by"),
+            (task("add", "[]"), "done 1 return invalid arguments: expected an object"),
+            (task("add", "[" * 100_000), "done 1 return invalid arguments: expected JSON"),
+            (task("echo", '{"value":' + "[" * 64 + "]" * 64 + "}"), "done 1 return invalid arguments: expected at"),
+            (task("hidden"), "done 1 return not-found"),
+            (task("back"), "done 1 return not-found"),
+            (task("__init__"), "done 1 return not-found"),
+            (task("hidden", origin="timer"), "done 1 return ok null"),
+            (task("back", origin="callback", result="ok\t1"), "done 1 return ok null"),
+            (task("back", origin="callback", result="ok\t[]"), "again 1 result: expected an integer"),
+            (task("newer", origin="entity"), "again 1 T has no handler 'newer'"),
+            (task("add", '{"newer":1}', origin="entity"), "again 1 newer: unknown field"),
+            (task("add", state='{"n":""}'), "again 1 the state is unreadable: T.n"),
+            (task("add", state='{"$version":2}'), "again 1 the state is unreadable"),
+            (task("leave"), "done 1 return failed SystemExit: 3"),
+            (task("cancelled"), "done 1 return failed CancelledError"),
+        ]:
+            self.assertEqual(self.ask(line)[: len(answer)], answer)
+
+    def test_an_exception_is_logged_once(self):
+        self.start()
+        for _ in range(2):
+            self.assertEqual(self.ask(task("boom")), "done 1 return failed ValueError: two lines")
+        self.assertRegex(self.log.read_text(), r"^error in T.boom, key 'k1', call id1:\nTraceback.*\n.*app.py.*in boom")
+        self.assertEqual(self.log.read_text().count("Traceback"), 1)
+
+    def test_an_endless_loop_holds_up_neither_its_batch_nor_the_exit(self):
+        self.start()
+        first = self.ask(task("release"), task("spin", number=2), task("release", number=3), "ping")
+        self.assertEqual({first, self.ask(), self.ask()}, {"done 1 return ok null", "done 3 return ok null", "pong"})
+        self.socket.shutdown(socket.SHUT_RDWR)
+        self.assertEqual(self.process.wait(TIMEOUT), 0)
+
+    def test_hundreds_of_slow_calls_run_at_once(self):
+        self.start()
+        for handler in ("meet", "meet_async"):
+            answers = [self.ask(*(task(handler, number=n) for n in range(300)))] + [self.ask() for _ in range(299)]
+            self.assertCountEqual(answers, [f"done {n} return ok null" for n in range(300)])
+
+    def test_a_blocked_event_loop_withholds_the_pong(self):
+        self.start()
+        self.assertEqual(self.ask(task("block"), task("await_block", number=2)), "done 2 return ok null")
+        self.assertEqual(self.ask("ping", task("await_block", number=3)), "done 3 return ok null")
+        self.assertIn("pong", [self.ask(task("release", number=4)), self.ask(), self.ask()])
+
+    def test_a_file_that_does_not_load_is_explained(self):
+        for source, message in [
+            ("", "has no entity type"),
+            ("def", "SyntaxError"),
+            ("import chatroom\n@chatroom.entity\nclass T:\n    n: int", "T.n: expected a default"),
+        ]:
+            self.start(source, hello="")
+            self.assertEqual(self.process.wait(TIMEOUT), 1)
+            self.assertIn(message, self.log.read_text())
+            self.assertNotIn("_entities", self.log.read_text())
