@@ -348,6 +348,7 @@ fn connections_without_a_valid_certificate_are_refused() {
                 "chatroom_peer_removed",
                 "chatroom_used_bytes",
                 "chatroom_quota_bytes",
+                "chatroom_entity_stuck",
             ];
             let of_all = |name: &&str| name.starts_with("chatroom_") && !replicated.contains(name);
             for name in names.filter(of_all) {

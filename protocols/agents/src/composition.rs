@@ -4,7 +4,7 @@
 //! the configuration connects to the agents that receive its messages.
 
 use crate::agent::AgentType;
-use crate::keys::BUCKETS;
+use crate::keys::{BUCKETS, ENTITY_BUCKETS};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -357,6 +357,13 @@ impl Composition {
                      [\"{words}\"] to do without it, or remove shards"
                 );
                 check.add("shards", shards, problem);
+            }
+            Some(shards) if kind.is_entity() && shards > ENTITY_BUCKETS.into() => {
+                check.add(
+                    "shards",
+                    shards,
+                    format!("expected 1 to {ENTITY_BUCKETS} for an entity type"),
+                );
             }
             None if !agent.without.is_empty() => {
                 let problem = "only an agent with shards does without messages".into();

@@ -7,7 +7,7 @@
 
 use crate::agent::{AgentType, BucketAddress, Key};
 use crate::format::Format;
-use crate::keys::{GroupId, bucket_of};
+use crate::keys::{GroupId, bucket_of, entity_bucket_of};
 use crate::settings::{Settings, Target};
 use crate::table::{Group, Register, TABLE, Table, TableEntry};
 use crate::types::{Respelled, Store, unframe};
@@ -290,6 +290,7 @@ fn bucket(kind: &AgentType, name: &str, format: Format, message: &[u8]) -> Optio
         return Some(buckets.canonical);
     }
     match kind.call(name, "key", || (kind.key)(message))? {
+        Key::One(key) if kind.is_entity() => Some(entity_bucket_of(key)),
         Key::One(key) => Some(bucket_of(key)),
         Key::All => None,
     }

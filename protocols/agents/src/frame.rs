@@ -64,8 +64,9 @@ pub(crate) enum Item<'a> {
     /// The leader of `group`, which has sessions with `links` servers, asks the receiver to take
     /// over as leader. A receiver with fewer sessions declines.
     Offer { group: GroupId, links: u32 },
-    /// The entity types whose handlers the sender can run now.
-    EntityTypes(Vec<String>),
+    /// The groups of entities whose calls the sender can run now: it has a worker for their type,
+    /// and a replica that follows the log.
+    Runnable(Vec<GroupId>),
 }
 
 /// The handshake in which a server describes itself to a peer.
@@ -139,9 +140,9 @@ impl<'a> Item<'a> {
                 out.number(*group);
                 out.number((*links).into());
             }
-            Self::EntityTypes(types) => {
+            Self::Runnable(groups) => {
                 out.push(60);
-                out.list(types, |out, name| out.bytes(name.as_bytes()));
+                out.numbers(groups);
             }
             Self::Follows(group) => {
                 out.push(4);
@@ -221,7 +222,7 @@ impl<'a> Item<'a> {
             },
             8 => Self::Elects(from.number()?, from.flag()?),
             9 => Self::Format(Format::read(from)?),
-            60 => Self::EntityTypes(from.list(|from| from.text().map(String::from))?),
+            60 => Self::Runnable(from.numbers()?),
             40 => Self::Listed(from.small()?),
             41 => Self::Offer {
                 group: from.number()?,

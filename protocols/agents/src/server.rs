@@ -209,8 +209,9 @@ struct Peer {
     /// The groups whose replicas on the peer are electing a leader. This server's own entry lists
     /// its local ones.
     electing: BTreeSet<GroupId>,
-    /// The entity types whose handlers the peer can run.
-    entity_types: BTreeSet<String>,
+    /// The groups of entities whose calls the peer can run. This server's own entry lists those
+    /// that it has announced.
+    runnable: Vec<GroupId>,
     /// The encoded items of the next frame to the peer.
     frame: Vec<u8>,
     backlog: Backlog,

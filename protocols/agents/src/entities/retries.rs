@@ -150,9 +150,20 @@ impl Entities {
         }
     }
 
-    pub(super) fn forget_client(&mut self, client: &str) {
+    /// Drops a client's records, unless one of its calls has yet to end: a retry of a call that is
+    /// parked for days must not join the mailbox again.
+    pub(super) fn expire_client(&mut self, turn: &Turn<'_>, client: &str) {
+        let prefix = Kind::Result.key(client);
+        let is_waiting = (self.records.starting_at(&prefix))
+            .take_while(|record| record.key.starts_with(&prefix))
+            .filter_map(|mut record| Outcome::read(&mut record.value))
+            .any(|outcome| outcome.result.is_empty());
+        if is_waiting {
+            let oldest = self.records.read(&Kind::Client.key(client), Read::number);
+            return self.remember_client(turn, client, oldest.unwrap_or(0));
+        }
         self.records.remove(&Kind::Client.key(client));
-        self.records.remove_all(&Kind::Result.key(client));
+        self.records.remove_all(&prefix);
     }
 
     /// Stores a result under the key `record`, and sends it to the attempts that wait for it. Does

@@ -38,6 +38,15 @@ fn an_idempotency_key_lasts_a_day_and_belongs_to_one_call_of_one_entity() {
 }
 
 #[test]
+fn an_idempotency_key_lasts_as_long_as_its_call_waits() {
+    let host = &mut Alone::default();
+    ask(host, "call|ann|add|{}|k|0|0");
+    host.wait(HOUR.times(72));
+    ask(host, "call|ann|add|{}|k|0|0");
+    assert_eq!(host.agent.count_calls(), 1);
+}
+
+#[test]
 fn a_client_keeps_only_its_last_result_and_a_late_copy_is_refused() {
     let host = &mut Alone::default();
     let used = [1, 2, 3].map(|number| {

@@ -83,7 +83,7 @@ impl Entities {
             } else if Kind::Stream.is_kind_of(&record) {
                 self.remove_stream(owner);
             } else if Kind::Client.is_kind_of(&record) {
-                self.forget_client(owner);
+                self.expire_client(turn, owner);
             } else {
                 self.records.remove(&record);
             }

@@ -43,7 +43,7 @@ impl Agents {
                 } => self.handle_outcome(cx.now(), peer, number, status, body),
                 Item::Format(format) => self.adopt_format(cx, format),
                 Item::Listed(servers) => session.listed = Some(servers),
-                Item::EntityTypes(types) => session.entity_types = types.into_iter().collect(),
+                Item::Runnable(groups) => session.runnable = groups,
                 Item::Offer { group, links } => self.handle_offer(cx, peer, group, links),
                 Item::Hello(hello) => {
                     self.gateway.last_hello_at = cx.now();

@@ -284,7 +284,7 @@ impl Flawed {
                 | Item::BackupCall { .. }
                 | Item::BackupOutcome { .. }
                 | Item::Format(_)
-                | Item::EntityTypes(_)
+                | Item::Runnable(_)
                 | Item::Done { .. }) => item.write(&mut out),
             }
         }

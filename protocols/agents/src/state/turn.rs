@@ -340,6 +340,16 @@ impl State {
     fn send(&mut self, scope: Scope<'_>, id: u16, route: &str, body: &[u8], effects: &mut Effects) {
         let settings = Arc::clone(&self.settings);
         let Some(targets) = settings.routes.get(scope.agent.kind.route_name(route)) else {
+            // The route was removed after the server had checked it, and a callback may be waiting.
+            if scope.agent.kind.is_entity() {
+                let own = Address::new(Origin::Agent(bucket_address(scope, id), route.into()));
+                self.answer(
+                    id,
+                    &own,
+                    Some("error the route was removed".into()),
+                    effects,
+                );
+            }
             let known = Vec::from_iter(settings.routes.keys().take(20));
             return effects.warn(format!("a message by the route {route:?} is dropped: the grid's file gives it the routes {known:?}"));
         };

@@ -356,6 +356,24 @@ mod tests {
     }
 
     #[test]
+    fn the_buckets_of_entities_spread_over_the_shards() {
+        let keys = (0..5_000_u32).map(u32::to_le_bytes);
+        let used = BTreeSet::from_iter(keys.map(|key| crate::keys::entity_bucket_of(&key)));
+        let mut homes = vec![0; BUCKETS.into()];
+        for shards in [2, 3, 4, 8, 5, 16] {
+            homes = distribute(&homes, shards);
+            let mut counts = vec![0_usize; shards];
+            for bucket in &used {
+                counts[usize::from(homes[usize::from(*bucket)])] += 1;
+            }
+            assert!(
+                counts.iter().all(|count| count.abs_diff(64 / shards) <= 2),
+                "{counts:?}"
+            );
+        }
+    }
+
+    #[test]
     fn few_buckets_move_and_all_shards_have_as_many() {
         let mut homes = vec![0; BUCKETS.into()];
         for (shards, moved) in [

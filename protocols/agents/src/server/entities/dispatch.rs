@@ -103,18 +103,16 @@ impl Agents {
                 replica.state.changed = None;
             }
         }
-        let (directory, types) = (&self.directory, &self.entities.supervisors.types);
-        for agent in types.iter().filter_map(|name| directory.find_entity(name)) {
-            for group in directory.groups_of(directory.agents[agent].id) {
-                if self.executes(group)
-                    && let Some(replica) = &mut self.replicas[group]
-                {
-                    let (id, changed) = (directory.group(group).id, replica.state.take_changed());
-                    self.entities
-                        .dispatcher
-                        .backlog
-                        .extend(changed.into_iter().map(|bucket| (id, bucket)));
-                }
+        for &id in &self.peers[self.id as usize].runnable {
+            if let Some(group) = self.directory.find_group(id)
+                && self.executes(group)
+                && let Some(replica) = &mut self.replicas[group]
+            {
+                let changed = replica.state.take_changed().into_iter();
+                self.entities
+                    .dispatcher
+                    .backlog
+                    .extend(changed.map(|bucket| (id, bucket)));
             }
         }
     }

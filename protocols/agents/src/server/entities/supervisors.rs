@@ -10,6 +10,7 @@ use super::dispatch::Task;
 use crate::entities::syntax::{Failure, Fields};
 use crate::format::Format;
 use crate::frame::Item;
+use crate::replica::Replica;
 use crate::server::{Agents, Cx};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -24,8 +25,8 @@ const MAX_SILENCE: u32 = 6;
 #[derive(Debug, Default)]
 pub(super) struct Supervisors {
     pub(super) by_client: BTreeMap<Conn, Supervisor>,
-    /// The entity types for which a supervisor takes tasks, as the peers were last told.
-    pub(super) types: BTreeSet<String>,
+    /// The entity types for which a supervisor takes tasks.
+    types: BTreeSet<String>,
     have_changed: bool,
 }
 
@@ -116,50 +117,59 @@ impl EntityHost {
 }
 
 impl Agents {
-    /// Tells all peers if the types that this server can run have changed.
+    /// Finds the replica groups whose calls this server can run, and tells the peers of a change.
     pub(super) fn announce_supervisors(&mut self, cx: &mut Cx<'_>) {
-        let supervisors = &mut self.entities.supervisors;
-        if !core::mem::take(&mut supervisors.have_changed) {
-            return;
+        let (directory, supervisors) = (&self.directory, &mut self.entities.supervisors);
+        if core::mem::take(&mut supervisors.have_changed) {
+            let active = supervisors
+                .by_client
+                .values()
+                .filter(|supervisor| supervisor.is_active());
+            supervisors.types = active
+                .flat_map(|supervisor| supervisor.types.clone())
+                .collect();
         }
-        let active = supervisors
-            .by_client
-            .values()
-            .filter(|supervisor| supervisor.is_active());
-        supervisors.types = active
-            .flat_map(|supervisor| supervisor.types.clone())
-            .collect();
-        for peer in 0..self.peers.len() as u32 {
-            self.send_entity_types(cx, peer);
-        }
-    }
-
-    /// Tells a peer that has just connected which types this server can run, if any.
-    pub(in crate::server) fn introduce_supervisors(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        if self.entities.supervisors.are_present() {
-            self.send_entity_types(cx, peer);
-        }
-    }
-
-    fn send_entity_types(&mut self, cx: &mut Cx<'_>, peer: u32) {
-        if self.peers[peer as usize].is_up && cx.version_of(peer) >= Format::V2 as u32 {
-            let types = self.entities.supervisors.types.iter().cloned().collect();
-            self.push(cx, peer, &Item::EntityTypes(types));
-        }
-    }
-
-    /// Returns the server that should run the calls of a replica group: its leader if that has a
-    /// supervisor for the type, and otherwise the first voter that has one.
-    pub(super) fn executor(&self, group: usize) -> Option<u32> {
-        let name = &*self.directory.agent_of(group).name;
-        let voters = self.directory.group(group).voters.iter().copied();
-        self.leader(group).into_iter().chain(voters).find(|server| {
-            if *server == self.id {
-                self.entities.supervisors.types.contains(name)
-            } else {
-                self.peers[*server as usize].entity_types.contains(name)
+        let runnable = (supervisors.types.iter())
+            .filter_map(|name| directory.find_entity(name))
+            .flat_map(|agent| directory.groups_of(directory.agents[agent].id))
+            .filter(|group| {
+                self.replicas[*group]
+                    .as_ref()
+                    .is_some_and(Replica::follows_log)
+            })
+            .map(|group| directory.group(group).id);
+        let announced = &mut self.peers[self.id as usize].runnable;
+        if !runnable.clone().eq(announced.iter().copied()) {
+            *announced = runnable.collect();
+            for peer in 0..self.peers.len() as u32 {
+                self.send_runnable(cx, peer);
             }
-        })
+        }
+    }
+
+    /// Tells a peer that has just connected whose calls this server can run, if any.
+    pub(in crate::server) fn introduce_supervisors(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        if !self.peers[self.id as usize].runnable.is_empty() {
+            self.send_runnable(cx, peer);
+        }
+    }
+
+    fn send_runnable(&mut self, cx: &mut Cx<'_>, peer: u32) {
+        if self.peers[peer as usize].is_up && cx.version_of(peer) >= Format::V2 as u32 {
+            let groups = self.peers[self.id as usize].runnable.clone();
+            self.push(cx, peer, &Item::Runnable(groups));
+        }
+    }
+
+    /// Returns the server that should run the calls of a replica group: its leader if that can,
+    /// and otherwise the first voter that can.
+    pub(super) fn executor(&self, index: usize) -> Option<u32> {
+        let group = self.directory.group(index);
+        let mut candidates = self
+            .leader(index)
+            .into_iter()
+            .chain(group.voters.iter().copied());
+        candidates.find(|server| self.peers[*server as usize].runnable.contains(&group.id))
     }
 
     /// Returns an entity type of which this server has a replica, but for which it has no

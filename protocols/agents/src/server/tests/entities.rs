@@ -166,6 +166,29 @@ fn subscribers_get_an_event_at_servers_with_and_without_a_replica() {
 }
 
 #[test]
+fn metrics_count_a_stuck_call() {
+    let mut grid = Grid::with_entities();
+    let (client, supervisor) = (grid.greet(0), grid.supervise(1));
+    grid.exchange(client, "call|a|A|ann|h|{}|c|1|1");
+    grid.exchange(supervisor, "again|1|not now");
+    let gauges = grid.nodes[&1].protocol().entity_gauges();
+    let totals = gauges.map(|gauge| {
+        (
+            gauge.name,
+            gauge.values.iter().map(|(_, count)| count).sum(),
+        )
+    });
+    assert_eq!(
+        Vec::from_iter(totals),
+        [
+            ("entity_keys", 0_u64),
+            ("entity_calls", 1),
+            ("entity_stuck", 1)
+        ]
+    );
+}
+
+#[test]
 fn a_client_can_not_forge_a_result() {
     let mut grid = Grid::with_entities();
     let (client, supervisor) = (grid.greet(1), grid.supervise(1));
