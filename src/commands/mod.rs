@@ -34,6 +34,8 @@ mod client_options;
 #[cfg(feature = "tools")]
 mod completions;
 #[cfg(all(unix, feature = "tools"))]
+mod entity;
+#[cfg(all(unix, feature = "tools"))]
 mod irc;
 #[cfg(all(unix, feature = "tools"))]
 mod kv;
@@ -46,7 +48,11 @@ mod programs;
 #[cfg(feature = "tools")]
 mod replay;
 #[cfg(all(unix, feature = "tools"))]
+mod run;
+#[cfg(all(unix, feature = "tools"))]
 mod talk;
+#[cfg(all(unix, feature = "tools"))]
+mod test;
 #[cfg(all(unix, feature = "tools"))]
 mod top;
 #[cfg(all(unix, feature = "tools"))]
@@ -70,6 +76,10 @@ pub(crate) enum Command {
     #[cfg(unix)]
     Status(status::Status),
     #[cfg(all(unix, feature = "tools"))]
+    Run(Box<run::Run>),
+    #[cfg(all(unix, feature = "tools"))]
+    Test(test::Test),
+    #[cfg(all(unix, feature = "tools"))]
     Up(up::Up),
     #[cfg(all(unix, feature = "tools"))]
     Top(top::Top),
@@ -79,6 +89,8 @@ pub(crate) enum Command {
     Irc(irc::Irc),
     #[cfg(all(unix, feature = "tools"))]
     Ask(ask::Ask),
+    #[cfg(all(unix, feature = "tools"))]
+    Entity(entity::Entity),
     #[cfg(all(unix, feature = "tools"))]
     Kv(kv::Kv),
     #[cfg(all(unix, feature = "tools"))]
@@ -121,6 +133,10 @@ impl Command {
             #[cfg(unix)]
             Self::Status(status) => status.run(),
             #[cfg(all(unix, feature = "tools"))]
+            Self::Run(run) => run.run(),
+            #[cfg(all(unix, feature = "tools"))]
+            Self::Test(test) => test.run(),
+            #[cfg(all(unix, feature = "tools"))]
             Self::Up(up) => up.run(),
             #[cfg(all(unix, feature = "tools"))]
             Self::Top(top) => top.run(),
@@ -130,6 +146,8 @@ impl Command {
             Self::Irc(irc) => irc.run(),
             #[cfg(all(unix, feature = "tools"))]
             Self::Ask(ask) => ask.run(),
+            #[cfg(all(unix, feature = "tools"))]
+            Self::Entity(entity) => entity.run(),
             #[cfg(all(unix, feature = "tools"))]
             Self::Kv(kv) => kv.run(),
             #[cfg(all(unix, feature = "tools"))]

@@ -448,7 +448,7 @@ fn a_plan_names_its_protocol() {
     assert!(text(&replayed.stderr).starts_with(&said));
     std::fs::write(unnamed, plan.replace("protocol commit", "protocol 3pc")).unwrap();
     let refused = run(&format!("sim replay {unnamed}"));
-    let said = "note protocol \"3pc\": expected agents, chain, chat, order, commit, paxos or kv\n";
+    let said = "note protocol \"3pc\": expected agents, chain, chat, order, commit, entities, paxos or kv\n";
     assert!(text(&refused.stderr).contains(said));
 }
 

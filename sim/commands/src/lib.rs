@@ -15,7 +15,7 @@ mod what_if;
 
 #[cfg(unix)]
 pub use crate::composition::simulate;
-use crate::simulations::Simulation;
+use crate::simulations::{Protocol, Simulation};
 #[cfg(unix)]
 pub use crate::what_if::what_if;
 use chatroom_cli::commit_by::CommitBy;
@@ -25,10 +25,11 @@ use chatroom_cli::order::Order;
 use chatroom_cli::output::print_line;
 use chatroom_cli::sim::{CheckDeterminism, Replay, Run, Shrink, Trace, read_plan};
 use chatroom_cli::sweep::{Merge, SweepSeeds};
-use chatroom_serve::Choice as Protocol;
+use chatroom_serve::Choice;
 use chatroom_sim::explore::{self as explorer, AnyModel};
 use chatroom_sim::plan::{MAX_TEXT, Plan};
 use chatroom_sim::subject::AnySubject;
+use chatroom_sim_entities::EntityServers;
 use chatroom_worlds::chat::broken::Defect;
 use chatroom_worlds::{agents, chain, commit, paxos};
 use clap::{Args, Subcommand, ValueEnum};
@@ -222,6 +223,7 @@ enum InjectedBug {
     Chain(chain::Defect),
     Chat(Defect),
     Commit(commit::Defect),
+    Entities(EntityServers),
     Paxos(paxos::Defect),
 }
 
@@ -241,6 +243,9 @@ impl FromStr for InjectedBug {
         if let Some(bug) = chain::Defect::ALL.iter().find(|bug| bug.name() == name) {
             return Ok(Self::Chain(*bug));
         }
+        if let Some(servers) = EntityServers::with_injected_bug(name) {
+            return Ok(Self::Entities(servers));
+        }
         match commit::Defect::ALL.iter().find(|d| d.name() == name) {
             Some(bug) => Ok(Self::Commit(*bug)),
             None => name.parse().map(Self::Chat),
@@ -251,11 +256,12 @@ impl FromStr for InjectedBug {
 impl InjectedBug {
     const fn protocol(self) -> Protocol {
         match self {
-            Self::Agents(_) | Self::AgentsDefect(_) => Protocol::Agents,
-            Self::Chain(_) => Protocol::Chain,
-            Self::Chat(_) => Protocol::Chat,
-            Self::Commit(_) => Protocol::Commit,
-            Self::Paxos(_) => Protocol::Paxos,
+            Self::Agents(_) | Self::AgentsDefect(_) => Protocol::Served(Choice::Agents),
+            Self::Chain(_) => Protocol::Served(Choice::Chain),
+            Self::Chat(_) => Protocol::Served(Choice::Chat),
+            Self::Commit(_) => Protocol::Served(Choice::Commit),
+            Self::Entities(_) => Protocol::Entities,
+            Self::Paxos(_) => Protocol::Served(Choice::Paxos),
         }
     }
 }
@@ -304,7 +310,7 @@ impl ServerOptions {
                     return Err(unknown(
                         "protocol",
                         name,
-                        "agents, chain, chat, order, commit, paxos or kv",
+                        "agents, chain, chat, order, commit, entities, paxos or kv",
                     ));
                 }
             }
@@ -327,34 +333,43 @@ impl ServerOptions {
     fn protocol(&self) -> Result<Protocol, Failure> {
         let broken = self.broken.map(InjectedBug::protocol);
         let protocol = self.protocol.or(broken);
-        if self.commit.is_some() && protocol.is_some_and(|chosen| chosen != Protocol::Commit) {
+        if self.commit.is_some()
+            && protocol.is_some_and(|chosen| chosen != Protocol::Served(Choice::Commit))
+        {
             return Err(Failure::usage(
                 "--commit is an option of --protocol commit only",
                 "leave it out",
             ));
         }
-        if self.order.is_some() && self.protocol.is_some_and(|chosen| chosen != Protocol::Chat) {
+        if self.order.is_some()
+            && self
+                .protocol
+                .is_some_and(|chosen| chosen != Protocol::Served(Choice::Chat))
+        {
             return Err(Failure::usage(
                 "--order is an option of --protocol chat only",
                 "leave it out",
             ));
         }
         let implied = match (self.order, self.commit) {
-            (Some(Order::Total), _) => Some(Protocol::Ordered),
-            (Some(Order::Fifo), _) => Some(Protocol::Chat),
-            (None, commit) => self.protocol.or(commit.map(|_| Protocol::Commit)),
+            (Some(Order::Total), _) => Some(Protocol::Served(Choice::Ordered)),
+            (Some(Order::Fifo), _) => Some(Protocol::Served(Choice::Chat)),
+            (None, commit) => self
+                .protocol
+                .or(commit.map(|_| Protocol::Served(Choice::Commit))),
         };
         match (implied, broken) {
             // These services run on Paxos and have the same injected bugs.
-            (Some(service @ (Protocol::Kv | Protocol::Ordered)), Some(Protocol::Paxos)) => {
-                Ok(service)
-            }
+            (
+                Some(service @ Protocol::Served(Choice::Kv | Choice::Ordered)),
+                Some(Protocol::Served(Choice::Paxos)),
+            ) => Ok(service),
             (Some(chosen), Some(other)) if chosen != other => Err(Failure::usage(
                 "--broken names a server of another protocol",
                 "leave --protocol and --order out, or see `chatroom sim broken`",
             )),
             (Some(chosen), _) => Ok(chosen),
-            (None, broken) => Ok(broken.unwrap_or(Protocol::Chat)),
+            (None, broken) => Ok(broken.unwrap_or(Protocol::Served(Choice::Chat))),
         }
     }
 }
@@ -381,7 +396,12 @@ impl ServerOptions {
         let simulation = Simulation::new(self.protocol()?, self.broken, self.commit);
         #[cfg(unix)]
         if self.driver == Driver::Real {
-            return Ok(simulation.driven);
+            return simulation.driven.ok_or_else(|| {
+                Failure::usage(
+                    "--protocol entities does not support --driver real",
+                    "--protocol agents runs the same servers on that driver",
+                )
+            });
         }
         Ok(simulation.servers)
     }

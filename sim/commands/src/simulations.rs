@@ -11,22 +11,58 @@ use chatroom_sim::explore::AnyModel;
 use chatroom_sim::subject::AnySubject;
 #[cfg(unix)]
 use chatroom_sim::subject::erased;
+use chatroom_sim_entities::EntityServers;
 use chatroom_worlds::agents::{self, AgentServers, WithBackups};
 use chatroom_worlds::chain::{self, ChainServers};
 use chatroom_worlds::chat::{self, ChatServers, Explored, broken_servers, server};
 use chatroom_worlds::commit;
 use chatroom_worlds::kv::Store;
 use chatroom_worlds::paxos::{self, ChatRoom, OrderedChat, Servers, Service};
+use clap::ValueEnum;
+use clap::builder::PossibleValue;
+use std::sync::LazyLock;
 
 type Subject = Box<dyn AnySubject + Sync>;
+
+/// A value of `--protocol`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    /// A protocol of `chatroom serve`.
+    Served(Choice),
+    /// To a server entities are agents, but their simulation has other clients and checkers.
+    Entities,
+}
+
+impl ValueEnum for Protocol {
+    fn value_variants<'a>() -> &'a [Self] {
+        static ALL: LazyLock<Vec<Protocol>> = LazyLock::new(|| {
+            let served = Choice::value_variants()
+                .iter()
+                .copied()
+                .map(Protocol::Served);
+            served.chain([Protocol::Entities]).collect()
+        });
+        &ALL
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        match self {
+            Self::Served(choice) => choice.to_possible_value(),
+            Self::Entities => Some(
+                PossibleValue::new("entities")
+                    .help("Servers that host entities, with a built-in application"),
+            ),
+        }
+    }
+}
 
 /// The ways to simulate one protocol.
 pub(crate) struct Simulation {
     /// The servers on the simulator's own driver.
     pub(crate) servers: Subject,
-    /// The servers on the production driver, always without an injected bug.
+    /// The servers on the production driver if it supports them, always without an injected bug.
     #[cfg(unix)]
-    pub(crate) driven: Subject,
+    pub(crate) driven: Option<Subject>,
     /// The model for the explorer, if it supports these servers.
     pub(crate) model: Option<Box<dyn AnyModel>>,
     /// Lists the bugs that can be injected, one per line.
@@ -38,9 +74,10 @@ macro_rules! simulations {
         impl Simulation {
             /// Returns the simulations of `protocol`, optionally with an injected bug or a specific
             /// atomic commit algorithm.
-            pub(crate) fn new(protocol: Choice, bug: Option<InjectedBug>, by: Option<CommitBy>) -> Self {
+            pub(crate) fn new(protocol: Protocol, bug: Option<InjectedBug>, by: Option<CommitBy>) -> Self {
                 match protocol {
-                    $(Choice::$variant => $simulation(bug, by),)*
+                    $(Protocol::Served(Choice::$variant) => $simulation(bug, by),)*
+                    Protocol::Entities => entities(bug),
                 }
             }
         }
@@ -63,7 +100,7 @@ fn chat(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
     Simulation {
         servers,
         #[cfg(unix)]
-        driven: Box::new(Driven::new(erased(ChatServers::new(server)))),
+        driven: Some(Box::new(Driven::new(erased(ChatServers::new(server))))),
         model: Some(model),
         list_bugs: || {
             let all = chat::broken::Defect::ALL.iter();
@@ -92,7 +129,7 @@ fn commit(bug: Option<InjectedBug>, by: Option<CommitBy>) -> Simulation {
     Simulation {
         servers,
         #[cfg(unix)]
-        driven: Box::new(Driven::new(erased(commit::servers()))),
+        driven: Some(Box::new(Driven::new(erased(commit::servers())))),
         model: is_explored.then(|| Box::new(commit::Explored::new(bug)) as _),
         list_bugs: || {
             let all = commit::Defect::ALL.iter();
@@ -109,7 +146,7 @@ fn chain(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
             _ => ChainServers(None),
         }),
         #[cfg(unix)]
-        driven: Box::new(Driven::new(erased(ChainServers(None)))),
+        driven: Some(Box::new(Driven::new(erased(ChainServers(None))))),
         model: None,
         list_bugs: || {
             let line = |bug: &chain::Defect| format!("{:<21}{}", bug.name(), bug.about());
@@ -122,7 +159,7 @@ fn replicated<S: Service>(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simu
     Simulation {
         servers: Box::new(Servers::<S>::new(paxos_bug(bug))),
         #[cfg(unix)]
-        driven: Box::new(Driven::new(erased(Servers::<S>::new(None)))),
+        driven: Some(Box::new(Driven::new(erased(Servers::<S>::new(None))))),
         model: None,
         list_bugs: || {
             let all = paxos::Defect::ALL.iter();
@@ -151,7 +188,7 @@ fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
             _ => Box::new(WithBackups::new(AgentServers::default(), None)),
         },
         #[cfg(unix)]
-        driven: Box::new(Driven::new(erased(AgentServers::default()))),
+        driven: Some(Box::new(Driven::new(erased(AgentServers::default())))),
         model: None,
         list_bugs: || {
             let flaws = agents::Flaw::ALL
@@ -165,6 +202,19 @@ fn agents(bug: Option<InjectedBug>, _: Option<CommitBy>) -> Simulation {
                 .map(|(name, about)| format!("{name:<21}{about}"))
                 .collect()
         },
+    }
+}
+
+fn entities(bug: Option<InjectedBug>) -> Simulation {
+    Simulation {
+        servers: Box::new(match bug {
+            Some(InjectedBug::Entities(servers)) => servers,
+            _ => EntityServers::default(),
+        }),
+        #[cfg(unix)]
+        driven: None,
+        model: None,
+        list_bugs: || EntityServers::injected_bugs().map(String::from).collect(),
     }
 }
 

@@ -1,1 +1,47 @@
 //! Runs applications of durable entities under simulated faults.
+//!
+//! An *entity* is a small replicated state with a type and a key. Servers queue its calls, and hand
+//! each as a *task* to a *supervisor*, which has the application's handler run and returns its
+//! effects. Here the servers' real code runs on `chatroom-sim`, with simulated supervisors and
+//! clients. A *plan* lists the calls and faults of one run.
+//!
+//! The same simulation serves two purposes:
+//! - `ApplicationTest` checks a user's application, which runs in its own worker process.
+//! - [`EntityServers`] checks the servers, with a built-in application that uses every effect.
+#![cfg_attr(not(unix), allow(dead_code, reason = "workers need Unix sockets"))]
+
+mod application;
+mod clients;
+mod directive;
+mod generate;
+mod grid;
+mod history;
+mod message;
+mod network;
+mod servers;
+mod simulation;
+mod supervisors;
+#[cfg(unix)]
+mod user;
+
+pub use servers::EntityServers;
+#[cfg(unix)]
+pub use user::{ApplicationTest, Counterexample, Totals};
+
+use chatroom_sim::observer::Violation;
+
+// All times in this crate are in microseconds.
+const MS: u64 = 1_000;
+const SECOND: u64 = 1_000 * MS;
+const HOUR: u64 = 3_600 * SECOND;
+
+/// The result of a step that may find a violation, which ends the run.
+type Checked<T = ()> = Result<T, Violation>;
+
+fn violated<T>(property: &'static str, text: String) -> Checked<T> {
+    Err(Violation {
+        property,
+        text,
+        events: Vec::new(),
+    })
+}

@@ -1,0 +1,150 @@
+//! The simulated cluster, or *grid*, and the settings that a plan's notes give it.
+
+use chatroom_agents::{AgentSpec, AgentType, Agents, Composition};
+use chatroom_core::{Config, Node};
+use chatroom_sim::engine::{Spawn, World};
+use chatroom_sim::plan::{Plan, PlanError, fault};
+use std::ops::RangeInclusive;
+
+/// A numeric setting in a plan's notes.
+pub(crate) struct Note {
+    pub(crate) name: &'static str,
+    range: RangeInclusive<u32>,
+    default: u32,
+}
+
+/// The number of shards with which each entity type begins.
+pub(crate) const SHARDS: Note = Note::new("shards", 1..=64, 1);
+/// How many of 1,000 handlers run twice for each call.
+pub(crate) const REPEATS: Note = Note::new("repeats", 0..=1_000, 0);
+/// How many of 1,000 handlers are slow.
+pub(crate) const SLOW: Note = Note::new("slow", 0..=1_000, 0);
+/// The bytes that a shard may store.
+pub(crate) const QUOTA: Note = Note::new("quota", 1..=u32::MAX, 2 << 30);
+/// The bytes of events that an entity retains.
+pub(crate) const HISTORY: Note = Note::new("history", 1..=u32::MAX, 1 << 20);
+/// The servers' backpressure threshold. A small one makes them compact their logs often.
+pub(crate) const HIGH_WATER: Note = Note::new("high-water", 100..=1 << 20, 1 << 20);
+
+impl Note {
+    const fn new(name: &'static str, range: RangeInclusive<u32>, default: u32) -> Self {
+        Self {
+            name,
+            range,
+            default,
+        }
+    }
+
+    pub(crate) fn set(&self, plan: &mut Plan, value: u64) {
+        plan.notes.insert(self.name.into(), value.to_string());
+    }
+
+    pub(crate) fn get(&self, plan: &Plan) -> Result<u32, PlanError> {
+        let Self {
+            name,
+            range,
+            default,
+        } = self;
+        let Some(text) = plan.notes.get(*name) else {
+            return Ok(*default);
+        };
+        match text.parse() {
+            Ok(value) if range.contains(&value) => Ok(value),
+            _ => fault(
+                0,
+                format!(
+                    "note {name} {text:?}: expected {} to {}",
+                    range.start(),
+                    range.end()
+                ),
+            ),
+        }
+    }
+}
+
+/// Creates the servers of one run.
+pub(crate) struct Grid {
+    pub(crate) composition: Composition,
+    /// The names of the application's entity types.
+    pub(crate) kinds: Vec<String>,
+    high_water: usize,
+}
+
+impl Grid {
+    /// Creates a grid with the agents of `base`, and an agent of `entity_type` for each of `kinds`.
+    /// The plan decides how they are replicated.
+    pub(crate) fn new(
+        plan: &Plan,
+        base: &Composition,
+        entity_type: AgentType,
+        kinds: &[String],
+    ) -> Result<Self, PlanError> {
+        plan.check()?;
+        let (mut types, mut agents) = (base.types.clone(), base.agents.clone());
+        types.retain(|known| known.name != entity_type.name);
+        types.push(entity_type);
+        for kind in kinds {
+            match agents.iter().find(|agent| agent.name == *kind) {
+                None => agents.push(AgentSpec::new(kind, entity_type.name)),
+                Some(agent) if agent.kind == entity_type.name => {}
+                Some(agent) => {
+                    return fault(
+                        0,
+                        format!("agent.{kind}: type = {:?}: expected \"entity\"", agent.kind),
+                    );
+                }
+            }
+        }
+        for agent in &mut agents {
+            agent.voters = plan.hosts.min(3).into();
+            agent.servers.clear();
+            (agent.durable, agent.by_chain) = (true, false);
+            if !kinds.contains(&agent.name) {
+                continue;
+            }
+            agent.shards = Some(SHARDS.get(plan)?);
+
+            for note in [QUOTA, HISTORY] {
+                if plan.notes.contains_key(note.name) {
+                    agent
+                        .attributes
+                        .insert(note.name.into(), note.get(plan)?.to_string());
+                }
+            }
+        }
+        let composition = Composition {
+            types,
+            agents,
+            has_table: true,
+            ..Composition::default()
+        };
+        if let Some(mistake) = composition.mistakes(plan.hosts.into()).first() {
+            return fault(0, mistake.to_string());
+        }
+        Ok(Self {
+            composition,
+            kinds: kinds.into(),
+            high_water: HIGH_WATER.get(plan)? as usize,
+        })
+    }
+
+    pub(crate) fn has_route(&self, kind: &str, route: &str) -> bool {
+        let mut agents = self.composition.agents.iter();
+        agents.any(|agent| agent.name == kind && agent.routes.contains_key(route))
+    }
+}
+
+impl World for Grid {
+    type Machine = Node<Agents>;
+
+    fn spawn(&self, args: &Spawn) -> Node<Agents> {
+        let mut config = Config::new(args.host.0.into(), args.hosts.into());
+        // No two processes start at the same moment.
+        config.incarnation =
+            (u64::from(args.incarnation + 1) << 32) + (u64::from(args.host.0) << 16);
+        config.seed = args.seed;
+        config.limits.high_water = self.high_water;
+        config.protocol = self.composition.clone();
+        Node::new(config).expect("the configuration has been checked")
+    }
+}

@@ -1,0 +1,396 @@
+//! One run: executes a plan's calls and faults, and continues until the entities are *at rest*,
+//! which is when no call, reply or timer is pending.
+
+use crate::application::Application;
+use crate::clients::{self, Clients};
+use crate::directive::Directive;
+use crate::grid::Grid;
+use crate::history::{Entry, History};
+use crate::message::{Address, Call};
+use crate::network::{Network, SUPERVISOR};
+use crate::supervisors::Supervisors;
+use crate::{Checked, HOUR, MS, SECOND, violated};
+use chatroom_agents::Composition;
+use chatroom_machine::{Duration, Instant};
+use chatroom_sim::engine::Engine;
+use chatroom_sim::names::Host;
+use chatroom_sim::plan::{Change, DiskFault, MAX_MOMENT, Plan, PlanError, ScheduledChange};
+use chatroom_sim::sweep::Verdict;
+use chatroom_sim::trace::Recorder;
+use std::collections::{BTreeSet, VecDeque};
+
+/// How often clients and supervisors look at their timeouts.
+const TICK: u64 = 20 * MS;
+/// How long something may be pending without any progress, once all faults have ended.
+const DEADLINE: u64 = 15 * SECOND;
+/// Timers up to this long are waited for. For longer ones all clocks are advanced.
+const SHORT_TIMER: u64 = SECOND;
+/// The longest skip while a client waits: servers may forget a client that is silent for a day.
+const MAX_SKIP_WITH_CLIENTS: u64 = 6 * HOUR;
+/// A run with more calls than this, and a fifth as many for each call from a client, is endless.
+const MAX_CALLS: usize = 1_000;
+
+/// What a run produces besides its verdict.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    None,
+    Hash,
+    Trace,
+}
+
+pub(crate) struct Outcome {
+    pub(crate) verdict: Verdict,
+    pub(crate) hash: u64,
+    pub(crate) recorder: Option<Recorder>,
+    pub(crate) history: History,
+    /// The `Repeat` and `Slow` directives that were in force.
+    pub(crate) handler_faults: BTreeSet<Directive>,
+}
+
+pub(crate) fn simulate(
+    plan: &Plan,
+    grid: &Grid,
+    application: &mut dyn Application,
+    detail: Detail,
+) -> Result<Outcome, PlanError> {
+    Directive::check_all(plan)?;
+    let mut schedule = Vec::from_iter(&plan.events);
+    schedule.sort_by_key(|event| event.at);
+    let last_change = schedule.last().map_or(Instant::ZERO, |event| event.at);
+    let mut simulation = Simulation {
+        plan,
+        schedule: schedule.into(),
+        calm_at: last_change.max(plan.phases.heal).as_micros(),
+        skipped_at: 0,
+        composition: grid.composition.clone(),
+        application,
+        clients: Clients::new(plan),
+        supervisors: Supervisors::new(plan, grid)?,
+        history: History::default(),
+    };
+    let recorder = (detail == Detail::Trace).then(Recorder::default);
+    let mut engine = Engine::new(grid, plan, (recorder, Network::default()));
+    if detail != Detail::Hash {
+        engine = engine.without_hash();
+    }
+    let result = simulation.run(&mut engine);
+    let outcome = engine.finish();
+    let mut violation = outcome.violation.or(result.err());
+    if let Some(violation) = &mut violation
+        && violation.events.is_empty()
+    {
+        violation.events.extend(outcome.steps.checked_sub(1));
+    }
+    let (
+        recorder,
+        Network {
+            counts: mut sometimes,
+            ..
+        },
+    ) = outcome.observer;
+    sometimes.merge(&simulation.history.counts);
+    Ok(Outcome {
+        verdict: Verdict {
+            violation,
+            sometimes,
+            events: outcome.steps,
+            simulated: outcome.ended.as_micros(),
+        },
+        hash: outcome.hash,
+        recorder,
+        history: simulation.history,
+        handler_faults: simulation.supervisors.handler_faults,
+    })
+}
+
+struct Simulation<'a> {
+    plan: &'a Plan,
+    /// The plan's future changes, in order.
+    schedule: VecDeque<&'a ScheduledChange>,
+    /// When all faults have ended, and all calls have begun.
+    calm_at: u64,
+    /// When the clocks were last advanced.
+    skipped_at: u64,
+    /// The configuration that the operator last asked for.
+    composition: Composition,
+    application: &'a mut dyn Application,
+    clients: Clients,
+    supervisors: Supervisors<'a>,
+    history: History,
+}
+
+impl Simulation<'_> {
+    fn run(&mut self, engine: &mut Engine<'_, (Option<Recorder>, Network)>) -> Checked {
+        while engine.run_until(Instant::from_micros(self.history.now)) {
+            self.react(&mut engine.observer().1)?;
+            if self.history.now.is_multiple_of(TICK) {
+                self.tick(&mut engine.observer().1)?;
+                if self.schedule.is_empty() && self.pending().is_none() {
+                    return self.application.check_at_rest(&self.history);
+                }
+            }
+            let changes = std::mem::take(&mut engine.observer().1.changes);
+            for change in &changes {
+                engine.apply(change);
+            }
+            self.history.now += MS;
+        }
+        Ok(())
+    }
+
+    fn react(&mut self, network: &mut Network) -> Checked {
+        for (client, message) in std::mem::take(&mut network.received) {
+            if client.number == SUPERVISOR {
+                self.supervisors.receive(
+                    client,
+                    &message,
+                    network,
+                    &mut self.history,
+                    self.application,
+                )?;
+            } else {
+                self.clients
+                    .receive(&message, &mut self.history, self.application)?;
+            }
+        }
+        while let Some(&event) = self.schedule.front()
+            && event.at.as_micros() <= self.history.now
+        {
+            self.schedule.pop_front();
+            match Directive::of(&event.change) {
+                Some((host, directive)) => self.follow(network, host, directive),
+                None => self.history.record(Entry::Fault(describe(&event.change))),
+            }
+        }
+        self.supervisors
+            .run_due(network, &mut self.history, self.application)
+    }
+
+    fn follow(&mut self, network: &mut Network, host: Host, directive: Directive) {
+        match directive {
+            Directive::Call(call) => {
+                self.clients.call(&mut self.history, host, call);
+                self.clients.send_due(network, &mut self.history);
+            }
+            Directive::Repeat(_) | Directive::Slow(_) => {
+                self.supervisors.handler_faults.insert(directive);
+            }
+            Directive::Wait(time) => self.skip(network, time),
+            Directive::Reshard { kind, shards } => {
+                for agent in self
+                    .composition
+                    .agents
+                    .iter_mut()
+                    .filter(|agent| agent.name == kind)
+                {
+                    agent.shards = Some(shards.into());
+                }
+                network.reconfigure(host, self.composition.to_orders() + "@grid apply\n");
+                self.history
+                    .record(Entry::Fault(format!("{kind} is resharded to {shards}")));
+            }
+            Directive::Disconnect(time) => {
+                let until = self.history.now + time;
+                self.calm_at = self.calm_at.max(until);
+                self.supervisors.disconnect(network, host, until);
+                self.history.record(Entry::Fault(format!(
+                    "the worker of server {host} disconnects"
+                )));
+            }
+        }
+    }
+
+    fn tick(&mut self, network: &mut Network) -> Checked {
+        let now = self.history.now;
+        // Servers start without the plan, so that a shrinker can't cause a lack of progress.
+        if now == 0 || now >= self.plan.phases.heal.as_micros() {
+            for host in (0..self.plan.hosts).map(Host) {
+                if !network.is_running(host) {
+                    network.changes.push(Change::Start(host));
+                }
+            }
+        }
+        if self
+            .supervisors
+            .overtake_at
+            .take_if(|at| *at <= now)
+            .is_some()
+        {
+            self.overtake_slow_handler(network);
+        }
+        self.supervisors.keep_alive(network, &self.history);
+        // While calls follow each other, their tasks show the states for free.
+        let is_quiet = now >= self.history.progress_at + 2 * TICK;
+        let needs_states = self.schedule.is_empty() || self.supervisors.overtake_at.is_some();
+        if needs_states && (is_quiet || now.is_multiple_of(10 * TICK)) {
+            self.clients.inspect(&self.history);
+        }
+        if self.application.is_traceable() {
+            self.clients.subscribe(&self.history);
+        }
+        self.clients.send_due(network, &mut self.history);
+        if now >= self.calm_at && self.history.unsettled().next().is_none() {
+            self.skip_to_next_timer(network);
+        }
+        self.check_progress()
+    }
+
+    /// Advances all clocks, which is much cheaper than simulating the heartbeats of that time.
+    fn skip(&mut self, network: &mut Network, time: u64) {
+        let jump = |host| Change::Jump(Host(host), Duration::from_micros(time));
+        network.changes.extend((0..self.plan.hosts).map(jump));
+        self.history.skipped += time;
+        self.skipped_at = self.history.now;
+    }
+
+    /// Lets the timers of the next hour fire: all of them, or in every other seed the first.
+    fn overtake_slow_handler(&mut self, network: &mut Network) {
+        let left = self
+            .history
+            .timers()
+            .map(|timer| timer.due.saturating_sub(self.history.clock()));
+        let left = left.filter(|left| (SHORT_TIMER / 2..=HOUR).contains(left));
+        let time = if self.plan.seed.is_multiple_of(2) {
+            left.max()
+        } else {
+            left.min()
+        };
+        if let Some(time) = time {
+            self.skip(network, time);
+        }
+    }
+
+    fn skip_to_next_timer(&mut self, network: &mut Network) {
+        let history = &self.history;
+        let next = history.timers().min_by_key(|timer| timer.due);
+        let Some(timer) = next.filter(|timer| timer.delay > SHORT_TIMER) else {
+            return;
+        };
+        let left = timer.due.saturating_sub(history.clock());
+        // Log time stands still without a leader, so a timer can be late by up to its whole delay.
+        let mut time = if left == 0 { timer.delay } else { left };
+        let has_clients = history
+            .requests
+            .iter()
+            .any(|request| request.reply.is_none());
+        if has_clients {
+            time = time.min(MAX_SKIP_WITH_CLIENTS);
+        }
+        // Gives a due timer the time to fire, and clients the time to repeat their calls.
+        let must_pause = left == 0 || time > HOUR / 4;
+        if must_pause && history.now < self.skipped_at.max(self.calm_at) + clients::TIMEOUT {
+            return;
+        }
+        // A timer that is merely late counts as progress, but one that is lost must not.
+        if history.clock() < timer.due + 2 * timer.delay {
+            self.history.progress_at = self.history.now;
+        }
+        self.skip(network, time.min(MAX_MOMENT));
+    }
+
+    fn check_progress(&self) -> Checked {
+        let History {
+            now,
+            deliveries,
+            requests,
+            progress_at,
+            ..
+        } = &self.history;
+        if let Some(last) = deliveries.get(MAX_CALLS + requests.len() * MAX_CALLS / 5) {
+            return violated(
+                "comes-to-rest",
+                format!(
+                    "the entities still call each other after {} calls, such as {}",
+                    deliveries.len(),
+                    last.task.call
+                ),
+            );
+        }
+        if *now > self.calm_at.max(*progress_at) + DEADLINE
+            && let Some(pending) = self.pending()
+        {
+            return violated("progress", self.explain(&pending));
+        }
+        Ok(())
+    }
+
+    /// Returns something that keeps the entities from being at rest.
+    fn pending(&self) -> Option<Pending<'_>> {
+        let history = &self.history;
+        if let Some(delivery) = history.unsettled().next() {
+            return Some(Pending::Result(&history.deliveries[delivery].task.call));
+        }
+        if let Some(timer) = history.timers().next() {
+            return Some(Pending::Timer(&timer.call));
+        }
+        if let Some(request) = history
+            .requests
+            .iter()
+            .find(|request| request.reply.is_none())
+        {
+            return Some(Pending::Reply(&request.call));
+        }
+        if history.in_flight > 0 {
+            return Some(Pending::Messages);
+        }
+        let mut subscribed = history
+            .entities
+            .iter()
+            .filter(|_| self.application.is_traceable());
+        let behind = subscribed.find(|(_, entity)| {
+            !entity.events.is_empty() && !entity.received.contains_key(&entity.events.len())
+        });
+        behind.map(|(address, _)| Pending::Events(address))
+    }
+
+    fn explain(&self, pending: &Pending<'_>) -> String {
+        let history = &self.history;
+        let deferred = history
+            .entities
+            .values()
+            .flat_map(|entity| &entity.deferred)
+            .max();
+        match (pending, deferred) {
+            (Pending::Result(call), _) => format!("{call} never ends"),
+            (Pending::Timer(call), _) => format!("the timer {call} never fires"),
+            (Pending::Reply(_) | Pending::Messages, Some(delivery)) => {
+                format!(
+                    "{} is never answered: it deferred its reply, and no call or timer is left to send it",
+                    history.deliveries[*delivery].task.call
+                )
+            }
+            (Pending::Reply(call), None) => format!("{call} is never answered"),
+            (Pending::Messages, None) => {
+                format!("{} sends or callbacks never arrive", history.in_flight)
+            }
+            (Pending::Events(entity), _) => {
+                format!("the subscriber of {entity} never gets the last event")
+            }
+        }
+    }
+}
+
+enum Pending<'a> {
+    Result(&'a Call),
+    Timer(&'a Call),
+    Reply(&'a Call),
+    Messages,
+    Events(&'a Address),
+}
+
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "other changes read as in a plan"
+)]
+fn describe(change: &Change) -> String {
+    match change {
+        Change::Start(host) => format!("server {host} starts"),
+        Change::Kill(host, _) => format!("server {host} crashes"),
+        Change::Disk(host, DiskFault::PowerCut) => format!("server {host} loses power"),
+        Change::Pause(host) => format!("server {host} is paused"),
+        Change::Resume(host) => format!("server {host} resumes"),
+        Change::Cut(link) => format!("server {} is cut off from server {}", link.from, link.to),
+        Change::Mend(link) => format!("server {} reaches server {} again", link.from, link.to),
+        other => other.to_string(),
+    }
+}

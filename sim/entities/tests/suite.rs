@@ -1,0 +1,70 @@
+//! The servers of entities pass their simulation, and its checkers find injected bugs.
+
+use chatroom_sim::generate::Profile;
+use chatroom_sim::plan::Plan;
+use chatroom_sim::subject::{AnySubject, run_seed, sweep_seed};
+use chatroom_sim_entities::EntityServers;
+use std::fs;
+
+#[test]
+fn the_servers_pass_every_profile() {
+    for (seed, profile) in (0..24).zip(Profile::ALL.into_iter().cycle()) {
+        let verdict = sweep_seed(&EntityServers::default(), seed, profile);
+        assert_eq!(verdict.violation, None, "seed {seed} of {profile}");
+    }
+}
+
+#[test]
+fn a_saved_plan_has_the_same_run_as_its_seed() {
+    let servers = EntityServers::default();
+    let text = servers.plan(1, Profile::Chaos).to_string();
+    let replayed = servers.judge(&Plan::parse(text.as_bytes()).unwrap());
+    assert_eq!(
+        replayed.unwrap().hash,
+        run_seed(&servers, 1, Profile::Chaos).hash
+    );
+}
+
+#[test]
+fn a_sweep_finds_each_injected_bug() {
+    assert_ne!(EntityServers::injected_bugs().count(), 0);
+    for name in EntityServers::injected_bugs() {
+        let buggy = EntityServers::with_injected_bug(name).unwrap();
+        let fails = |servers, seed| {
+            sweep_seed(&servers, seed, Profile::Swarm)
+                .violation
+                .is_some()
+        };
+        let seed = (0..300).find(|seed| fails(buggy, *seed)).expect(name);
+        assert!(!fails(EntityServers::default(), seed), "{name}");
+    }
+}
+
+#[test]
+fn plans_that_once_failed_pass() {
+    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plans")).unwrap() {
+        let path = file.unwrap().path();
+        let plan = Plan::parse(&fs::read(&path).unwrap()).unwrap();
+        let verdict = EntityServers::default().verdict(&plan).unwrap();
+        assert_eq!(verdict.violation, None, "{}", path.display());
+        assert!(
+            verdict.simulated < plan.phases.end.as_micros(),
+            "{} ends before the final checks",
+            path.display()
+        );
+    }
+}
+
+#[test]
+fn mistakes_in_a_plan_are_named() {
+    for (line, expected) in [
+        ("note shards 0", "note shards \"0\": expected 1 to 64"),
+        ("at 0 say 0/0 \"wait\\tlong\"", "expected client 0 to say"),
+        ("at 0 open 0/1 1", "open 0/1 1: expected"),
+    ] {
+        let text = format!("chatroom-plan 1\nseed 1\nhosts 1\nend 9\n{line}\n");
+        let plan = Plan::parse(text.as_bytes()).unwrap();
+        let error = EntityServers::default().verdict(&plan).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+}

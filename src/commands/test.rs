@@ -1,0 +1,133 @@
+//! `chatroom test`: runs an application's entities in the simulator.
+
+use chatroom_agents::Composition;
+use chatroom_cli::input::{read, utf8};
+use chatroom_run::{Mode, Program};
+use chatroom_serve::failure::Failure;
+use chatroom_serve::output::print_line;
+use chatroom_serve::{GridFile, agents};
+use chatroom_sim::plan::{MAX_TEXT, Plan};
+use chatroom_sim_entities::{ApplicationTest, Counterexample};
+use clap::{Args, value_parser};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+use std::{fs, io};
+
+/// Test an application's entities under simulated crashes, partitions and repeated calls.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+EXAMPLE
+    Search for a failure, and run it again after a fix:
+
+        chatroom test bank.py --seeds 1000
+        chatroom test bank.py --replay sim-failures/bank-seed-7.plan
+
+EXIT STATUS
+    0  no violation
+    1  an invariant was violated, a handler failed, or a call was never answered
+    2  the command line is wrong, or the application or the plan could not be loaded")]
+pub(crate) struct Test {
+    /// The application: a Python file, or an executable built with chatroom-entity.
+    #[arg(value_name = "APP")]
+    application: PathBuf,
+    /// How many runs to simulate. Each seed generates other calls and faults.
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u32).range(1..))]
+    seeds: u32,
+    /// The seed of the first run.
+    #[arg(long, value_name = "SEED", default_value_t = 0)]
+    first_seed: u32,
+    /// Run only the calls and faults that a failed test has saved in this file.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "first_seed", "failures"])]
+    replay: Option<PathBuf>,
+    /// A grid file with the agents that entities ask, and the routes to them.
+    #[arg(long, value_name = "FILE")]
+    grid: Option<PathBuf>,
+    /// The folder in which a failure is saved.
+    #[arg(long, value_name = "DIR", default_value = "sim-failures")]
+    failures: PathBuf,
+    /// After how many seconds of real time a handler counts as hanging.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
+    hang_after: u32,
+}
+
+impl Test {
+    pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
+        let name = self.application.display();
+        let unusable = |error: io::Error| {
+            Failure::usage(
+                format!("cannot test {name}: {error}"),
+                "docs/ENTITIES.md in Chatroom's source describes applications and their tests",
+            )
+        };
+        let agents = match &self.grid {
+            Some(path) => GridFile::read(path)?.agents(&agents::types())?,
+            None => Composition::default(),
+        };
+        let program = Program::new(&self.application).map_err(unusable)?;
+        let timeout = Duration::from_secs(self.hang_after.into());
+        let mut test = ApplicationTest::new(move || program.spawn(Mode::Test), agents, timeout)
+            .map_err(unusable)?;
+        let scope = if let Some(path) = &self.replay {
+            if let Some(found) = test.replay(&read_plan(path)?).map_err(unusable)? {
+                print_line(found)?;
+                return Ok(ExitCode::FAILURE);
+            }
+            path.display().to_string()
+        } else {
+            for seed in (u64::from(self.first_seed)..).take(self.seeds as usize) {
+                if let Some(found) = test.run_seed(seed).map_err(unusable)? {
+                    print_line(&found)?;
+                    self.save(&found)?;
+                    return Ok(ExitCode::FAILURE);
+                }
+            }
+            format!(
+                "{} seed{}",
+                self.seeds,
+                if self.seeds == 1 { "" } else { "s" }
+            )
+        };
+        let totals = test.totals();
+        print_line(format_args!(
+            "no violation in {scope}: {} calls ({} got an error), {} handler runs ({} repeated)",
+            totals.calls, totals.errors, totals.runs, totals.repeats
+        ))?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Saves the plan of a failure, and prints the command that replays it.
+    fn save(&self, found: &Counterexample) -> Result<(), Failure> {
+        let stem = self.application.file_stem().unwrap_or_default().display();
+        let path = self
+            .failures
+            .join(format!("{stem}-seed-{}.plan", found.plan.seed));
+        fs::create_dir_all(&self.failures)
+            .and_then(|()| fs::write(&path, found.plan.to_string()))
+            .map_err(|error| {
+                Failure::denied(
+                    format!("cannot write {}: {error}", path.display()),
+                    "name another folder with --failures",
+                )
+            })?;
+        let grid = self
+            .grid
+            .as_ref()
+            .map(|grid| format!(" --grid {}", grid.display()));
+        print_line(format_args!(
+            "replay: chatroom test {}{} --replay {}",
+            self.application.display(),
+            grid.unwrap_or_default(),
+            path.display()
+        ))
+    }
+}
+
+fn read_plan(path: &Path) -> Result<Plan, Failure> {
+    const HINT: &str = "--replay takes a file that a failed `chatroom test` has saved";
+    let text = read(path, MAX_TEXT).map_err(|error| {
+        Failure::usage(format!("cannot read {}: {error}", path.display()), HINT)
+    })?;
+    Plan::parse(&utf8(text))
+        .map_err(|error| Failure::usage(format!("{}: {error}", path.display()), HINT))
+}
