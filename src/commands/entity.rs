@@ -1,0 +1,343 @@
+//! `chatroom entity`: calls, inspects and repairs entities from a shell.
+
+use super::client_options::ClientOptions;
+use crate::people::escape::escape_untrusted;
+use chatroom_cli::failure::Failure;
+use chatroom_client::entities::{Code, Entities, Error, Filter, Summary};
+use clap::{Args, Subcommand};
+use serde_json::{Map, Value};
+use std::io::{self, ErrorKind, IsTerminal, Write, stdout};
+use std::process::ExitCode;
+
+/// The exit status if a handler has refused a call on purpose.
+const REFUSED: u8 = 3;
+/// The exit status if a request may have taken effect.
+const UNCERTAIN: u8 = 4;
+
+/// Call, inspect and repair the entities of a running application.
+///
+/// An entity is a durable state with a type and a key, which `chatroom run` serves. Its calls wait
+/// in a mailbox and run one at a time. A key is stuck if its oldest call cannot finish.
+///
+/// The fields of an output line are separated by tabs.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+EXAMPLE
+    chatroom entity call Account ann deposit '{\"amount\": 5}'
+    chatroom entity keys --stuck
+    chatroom entity show Account ann
+
+EXIT STATUS
+    0  success
+    1  the command failed, and had no effect
+    2  the command line or the grid's file is wrong
+    3  the handler refused the call
+    4  the command may have taken effect, or may still do so")]
+pub(crate) struct Entity {
+    #[command(subcommand)]
+    action: Action,
+}
+
+/// One entity, and the servers that have it.
+#[derive(Debug, Args)]
+struct Target {
+    /// The entity's type.
+    #[arg(value_name = "TYPE")]
+    entity_type: String,
+    /// The entity's key.
+    #[arg(allow_negative_numbers = true)]
+    key: String,
+    #[command(flatten)]
+    client: ClientOptions,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Print the names of the entity types.
+    Types(ClientOptions),
+    /// Print `KEY STATE` for each key that has a state, in order.
+    Keys {
+        /// The type to list. Without one, all are listed, and each line begins with its type.
+        #[arg(value_name = "TYPE")]
+        entity_type: Option<String>,
+        /// Print `KEY STATUS` for each key that is parked or retrying.
+        #[arg(long)]
+        stuck: bool,
+        /// Print `KEY STATUS` for each key that has a call in its mailbox.
+        #[arg(long, conflicts_with = "stuck")]
+        busy: bool,
+        #[command(flatten)]
+        client: ClientOptions,
+    },
+    /// Print an entity's state and status, its oldest call, and why that call is stuck.
+    Show {
+        /// Print only the state as JSON, or `null` if there is none.
+        #[arg(long)]
+        state: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Call a handler, and print its result as JSON.
+    Call {
+        /// Calls to one entity with the same idempotency key take effect once, so the command can
+        /// be repeated safely for 24 hours.
+        #[arg(long, value_name = "TEXT")]
+        idempotency_key: Option<String>,
+        #[command(flatten)]
+        target: Target,
+        /// The handler's name.
+        #[arg(help_heading = None)]
+        handler: String,
+        /// A JSON object, with each argument under its name.
+        #[arg(default_value = "{}", value_parser = arguments, help_heading = None)]
+        arguments: String,
+    },
+    /// Print `NUMBER EVENT` for each retained event of an entity.
+    Events {
+        /// Begin after the event with this number, and fail if the next one is no longer retained.
+        #[arg(long, value_name = "NUMBER")]
+        after: Option<u64>,
+        /// Keep printing new events as they are published.
+        #[arg(long, short)]
+        follow: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Run a stuck call again at once. With TLS, this needs the role `admin`.
+    Retry(Target),
+    /// Fail a stuck call, so that the next one runs. With TLS, this needs the role `admin`.
+    Skip(Target),
+}
+
+/// Why an action ends early.
+enum Stop {
+    Request(Error),
+    Output(io::Error),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Request(error)
+    }
+}
+
+impl Entity {
+    pub(crate) fn run(&self) -> Result<ExitCode, Failure> {
+        let client = Entities::new(self.action.client().config()?);
+        match self.action.run(&client) {
+            Ok(()) => Ok(ExitCode::SUCCESS),
+            Err(Stop::Output(error)) if error.kind() == ErrorKind::BrokenPipe => {
+                Ok(ExitCode::SUCCESS)
+            }
+            Err(Stop::Output(error)) => Err(Failure::denied(
+                format!("cannot print: {error}"),
+                "check the free space where standard output is written",
+            )),
+            Err(Stop::Request(error)) => {
+                let message = escape_untrusted(&error.to_string());
+                let failed = Failure::denied(message, self.action.hint(error.code)).report();
+                Ok(match error.code {
+                    Code::Refused => REFUSED.into(),
+                    Code::Uncertain => UNCERTAIN.into(),
+                    _ => failed,
+                })
+            }
+        }
+    }
+}
+
+impl Action {
+    const fn client(&self) -> &ClientOptions {
+        match self {
+            Self::Types(client) | Self::Keys { client, .. } => client,
+            Self::Show { target, .. }
+            | Self::Call { target, .. }
+            | Self::Events { target, .. }
+            | Self::Retry(target)
+            | Self::Skip(target) => &target.client,
+        }
+    }
+
+    fn run(&self, client: &Entities) -> Result<(), Stop> {
+        match self {
+            Self::Types(_) => client.types()?.iter().try_for_each(|name| print(&[name])),
+            Self::Keys {
+                entity_type,
+                stuck,
+                busy,
+                ..
+            } => {
+                let filter = match (stuck, busy) {
+                    (true, _) => Filter::Stuck,
+                    (_, true) => Filter::Busy,
+                    _ => Filter::All,
+                };
+                match entity_type {
+                    Some(name) => print_keys(client, name, filter, &[]),
+                    None => client
+                        .types()?
+                        .iter()
+                        .try_for_each(|name| print_keys(client, name, filter, &[name])),
+                }
+            }
+            Self::Show { state, target } => {
+                let summary = client.show(&target.entity_type, &target.key)?;
+                if *state {
+                    print(&[summary.state.as_deref().unwrap_or("null")])
+                } else {
+                    print_summary(&summary)
+                }
+            }
+            Self::Call {
+                idempotency_key,
+                target,
+                handler,
+                arguments,
+            } => {
+                let result = client.call(
+                    &target.entity_type,
+                    &target.key,
+                    handler,
+                    arguments,
+                    idempotency_key.as_deref(),
+                )?;
+                print(&[&result])
+            }
+            Self::Events {
+                after,
+                follow,
+                target,
+            } => print_events(client, target, after.unwrap_or(0), *follow),
+            Self::Retry(target) => Ok(client.retry(&target.entity_type, &target.key)?),
+            Self::Skip(target) => Ok(client.skip(&target.entity_type, &target.key)?),
+        }
+    }
+
+    /// Returns what the user can do if this action has failed with `code`.
+    const fn hint(&self, code: Code) -> &'static str {
+        match (code, self) {
+            (Code::Refused, _) => "the handler refused the call, which had no effect",
+            (Code::Failed, _) => "the call had no effect; see the log of `chatroom run`",
+            (Code::Invalid | Code::TooLong, _) => "correct the request, which had no effect",
+            (Code::NotFound, Self::Call { .. }) => {
+                "`chatroom entity types` lists the types; internal handlers cannot be called"
+            }
+            (Code::NotFound, _) => "`chatroom entity types` lists the types",
+            (Code::Full, _) => {
+                "look for a stuck call with `chatroom entity show`, or raise the type's attrs.quota"
+            }
+            (Code::Forbidden, _) => {
+                "set --tls-cert, --tls-key and --tls-ca; `call` needs the role write, `retry` and \
+                 `skip` need admin"
+            }
+            (Code::Unavailable, _) => {
+                "check that `chatroom run` is running, and name its servers with --server or \
+                 --grid; with TLS, also set --tls-cert"
+            }
+            (Code::Uncertain, Self::Call { .. }) => {
+                "the call may still take effect: see `chatroom entity show`. Only a call with \
+                 --idempotency-key is safe to repeat"
+            }
+            (Code::Uncertain, _) => "check with `chatroom entity show` before you repeat this",
+            (
+                Code::Rejected,
+                Self::Call {
+                    idempotency_key: Some(_),
+                    ..
+                },
+            ) => "use a new --idempotency-key for each different call",
+            (Code::Rejected, Self::Retry(_) | Self::Skip(_)) => {
+                "`chatroom entity keys --stuck` lists the keys to retry or skip"
+            }
+            (Code::Expired, Self::Events { .. }) => {
+                "without --after, the output begins at the oldest retained event"
+            }
+            _ => "`chatroom status` shows what the servers run",
+        }
+    }
+}
+
+/// Checks a call's arguments, and returns them on one line.
+fn arguments(text: &str) -> Result<String, String> {
+    match serde_json::from_str::<Map<String, Value>>(text) {
+        // Serialising the parsed value would round large integers.
+        Ok(_) => Ok(text.trim().replace(['\t', '\n', '\r'], " ")),
+        Err(error) => Err(format!(
+            "{error}; write a JSON object, as in '{{\"amount\": 5}}'"
+        )),
+    }
+}
+
+/// Prints all pages of a type's keys. Each line begins with the fields in `prefix`.
+fn print_keys(
+    client: &Entities,
+    entity_type: &str,
+    filter: Filter,
+    prefix: &[&str],
+) -> Result<(), Stop> {
+    let mut after = String::new();
+    loop {
+        let page = client.keys(entity_type, filter, &after)?;
+        if page.is_empty() {
+            return Ok(());
+        }
+        for (key, detail) in page {
+            print(&[prefix, &[&key, &detail]].concat())?;
+            after = key;
+        }
+    }
+}
+
+fn print_summary(summary: &Summary) -> Result<(), Stop> {
+    let rows = [
+        ("state:", summary.state.as_deref().unwrap_or("none")),
+        ("status:", &summary.status),
+        ("pending calls:", &summary.calls.to_string()),
+        ("timers:", &summary.timers.to_string()),
+        ("deferred replies:", &summary.deferred.to_string()),
+        ("last event:", &summary.last_event.to_string()),
+        (
+            "oldest call:",
+            &format!("{} {}", summary.handler, summary.arguments),
+        ),
+        ("reason:", &summary.reason),
+    ];
+    rows.iter()
+        .filter(|(_, value)| !value.trim().is_empty())
+        .try_for_each(|(label, value)| print(&[&format!("{label:18}{value}")]))
+}
+
+fn print_events(
+    client: &Entities,
+    target: &Target,
+    mut after: u64,
+    follow: bool,
+) -> Result<(), Stop> {
+    let (entity_type, key) = (&target.entity_type, &target.key);
+    // A request beyond the last event would wait for the next one.
+    let last = client.last_event(entity_type, key)?;
+    let mut is_caught_up = after == last;
+    while follow || !is_caught_up {
+        let events = client.events(entity_type, key, after)?;
+        is_caught_up = match events.last() {
+            Some(event) => event.number >= last,
+            // Either the server is busy, or the events of a deleted entity have just expired.
+            None => client.last_event(entity_type, key)? <= after,
+        };
+        for event in events {
+            print(&[&event.number.to_string(), &event.json])?;
+            after = event.number;
+        }
+    }
+    Ok(())
+}
+
+/// Prints one line of fields. They are escaped for a terminal, and exact for a pipe or file.
+fn print(fields: &[&str]) -> Result<(), Stop> {
+    let line = if stdout().is_terminal() {
+        Vec::from_iter(fields.iter().copied().map(escape_untrusted)).join("\t")
+    } else {
+        fields.join("\t")
+    };
+    writeln!(stdout(), "{line}").map_err(Stop::Output)
+}
