@@ -90,7 +90,7 @@ pub(crate) struct Up {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["servers", "protocol", "order", "runtime"])]
     grid: Option<PathBuf>,
     /// What the page may do to the watched grid: read, write (send messages) or admin (also crash
-    /// servers and reconfigure agents).
+    /// servers, reconfigure agents, and retry or skip the stuck calls of entities).
     ///
     /// `speak` is another name for `write`. With TLS, the page's certificate may allow less.
     #[arg(long, default_value = "write", requires = "grid")]

@@ -12,6 +12,7 @@ use crate::networks::Networks;
 use crate::plan::ActionLog;
 use crate::server::{Server, Status};
 use crate::settings::{Foreign, Settings, Source};
+use chatroom_client::entities::Entities;
 use chatroom_sim::names::Host;
 use chatroom_sim::plan::Change;
 use chatroom_tls::Role;
@@ -92,6 +93,8 @@ pub(crate) struct Grid {
     pub(crate) is_ending: Cell<bool>,
     pub(crate) links: ForeignLinks,
     pub(crate) agents: RefCell<AgentsState>,
+    /// The client for the grid's entities, or the reason why there is none.
+    pub(crate) entities: Result<Entities, String>,
     /// Set if the grid runs the demo shop of agents.
     pub(crate) shop_servers: Option<ShopServers>,
 }
@@ -125,8 +128,8 @@ impl Grid {
         self.now() - self.began
     }
 
-    /// Returns what the web UI may do, by the names in `Action::what`, and `plan` if it may save a
-    /// plan.
+    /// Returns what the web UI may do, by the names in `Action::what`, with `plan` if it may save a
+    /// plan, and `repair` if it may retry or skip an entity's call.
     pub(crate) fn may(&self) -> &'static [&'static str] {
         match &self.settings.source {
             Source::Started(_) if self.shop_servers.is_some() => SHOP,
@@ -136,7 +139,7 @@ impl Grid {
             Source::Watched(watched) => match watched.role {
                 Role::Read => &[],
                 Role::Speak => &["say"],
-                Role::Admin => &["say", "kill", "change"],
+                Role::Admin => &["say", "kill", "change", "repair"],
             },
             Source::Recorded(_) => &[],
         }

@@ -1,4 +1,5 @@
-//! The HTTP server of the web UI: it serves the HTML and the stream of frames, and accepts actions.
+//! The HTTP server of the web UI: it serves the HTML and the stream of frames, and accepts actions
+//! and queries.
 //!
 //! Every request needs the token in its path. Any web page can make a browser send requests to this
 //! machine, so a request must also name this server in its `Host` header and, if it has one, its
@@ -212,6 +213,7 @@ async fn text(socket: &Async<TcpStream>, status: &str, more: &str, body: &str) -
     send(socket, (head(status, &more) + body).as_bytes()).await
 }
 
+const JSON: &str = "Content-Type: application/json\r\n";
 const PLAIN: &str = "Content-Type: text/plain; charset=utf-8\r\n";
 
 async fn handle_request(grid: &Rc<Grid>, site: &Site, socket: &Async<TcpStream>) -> io::Result<()> {
@@ -226,6 +228,12 @@ async fn handle_request(grid: &Rc<Grid>, site: &Site, socket: &Async<TcpStream>)
     if let Some(id) = client.filter(|id| request.method == "GET" && *id < grid.n()) {
         let relay = relay_client(grid, id, &request.stream, socket);
         return or(relay, page_closed(socket)).await;
+    }
+    if let ("POST", Some(name)) = (&*request.method, request.path.strip_prefix("query/")) {
+        return match grid.query(name, &request.body).await {
+            Ok(answer) => text(socket, "200 OK", JSON, &answer.to_string()).await,
+            Err(error) => text(socket, "409 Conflict", PLAIN, &error).await,
+        };
     }
     match (&*request.method, &*request.path) {
         ("HEAD", "") => {

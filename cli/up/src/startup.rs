@@ -7,7 +7,7 @@ use crate::link_direction::LinkDirection;
 use crate::message_index::MessageIndex;
 use crate::server::{Server, Status};
 use crate::settings::{Protocol, Settings, Source};
-use crate::{client, foreign, networks, ports, relay};
+use crate::{client, entities, foreign, networks, ports, relay};
 use smol::{Async, LocalExecutor, Timer};
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -67,6 +67,7 @@ impl Grid {
             is_ending: Cell::new(false),
             links: ForeignLinks::default(),
             agents: RefCell::default(),
+            entities: entities::client(&settings),
             shop_servers,
             settings,
         });

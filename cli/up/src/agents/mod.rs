@@ -3,6 +3,7 @@
 
 mod change;
 mod checker;
+mod entity_messages;
 pub(crate) mod proposal;
 mod requests;
 mod shop;

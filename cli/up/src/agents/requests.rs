@@ -6,8 +6,9 @@
 //! An *agent* is a named, replicated state machine. A sharded one has an instance for each
 //! *bucket*, or hash partition of its keys.
 
+use super::entity_messages::{readable, readable_reply};
 use crate::lines::excerpt;
-use chatroom_agents::{AgentsEvent, Observed, Turn};
+use chatroom_agents::{AgentsEvent, Observed, Table, Turn};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -85,6 +86,8 @@ pub(super) struct Requests {
     changed: BTreeSet<u64>,
     /// The rate limiter's clock, which advances by [`PACE`] for each listed request.
     paced: i64,
+    /// The names of the agents whose messages are those of entities.
+    entity_types: BTreeSet<String>,
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -96,6 +99,20 @@ impl Request {
     /// Returns the request's latency in microseconds, if it was answered.
     pub(super) fn latency(&self) -> Option<i64> {
         self.answer.as_ref().map(|(latency, ..)| *latency)
+    }
+
+    /// Returns the text that a filter searches, in lower case: the agents and messages on the
+    /// request's path, its reply, and `error` or `waits` if that applies.
+    fn searchable(&self) -> String {
+        let mut parts = vec![&*self.agent, &self.message];
+        let hops = self.hops.iter().filter_map(Value::as_array);
+        parts.extend(hops.flatten().filter_map(Value::as_str));
+        match &self.answer {
+            Some((_, reply, true)) => parts.extend(["error", reply]),
+            Some((_, reply, false)) => parts.push(reply),
+            None => parts.push("waits"),
+        }
+        parts.join(" ").to_lowercase()
     }
 
     pub(super) fn describe(&self) -> Value {
@@ -113,6 +130,21 @@ impl Requests {
         }
     }
 
+    pub(super) fn note_entity_types(&mut self, table: &Table) {
+        let agents = table.composition().agents.into_iter();
+        let entity_types = agents.filter(|agent| agent.kind == "entity");
+        self.entity_types = entity_types.map(|agent| agent.name).collect();
+    }
+
+    /// Returns the text that stands for a message to `agent`, or `None` if it is not shown.
+    fn shown(&self, agent: &str, message: &[u8]) -> Option<String> {
+        if self.entity_types.contains(agent) {
+            readable(message).map(|message| excerpt(&message, MAX_TEXT))
+        } else {
+            Some(text(message))
+        }
+    }
+
     /// Notes a message that was sent from the web UI, so that it is listed.
     pub(super) fn expect(&mut self, server: usize, message: &str) {
         self.own = Some((server, text(message.trim().as_bytes())));
@@ -120,6 +152,17 @@ impl Requests {
 
     pub(super) fn get(&self, id: u64) -> Option<&Request> {
         self.requests.get(&id)
+    }
+
+    /// Returns up to `LISTED` requests, newest first, that began by the time `until` and contain
+    /// every word of `filter` in any case.
+    pub(super) fn find(&self, filter: &str, until: i64) -> Value {
+        let filter = filter.to_lowercase();
+        let matches = self.requests.values().rev().filter(|request| {
+            let text = request.searchable();
+            request.at <= until && filter.split_whitespace().all(|word| text.contains(word))
+        });
+        matches.take(LISTED).map(Request::describe).collect()
     }
 
     /// Handles the events that are old enough, whose timestamps may be off by `error`. Returns the
@@ -190,7 +233,10 @@ impl Requests {
                 agent,
                 message,
                 ..
-            }) => self.begin(at, server, sender.mark(), agent, text(message)),
+            }) => match self.shown(agent, message) {
+                Some(message) => self.begin(at, server, sender.mark(), agent, message),
+                None => self.send(sender.mark(), None, at, None),
+            },
             Some(AgentsEvent::Handled {
                 agent,
                 shard,
@@ -204,7 +250,12 @@ impl Requests {
             }) => {
                 let id = self.open.remove(&sender.mark());
                 if let Some(request) = id.and_then(|id| self.requests.get_mut(&id)) {
-                    request.answer = Some((at - request.at, text(answer), *is_error));
+                    let (reply, has_failed) = if self.entity_types.contains(&*request.agent) {
+                        readable_reply(&text(answer))
+                    } else {
+                        (text(answer), false)
+                    };
+                    request.answer = Some((at - request.at, reply, *is_error || has_failed));
                     done.push(request.id);
                 }
             }
@@ -277,20 +328,18 @@ impl Requests {
         }
         let at = cause.as_ref().map_or(at, |sent| at.max(sent.at));
         let id = cause.as_ref().and_then(|sent| sent.request);
+        let message = self.shown(agent, &observed.message);
         let request = id.and_then(|id| self.requests.get_mut(&id));
         if let Some((request, cause)) = request
             .filter(|request| request.hops.len() < MAX_HOPS)
             .zip(cause)
+            && let Some(message) = message
         {
             let from = match &*observed.port {
                 Turn::TIMER => "timer",
                 _ => cause.from.as_deref().unwrap_or("client"),
             };
-            let (message, sent, handled) = (
-                text(&observed.message),
-                cause.at - request.at,
-                at - request.at,
-            );
+            let (sent, handled) = (cause.at - request.at, at - request.at);
             let hop = json!([from, &**agent, shard, server, message, sent, handled]);
             request.hops.push(hop);
             self.changed.insert(request.id);
@@ -363,6 +412,23 @@ mod tests {
                 marks: marks.into(),
             },
         })
+    }
+
+    #[test]
+    fn a_filter_finds_requests_that_were_never_listed() {
+        let mut requests = Requests::default();
+        for number in 0..1000 {
+            let message = format!("buy Tea{number}");
+            requests.begin(number, 0, number as u64, &"till".into(), message);
+        }
+        let ids = |filter, until| -> Vec<Value> {
+            let found = requests.find(filter, until);
+            let found = found.as_array().unwrap().iter();
+            found.map(|request| request["id"].clone()).collect()
+        };
+        assert_eq!(ids("tea12 TILL", 121), [121, 120, 12]);
+        assert_eq!(ids("waits", 1000).len(), LISTED);
+        assert!(ids("tea12 error", 1000).is_empty());
     }
 
     #[test]

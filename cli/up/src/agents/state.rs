@@ -50,6 +50,12 @@ impl AgentsState {
         self.requests.expect(server, message);
     }
 
+    /// Returns the newest requests that contain every word of `filter`, and that began by the time
+    /// `until`, in microseconds.
+    pub(crate) fn find_requests(&self, filter: &str, until: i64) -> Value {
+        self.requests.find(filter, until)
+    }
+
     /// Returns the newest placement table that any server has reported.
     pub(super) fn table(&self) -> Option<&Table> {
         let tables = self.tables.values().map(|table| &**table);

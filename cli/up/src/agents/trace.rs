@@ -131,7 +131,10 @@ async fn read_trace(
             // A better reading of the clock must not reorder events.
             last = last.max(at + agents.clocks.get(&id).map_or(0, |clock| clock.offset));
             match event {
-                Some(AgentsEvent::Table(table)) => drop(agents.tables.insert(id, table)),
+                Some(AgentsEvent::Table(table)) => {
+                    agents.requests.note_entity_types(&table);
+                    agents.tables.insert(id, table);
+                }
                 Some(event) => agents.requests.push(last, id, Some(event)),
                 None => {}
             }

@@ -131,7 +131,7 @@ const showRequests = ({ d, v: [count, oldest], listed }) => {
   $("waiting-count").className = count ? "some" : "";
   fill("waiting", [oldest, followed?.id], () => items(oldest));
   // The list stands still while somebody chooses from it.
-  if (!$("requests").matches(":hover, :has(:focus-visible)") || filled.get("followed") !== followed?.id) fill("requests", [listed, followed?.id], () => items(listed));
+  if (!$("requests").matches(":hover, :has(:focus-visible)") || $("request-filter").matches(":focus") || filled.get("followed") !== followed?.id) fill("requests", [listed, followed?.id], () => items(listed));
   filled.set("followed", followed?.id);
 };
 
@@ -169,7 +169,7 @@ const showAgents = (state) => {
   const { composed } = state, { a, j: judge, v: [, oldest], listed } = composed;
   const own = awaited && listed.find(({ own, id }) => own && id > awaited.after);
   if (own) followed = own;
-  followed = [...listed, ...oldest].find(({ id }) => id === followed?.id) ?? followed;
+  followed = [...listed, ...oldest, ...matchingRequests ?? []].find(({ id }) => id === followed?.id) ?? followed;
   const names = [...new Set(a.map(([name]) => name.split("/")[0]))], chosen = $("ask-agent").value;
   if (fill("ask-agent", names, () => names.map((name) => make("option", {}, name))) && names.includes(chosen)) $("ask-agent").value = chosen;
   $("traffic").ariaPressed = String(composed.f);
@@ -183,7 +183,7 @@ const showAgents = (state) => {
   showTree(composed);
   showBoxes(state);
   showChange(composed);
-  showRequests(composed);
+  showRequests({ ...composed, listed: matchingRequests ?? listed });
   showWay(composed);
 };
 

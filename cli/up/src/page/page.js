@@ -6,7 +6,7 @@ const KEYS = [
   ["r", "restart it", "restart"], ["i", "isolate it, or restore its links", "cut"], ["/", "enter a text for it", "say"], ["Space", "pause or resume"],
   [", .", "the previous or next message"], ["l", "back to live"], ["h", "heal all faults", "heal"],
 ];
-const VIEWS = ["composed", "grid", "chat"];
+const VIEWS = ["composed", "entities", "grid", "chat"];
 // The last text that was said, until its server answers.
 let lastSaid = null;
 let about = null, now = newState(), shown = now, selected = 0;
@@ -55,6 +55,7 @@ const handleFrame = (json) => {
   const frame = JSON.parse(json);
   remember(json, frame);
   apply(now, frame);
+  if (frame.d) showEntitiesTab(frame.d);
   if (frame.t < about.past) return;
   if (about.kind === "recorded") return seek(0, false);
   recent.push([...(frame.r ?? [0, 0, 0, 0]), frame.t]);
@@ -160,6 +161,7 @@ const draw = (at) => {
   requestAnimationFrame(draw);
   if (!shown.servers.length) return;
   if (!$("chat").hidden) return showChat();
+  if (!$("entities").hidden) return;
   playOn(at);
   if ($("composed").hidden) drawStage(shown, at);
   if (changed) {
@@ -213,15 +215,16 @@ const showView = (name) => {
     tab.setAttribute("aria-selected", String(on));
     tab.tabIndex = on ? 0 : -1;
   }
-  $("tools").hidden = document.querySelector("footer").hidden = name === "chat";
+  $("tools").hidden = document.querySelector("footer").hidden = name === "chat" || name === "entities";
   $("rates").hidden = name === "chat" || about.agents;
   changed = true;
   if (name === "chat") openChat();
+  else if (name === "entities") refreshEntities();
   else layOut(about.servers);
 };
 
 const press = (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, dialog") || (event.target.closest("[role=tablist]") && /^(Arrow.*|Enter| )$/.test(event.key)) || !$("chat").hidden) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, select, dialog") || (event.target.closest("[role=tablist]") && /^(Arrow.*|Enter| )$/.test(event.key)) || !$("chat").hidden || !$("entities").hidden) return;
   // The other keys concern the selected server.
   if ($("grid").hidden && !["?", " ", "h", "l"].includes(event.key)) return;
   const turn = (by) => {
@@ -262,12 +265,15 @@ const listen = () => {
   for (const view of VIEWS) $(`tab-${view}`).addEventListener("click", () => showView(view));
   $("views").addEventListener("keydown", (event) => {
     if (!["ArrowLeft", "ArrowRight"].includes(event.key)) return;
-    const view = $("grid").hidden ? "grid" : about.agents ? "composed" : "chat";
+    const offered = VIEWS.filter((name) => !$(`tab-${name}`).hidden);
+    const view = offered.at((offered.findIndex((name) => !$(name).hidden) + (event.key === "ArrowLeft" ? -1 : 1)) % offered.length);
     showView(view);
     $(`tab-${view}`).focus();
   });
   listenChat();
   listenAgents();
+  listenFilter();
+  listenEntities();
   document.addEventListener("keydown", press);
   $("columns").addEventListener("scroll", () => { changed = true; });
   new ResizeObserver(() => { if (about && !$("grid").hidden) layOut(about.servers); }).observe($("stage"));
