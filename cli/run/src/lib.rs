@@ -1,7 +1,28 @@
-//! Supervises the worker processes of durable entities.
+//! Implements `chatroom run`, the supervisor of an application of entities.
+//!
+//! An *entity* is a small durable state with a type and a key. Servers store entities and their
+//! pending calls, while the application's code runs in *worker* processes. The supervisor starts the
+//! workers, relays calls between them and the servers, and keeps a faulty call from harming others.
 #![cfg(unix)]
 
+mod buffer;
+mod children;
+mod connection;
+mod folder;
+mod inbox;
+mod options;
+mod pool;
 mod program;
 mod python;
+mod relay;
+mod servers;
+mod site;
+mod supervisor;
+mod task;
+mod types;
+mod watch;
 
 pub use program::{Mode, Program};
+// These work only in the program `chatroom`, whose other subcommands they start.
+#[doc(hidden)]
+pub use {options::Options, supervisor::run};

@@ -64,8 +64,7 @@ impl Python {
     /// Returns the command that runs the entities of `file`.
     pub(crate) fn worker(&self, file: &Path) -> Command {
         let mut command = Command::new(&self.interpreter);
-        // Unbuffered, so that what a handler prints reaches a log even if its worker is killed.
-        command.args(["-u", "-m", "chatroom._worker"]).arg(file);
+        command.args(["-m", "chatroom._worker"]).arg(file);
         command.envs(self.search_path.iter().map(|path| ("PYTHONPATH", path)));
         command
     }
@@ -79,9 +78,14 @@ fn package_folder() -> io::Result<PathBuf> {
     }
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = env::home_dir().map(|home| home.join(".cache"));
-    let unpacked = match cache.into_iter().chain(home).find(|path| path.is_absolute()) {
-        Some(cache) => unpack(&cache.join("chatroom"))
-            .map_err(|error| format!("{}: {error}", cache.display())),
+    let unpacked = match cache
+        .into_iter()
+        .chain(home)
+        .find(|path| path.is_absolute())
+    {
+        Some(cache) => {
+            unpack(&cache.join("chatroom")).map_err(|error| format!("{}: {error}", cache.display()))
+        }
         None => Err("there is no home directory".into()),
     };
     unpacked.map_err(|why| {

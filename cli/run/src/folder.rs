@@ -1,0 +1,197 @@
+//! The state folder of local servers, and the grid file in it.
+//!
+//! The file belongs to the user once it exists. Only new types are appended to it, and addresses
+//! replaced if the command line asks for others.
+
+use crate::options::LocalOptions;
+use crate::site::address;
+use chatroom_serve::GridFile;
+use chatroom_serve::failure::Failure;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// How long the processes of a previous run, which may just have been killed, get to release their
+/// lock and ports.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+/// More voters only slow a type down.
+const MAX_VOTERS: usize = 5;
+const HINT: &str = "--state chooses another folder";
+
+#[derive(Debug)]
+pub(crate) struct Folder {
+    pub(crate) path: PathBuf,
+    /// The `listen` and `clients` addresses of each server.
+    servers: Vec<[SocketAddr; 2]>,
+    /// The same, as in the grid file. Empty for a new folder.
+    stored: Vec<[SocketAddr; 2]>,
+    lock: Option<File>,
+}
+
+impl Folder {
+    /// Combines the options with the folder's grid file, if there is one. Changes nothing.
+    pub(crate) fn read(application: &Path, options: &LocalOptions) -> Result<Self, Failure> {
+        let name = Path::new(application.file_name().unwrap_or_default());
+        let path = options
+            .state
+            .clone()
+            .unwrap_or_else(|| name.with_extension("state"));
+        let grid = path.join("grid.toml");
+        let mut stored = Vec::new();
+        if grid.exists() {
+            let file = GridFile::read(&grid)?;
+            for id in 0..file.servers() {
+                let get =
+                    |name| address(&file, id, name).map_err(|failure| failure.at(grid.display()));
+                stored.push([get("listen")?, get("clients")?]);
+            }
+        }
+        let mut servers = stored.clone();
+        if stored.is_empty() {
+            let addresses = |id| [3000, 10000].map(|base| (Ipv4Addr::LOCALHOST, base + id).into());
+            servers = (0..options.servers.unwrap_or(1)).map(addresses).collect();
+        } else if let Some(count) = options
+            .servers
+            .filter(|count| usize::from(*count) != stored.len())
+        {
+            return Err(Failure::usage(
+                format!(
+                    "--servers {count}: expected {}, as in {}",
+                    stored.len(),
+                    grid.display()
+                ),
+                "--state chooses another folder; `chatroom backup` and `restore` move the data there",
+            ));
+        }
+        for (id, addresses) in (0..).zip(&mut servers) {
+            for (address, base) in addresses.iter_mut().zip([options.base_port, options.port]) {
+                address.set_ip(options.host.unwrap_or(address.ip()));
+                address.set_port(base.map_or(address.port(), |base| base.saturating_add(id)));
+            }
+        }
+        Ok(Self {
+            path,
+            servers,
+            stored,
+            lock: None,
+        })
+    }
+
+    pub(crate) fn grid(&self) -> PathBuf {
+        self.path.join("grid.toml")
+    }
+
+    pub(crate) fn client_addresses(&self) -> Vec<SocketAddr> {
+        self.servers.iter().map(|[_, clients]| *clients).collect()
+    }
+
+    /// Locks the folder, and creates or updates its grid file.
+    pub(crate) fn prepare(&mut self, types: &[String]) -> Result<(), Failure> {
+        let lock =
+            fs::create_dir_all(&self.path).and_then(|()| File::create(self.path.join("lock")));
+        let lock = lock.map_err(failed(&self.path))?;
+        until_released(|| lock.try_lock()).map_err(|error| match error {
+            fs::TryLockError::WouldBlock => {
+                Failure::denied("another `chatroom run` uses this folder", HINT)
+                    .at(self.path.display())
+            }
+            fs::TryLockError::Error(error) => failed(&self.path)(error),
+        })?;
+        self.lock = Some(lock);
+        // Otherwise the workers could get the tasks of another application that has these ports.
+        let listeners = self
+            .servers
+            .iter()
+            .flat_map(|addresses| addresses.iter().rev())
+            .map(|address| {
+                until_released(|| TcpListener::bind(address)).map_err(|error| {
+                    Failure::denied(
+                        format!("cannot listen on {address}: {error}"),
+                        "choose other ports, as with --port 10100 --base-port 3100",
+                    )
+                })
+            });
+        listeners.collect::<Result<Vec<_>, _>>()?;
+
+        let grid = self.grid();
+        if self.stored.is_empty() {
+            replace(&grid, &(self.head() + &tables(types, self.servers.len())))?;
+        } else if self.stored != self.servers {
+            let text = fs::read_to_string(&grid).map_err(failed(&grid))?;
+            let moves = self
+                .stored
+                .as_flattened()
+                .iter()
+                .zip(self.servers.as_flattened());
+            let parts = text.split_inclusive(['"', '\'']).map(|part| {
+                let (value, quote) = part.split_at(part.trim_end_matches(['"', '\'']).len());
+                let moved = moves.clone().find(|(old, _)| value.parse() == Ok(**old));
+                moved.map_or_else(|| part.to_owned(), |(_, new)| format!("{new}{quote}"))
+            });
+            replace(&grid, &parts.collect::<String>())?;
+        }
+        Ok(())
+    }
+
+    fn head(&self) -> String {
+        let mut text = String::from(
+            "# `chatroom run` appends new entity types to this file. After editing a type, run\n\
+             # `chatroom grid apply` with this file.\n\
+             name = \"local\"\n",
+        );
+        for (id, [listen, clients]) in self.servers.iter().enumerate() {
+            text += &format!(
+                "\n[[server]]\nid = {id}\nlisten = \"{listen}\"\nclients = \"{clients}\"\n"
+            );
+        }
+        text
+    }
+}
+
+/// Appends a table to the grid file for each of `types` that has none.
+pub(crate) fn append_types(grid: &Path, types: &[String]) -> Result<(), Failure> {
+    let file = GridFile::read(grid)?;
+    let orders = file.orders();
+    let mut new = types.to_vec();
+    new.retain(|name| !orders.contains(&format!("@grid want agent {name} ")));
+    let text = fs::read_to_string(grid).map_err(failed(grid))?;
+    replace(grid, &(text + &tables(&new, file.servers() as usize)))
+}
+
+fn tables(types: &[String], servers: usize) -> String {
+    let voters = servers.min(MAX_VOTERS);
+    // An agent without `shards` could never be split.
+    let table =
+        |name| format!("\n[agent.{name}]\ntype = \"entity\"\nvoters = {voters}\nshards = 1\n");
+    types.iter().map(table).collect()
+}
+
+/// Replaces a file atomically and durably.
+fn replace(path: &Path, text: &str) -> Result<(), Failure> {
+    let write = || {
+        let draft = path.with_extension("partial");
+        let mut file = File::create(&draft)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(draft, path)?;
+        File::open(path.with_file_name("."))?.sync_all()
+    };
+    write().map_err(failed(path))
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> Failure {
+    move |error| Failure::denied(error, HINT).at(path.display())
+}
+
+fn until_released<T, E>(attempt: impl Fn() -> Result<T, E>) -> Result<T, E> {
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    loop {
+        match attempt() {
+            Err(_) if Instant::now() < deadline => sleep(RELEASE_TIMEOUT / 300),
+            result => return result,
+        }
+    }
+}

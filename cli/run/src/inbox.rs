@@ -1,0 +1,83 @@
+//! Wakes the supervisor's thread for signals, and for the results of blocking work on other threads.
+
+use chatroom_serve::failure::Failure;
+use chatroom_serve::process::LIMITS;
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
+use signal_hook::{flag, low_level::pipe};
+use std::io::{self, IsTerminal, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, mpsc};
+use std::thread;
+
+/// Holds at most one event for each thread that was spawned.
+#[derive(Debug)]
+pub(crate) struct Inbox<E> {
+    /// Becomes readable after an event or a signal, including SIGCHLD.
+    pub(crate) wakeups: UnixStream,
+    waker: Arc<UnixStream>,
+    sender: mpsc::Sender<E>,
+    events: mpsc::Receiver<E>,
+    stop: Arc<AtomicBool>,
+    hangup: Arc<AtomicBool>,
+    had_terminal: bool,
+}
+
+impl<E: Send + 'static> Inbox<E> {
+    pub(crate) fn new() -> io::Result<Self> {
+        let (waker, wakeups) = UnixStream::pair()?;
+        wakeups.set_nonblocking(true)?;
+        let (stop, hangup) = (Arc::default(), Arc::default());
+        flag::register(SIGHUP, Arc::clone(&hangup))?;
+        // A second Ctrl-C ends the process at once.
+        flag::register_conditional_default(SIGINT, Arc::clone(&stop))?;
+        for signal in [SIGINT, SIGTERM] {
+            flag::register(signal, Arc::clone(&stop))?;
+        }
+        for signal in [SIGINT, SIGTERM, SIGHUP, SIGCHLD] {
+            pipe::register(signal, waker.try_clone()?)?;
+        }
+        let (sender, events) = mpsc::channel();
+        let (waker, had_terminal) = (Arc::new(waker), io::stderr().is_terminal());
+        Ok(Self {
+            wakeups,
+            waker,
+            sender,
+            events,
+            stop,
+            hangup,
+            had_terminal,
+        })
+    }
+
+    /// Runs `work` on a new thread, and delivers its result.
+    pub(crate) fn spawn(&self, work: impl FnOnce() -> E + Send + 'static) -> Result<(), Failure> {
+        let (sender, waker) = (self.sender.clone(), Arc::clone(&self.waker));
+        let thread = thread::Builder::new().spawn(move || {
+            // These fail only if the supervisor is exiting.
+            let _ = sender.send(work());
+            let _ = (&*waker).write(&[0]);
+        });
+        let failed = |error| Failure::denied(format!("cannot start a thread: {error}"), LIMITS);
+        thread.map(drop).map_err(failed)
+    }
+
+    pub(crate) fn take_events(&mut self) -> Vec<E> {
+        // Bytes that remain only cause another wakeup.
+        let _ = self.wakeups.read(&mut [0; 256]);
+        self.events.try_iter().collect()
+    }
+
+    /// Returns whether SIGHUP has asked for a reload. That of a closing terminal asks to stop.
+    pub(crate) fn take_reload(&self) -> bool {
+        let has_arrived = self.hangup.swap(false, SeqCst);
+        if has_arrived && self.had_terminal && !io::stderr().is_terminal() {
+            self.stop.store(true, SeqCst);
+        }
+        has_arrived && !self.should_stop()
+    }
+
+    pub(crate) fn should_stop(&self) -> bool {
+        self.stop.load(SeqCst)
+    }
+}

@@ -1,0 +1,106 @@
+//! The options of `chatroom run`.
+
+use chatroom_serve::input::duration;
+use chatroom_serve::logging::{LogFormat, Verbosity};
+use chatroom_serve::process::Runtime;
+use clap::{Args, value_parser};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The options of `chatroom run`, except those for TLS.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct Options {
+    /// The application: a Python file, or an executable that was built with `chatroom-entity`.
+    #[arg(value_name = "APP", required = true)]
+    pub(crate) application: Option<PathBuf>,
+    /// How long one run of a handler may take. A call that exceeds this three times parks its key.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = positive_duration)]
+    pub(crate) call_timeout: Duration,
+    /// Do not watch the code for changes. SIGHUP still reloads it.
+    #[arg(long)]
+    pub(crate) no_reload: bool,
+    /// The log level on standard error [default: info, and warn for local servers].
+    #[arg(
+        long,
+        env = "CHATROOM_LOG",
+        value_name = "LEVEL",
+        value_enum,
+        hide_possible_values = true
+    )]
+    pub(crate) log: Option<Verbosity>,
+    /// The format of the log.
+    #[arg(
+        long,
+        env = "CHATROOM_LOG_FORMAT",
+        value_name = "HOW",
+        value_enum,
+        default_value = "text"
+    )]
+    pub(crate) log_format: LogFormat,
+    /// Be the process that kills the children of a supervisor after its exit.
+    #[arg(long, hide = true, exclusive = true)]
+    pub(crate) reaper: bool,
+    #[command(flatten)]
+    pub(crate) http: chatroom_http::Options,
+    #[command(flatten)]
+    pub(crate) local: LocalOptions,
+    #[command(flatten)]
+    pub(crate) attach: AttachOptions,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Local servers")]
+#[group(conflicts_with = "grid")]
+pub(crate) struct LocalOptions {
+    /// The folder for the data and for grid.toml, which remembers the number and addresses of the
+    /// servers [default: bank.state for bank.py].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) state: Option<PathBuf>,
+    /// The number of servers in a new folder [default: 1].
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=9))]
+    pub(crate) servers: Option<u16>,
+    /// The loopback address of the servers [default: 127.0.0.1].
+    #[arg(long, value_name = "ADDRESS", value_parser = loopback)]
+    pub(crate) host: Option<IpAddr>,
+    /// The client port of server 0. Server ID uses PORT + ID [default: 10000].
+    #[arg(long, value_parser = value_parser!(u16).range(1..=65500))]
+    pub(crate) port: Option<u16>,
+    /// The link port of server 0. Server ID uses BASE + ID [default: 3000].
+    #[arg(long, value_name = "BASE", value_parser = value_parser!(u16).range(1..=65500))]
+    pub(crate) base_port: Option<u16>,
+    /// The runtime of the servers [default: std].
+    #[arg(long, value_enum)]
+    pub(crate) runtime: Option<Runtime>,
+}
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "A server that runs separately")]
+pub(crate) struct AttachOptions {
+    /// Start no servers, and work for the server of this grid file that runs on this host.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) grid: Option<PathBuf>,
+    /// The id of that server.
+    #[arg(long, requires = "grid")]
+    pub(crate) id: Option<u32>,
+    /// Take the id from the end of the host name, as in `chatroom-2` in a StatefulSet.
+    #[arg(long, requires = "grid", conflicts_with = "id")]
+    pub(crate) id_from_hostname: bool,
+    /// The certificate for HTTPS, in PEM [default: that server's `tls-cert` in the grid file].
+    #[arg(long, value_name = "FILE", requires_all = ["grid", "http", "http_key", "tls_cert"])]
+    pub(crate) http_cert: Option<PathBuf>,
+    /// The private key of that certificate, in PEM.
+    #[arg(long, value_name = "FILE", requires = "http_cert")]
+    pub(crate) http_key: Option<PathBuf>,
+}
+
+fn positive_duration(text: &str) -> Result<Duration, String> {
+    let time = Some(duration(text)?).filter(|time| !time.is_zero());
+    time.ok_or_else(|| "expected at least 1ms".into())
+}
+
+fn loopback(text: &str) -> Result<IpAddr, &'static str> {
+    let address = text.parse().ok().filter(IpAddr::is_loopback);
+    address.ok_or("expected a loopback address, such as 127.0.0.2; for a network, use --grid")
+}
