@@ -69,12 +69,7 @@ pub fn start(
     let Some(address) = options.address() else {
         return Ok(None);
     };
-    if !address.ip().to_canonical().is_loopback() && tls.is_none() && !options.http_insecure {
-        return Err(io::Error::other(format!(
-            "--http {address} would let other hosts call handlers without authentication: expected \
-             a loopback address, a grid with TLS, or --http-insecure"
-        )));
-    }
+    options.check_exposure(tls.is_some())?;
     let (options, tls) = (options.clone(), tls.cloned());
     let (running, stopped) = watch::channel(());
     let (report, started) = mpsc::sync_channel(1);

@@ -1,6 +1,7 @@
 //! The gateway's command-line options.
 
 use chatroom_tls::rustls::pki_types::DnsName;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,7 +26,7 @@ pub struct Options {
     /// Allow plain HTTP at an address other than loopback. Whoever reaches it can call every public
     /// handler, and read all events.
     #[arg(long, requires = "http")]
-    pub(crate) http_insecure: bool,
+    http_insecure: bool,
     /// How long to wait for a call's result, for a request's head or body, and for a client that
     /// has stopped reading.
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_timeout)]
@@ -45,6 +46,18 @@ impl Options {
     pub const fn address(&self) -> Option<SocketAddr> {
         self.http
     }
+
+    /// Refuses to serve other hosts without TLS, unless the user has opted in.
+    pub(crate) fn check_exposure(&self, has_tls: bool) -> io::Result<()> {
+        let is_exposed = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
+        match self.http.filter(is_exposed) {
+            Some(address) if !has_tls && !self.http_insecure => Err(io::Error::other(format!(
+                "--http {address} would let other hosts call handlers without authentication: \
+                 expected a loopback address, a grid with TLS, or --http-insecure"
+            ))),
+            _ => Ok(()),
+        }
+    }
 }
 
 fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -60,10 +73,28 @@ fn parse_host(text: &str) -> Result<String, &'static str> {
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000)];
+    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
     let timeout = units.into_iter().find_map(|(unit, milliseconds)| {
         let count: std::num::NonZeroU32 = text.strip_suffix(unit)?.parse().ok()?;
         Some(Duration::from_millis(milliseconds) * count.get())
     });
     timeout.ok_or("expected a time above zero, such as 500ms, 30s or 5m")
+}
+
+#[test]
+fn other_hosts_need_tls_or_an_opt_in() {
+    use clap::{Args, Command, FromArgMatches};
+    for (line, is_allowed) in [
+        ("run --http 80", true),
+        ("run --http localhost:80", true),
+        ("run --http [::1]:80", true),
+        ("run --http 0.0.0.0:80", false),
+        ("run --http [::]:80", false),
+        ("run --http 0.0.0.0:80 --http-insecure", true),
+    ] {
+        let matches = Options::augment_args(Command::new("run")).get_matches_from(line.split(' '));
+        let options = Options::from_arg_matches(&matches).unwrap();
+        assert_eq!(options.check_exposure(false).is_ok(), is_allowed, "{line}");
+        assert!(options.check_exposure(true).is_ok());
+    }
 }
