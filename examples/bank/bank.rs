@@ -126,6 +126,8 @@ impl Entity for Transfer {
                 return Err(Error::refused("this transfer id is already used"));
             }
             Start(order) => {
+                check_account(&order.source)?;
+                check_account(&order.target)?;
                 let amount = checked(order.amount)?;
                 ctx.send::<Account>(&order.source, AccountCall::Withdraw { amount })
                     .then(|result| Withdrawn { result });
@@ -225,6 +227,15 @@ impl Service for Approve {
             "the approval service failed: {problem}"
         )))
     }
+}
+
+/// Refuses a name that can't be a key, before any money has moved.
+fn check_account(key: &str) -> Result<()> {
+    if !(1..=256).contains(&key.len()) || key.contains(char::is_control) {
+        let reason = "account: expected 1 to 256 bytes without control characters";
+        return Err(Error::refused(reason));
+    }
+    Ok(())
 }
 
 fn checked(amount: i64) -> Result<i64> {

@@ -1,0 +1,121 @@
+"""The Rust bank on real servers and in the simulator. `cargo build -p chatroom-entity --examples` builds it."""
+
+import http.server
+import json
+import subprocess
+import tempfile
+import threading
+import unittest
+
+from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, App, until
+
+RUST = ROOT / "target/debug/examples/bank"
+CLIENT = ROOT / "target/debug/examples/bank-client"
+PYTHON = ROOT / "examples/bank/bank.py"
+ORDER = {"source": "ann", "target": "bob", "amount": 3}
+
+
+def run(*words):
+    with tempfile.TemporaryDirectory() as folder:
+        return subprocess.run(
+            words, cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, timeout=TIMEOUT * 3, check=False)
+
+
+class Approvals(http.server.BaseHTTPRequestHandler):
+    """Records each request, and answers with the server's `status`."""
+
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        status = self.server.status
+        self.server.requests.append((self.headers["Idempotency-Key"], body))
+        self.send_response(status)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+class RustBank(unittest.TestCase):
+    def bank(self, code, status):
+        """Returns a bank in which ann has 10, and its approval service."""
+        service = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Approvals)
+        service.status, service.requests = status, []
+        threading.Thread(target=service.serve_forever, daemon=True).start()
+        self.addCleanup(service.server_close)
+        self.addCleanup(service.shutdown)
+        env = {"APPROVAL_URL": f"http://127.0.0.1:{service.server_port}/", "no_proxy": "*"}
+        app = App(self, code, http=True, env=env)
+        self.assertEqual(app.post("/Account/ann/deposit", {"amount": 10}), (200, 10))
+        return app, service
+
+    def assert_moved(self, app, amount):
+        self.assertEqual([app.post(f"/Account/{key}/get")[1] for key in ("ann", "bob")], [10 - amount, amount])
+
+    def test_a_transfer_is_done_declined_or_timed_out(self):
+        app, service = self.bank(RUST, 200)
+        for service.status, outcome in ((200, "done"), (403, "declined"), (503, "timed out")):
+            # On a busy machine, any transfer may time out.
+            replies = (app.post(f"/Transfer/{service.status}-{attempt}/start", ORDER) for attempt in range(5))
+            self.assertIn((200, outcome), replies)
+            self.assert_moved(app, 3)
+        self.assertEqual(service.requests[0][1], {"transfer": "200-0", **ORDER})
+
+    def test_wrong_calls_are_rejected(self):
+        app = App(self, RUST, http=True)
+        for path, arguments, code, reason in (
+            ("/Account/ann/deposit", {"amount": "5"}, "invalid", "field `amount`"),
+            ("/Transfer/t/start", {**ORDER, "fee": 1}, "invalid", "unknown field `fee`"),
+            ("/Account/ann/withdraw", {"amount": 1}, "not-found", "get, deposit"),
+            ("/Transfer/t/decided", {"result": {"Ok": True}}, "not-found", "start"),
+            ("/Transfer/t/start", {**ORDER, "target": ""}, "refused", "1 to 256 bytes"),
+            ("/Transfer/t/start", ORDER, "refused", "insufficient funds"),
+            ("/Transfer/t/start", ORDER, "refused", "already used"),
+        ):
+            _, error = app.post(path, arguments)
+            self.assertEqual(error["code"], code)
+            self.assertIn(reason, error["message"])
+
+    def test_the_typed_client_calls_either_language(self):
+        app = App(self, RUST)
+        first = run(CLIENT, *app.addresses)
+        done = "Done\nyacht: insufficient funds\nevent 1: +100 makes 100\nevent 2: -30 makes 70\nann has 70, bob has 30\n"
+        late = done.replace("Done", "TimedOut").replace("ann has 70, bob has 30", "event 3: +30 makes 100\nann has 100, bob has 0")
+        self.assertIn(first.stdout, [f"salary: ann has 100\nrent: {rest}" for rest in (done, late)], first.stderr)
+        app.stop()
+        app.file = PYTHON
+        app.start()
+        self.assertEqual(run(CLIENT, *app.addresses).stdout, first.stdout)
+
+    def take_over(self, first, second):
+        app, service = self.bank(first, 503)
+        start = ["entity", "call", "Transfer", "t", "start", json.dumps(ORDER), "--idempotency-key", "once"]
+        with subprocess.Popen([PROGRAM, *start], env={**ENVIRONMENT, "CHATROOM_SERVERS": app.addresses[0]}) as caller:
+            until(lambda: service.requests, "the transfer waits for its approval")
+            caller.kill()
+        app.stop()
+        app.file, service.status, before = second, 200, len(service.requests)
+        app.start()
+        until(lambda: len(service.requests) > before, "the other language repeats the request")
+        self.assertEqual(service.requests[-1], service.requests[0])
+        outcome = json.loads(app.chatroom(*start).stdout)
+        self.assert_moved(app, {"done": 3, "timed out": 0}[outcome])
+
+    def test_rust_finishes_a_transfer_that_python_began(self):
+        self.take_over(PYTHON, RUST)
+
+    def test_python_finishes_a_transfer_that_rust_began(self):
+        self.take_over(RUST, PYTHON)
+
+    def test_the_simulator_finds_no_violation(self):
+        result = run(PROGRAM, "test", RUST, "--seeds", "5")
+        self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
+
+    def test_started_alone_it_names_the_command(self):
+        result = run(RUST)
+        self.assertEqual(result.returncode, 2)
+        self.assertIn(f"chatroom run {RUST}", result.stderr)
+
+
+if __name__ == "__main__":
+    unittest.main()
