@@ -12,7 +12,7 @@ from pathlib import Path
 
 sys.path[:0] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("tools/kit", "cli/python")]
 
-from kit import ENVIRONMENT, HOSTS, MASTERS, ROOT
+from kit import ENVIRONMENT, HOSTS, MASTERS, ROOT, Servers  # noqa: F401 (for the tests)
 from kit import until as wait
 
 BUILDS = [ROOT / "target" / profile / "chatroom" for profile in ("debug", "release")]

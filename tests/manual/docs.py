@@ -11,7 +11,10 @@ checked and updated too. --static runs no command, and checks only the links of 
 paths in docs/ARCHITECTURE.md.
 
 Of the pages in SESSIONS, one shell runs all commands, in an empty folder beside the checkout. A block whose
-first line is a comment with a file name is that file.
+first line is a comment with a file name is that file. Blocks marked `sh` are not run. After `chatroom run ... &`,
+the shell waits for the line `ready:`, and the log on standard error is not compared.
+
+The program is target/release/chatroom, or $CHATROOM_TEST_BINARY.
 """
 import argparse
 import difflib
@@ -32,13 +35,27 @@ DRAWINGS = {
     "docs/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
 }
 SESSIONS = ["docs/BACKUP.md", "docs/RECOVERY.md", "docs/COMPOSING.md", "docs/CHANGING.md", "docs/SERVERS.md"]
+SESSIONS += ["docs/ENTITIES-REPAIR.md"]
+SESSIONS += ["docs/TUTORIAL.md", "docs/ENTITIES-TESTING.md"]
+SESSIONS += ["docs/ENTITIES-HTTP.md"]
+SESSIONS += ["docs/ENTITIES-RUST.md"]
+SESSIONS += ["docs/ENTITIES.md", "docs/ENTITIES-OPERATIONS.md"]
 # A block of a page, and the name of a file in its first line.
 ANY = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
+UNRUN = re.compile(r"^```sh\n.*?^```$", re.DOTALL | re.MULTILINE)
+APPLICATION = re.compile(r"(.*\bchatroom run [^>]*)&")
+# Starts an application and waits until it is ready. If it exits instead, its log becomes the output.
+START = """: >{folder}/ready; {command} >>{folder}/ready 2>{folder}/log &
+for _ in $(seq 1200); do grep -q ^ready: {folder}/ready || ! kill -0 $! 2>/dev/null && break; sleep 0.1; done
+grep ^ready: {folder}/ready || cat {folder}/log"""
 MARK = "-- the output of a command ends --"
 # How long a sweep or an exploration takes differs from run to run, and so may how often a command is sent.
 # Lock tokens count from the time of day.
 SPEED = re.compile(r"in [\d.]+ ?s\b|[\d.]+ s, \d+ states a second|after (\d+ commands|command \d+)|(?<=token )\d{16}")
+# The times, call ids and repeats in a report of `chatroom test` change with every detail of the servers.
+DETAILS = re.compile(r" +[\d.]+s(?=  (client|send|callback|timer|repeat|fault) )|(?<=\"caller\":)\"[\w-]+\""
+                     r"|\(\d+ got an error\), .*")
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)")
 # Inline code that contains a slash or names a source file.
 PATH = re.compile(r"`([\w.-]+/[\w./-]*|[\w-]+\.(?:rs|py))`")
@@ -84,6 +101,11 @@ def shown(printed, before):
     return printed[:first] + ["…"] + printed[len(printed) - last:]
 
 
+def essence(lines):
+    """Returns the part of an output that must match the documentation."""
+    return DETAILS.sub("", SPEED.sub("", "\n".join(lines)))
+
+
 def run_session(page):
     """Runs all commands of a page in one shell. Returns the lines that each of them prints."""
     folder = tempfile.mkdtemp()
@@ -93,7 +115,7 @@ def run_session(page):
     # The same versions as here, which are already compiled.
     shutil.copy(os.path.join(ROOT, "Cargo.lock"), work)
     script = ["trap 'kill $(jobs -p) 2>/dev/null' EXIT", "cd " + work]
-    for number, block in enumerate(ANY.findall(page)):
+    for number, block in enumerate(ANY.findall(UNRUN.sub("", page))):
         name = NAME.match(block)
         if name:
             with open(os.path.join(folder, str(number)), "w", encoding="utf-8") as file:
@@ -101,8 +123,11 @@ def run_session(page):
             script.append("mkdir -p %s && cp ../%d %s" % (os.path.dirname(name[1]) or ".", number, name[1]))
         for line in block.splitlines():
             if line.startswith("$ "):
-                script += [line[2:], "echo '%s'" % MARK]
-    environment = dict(os.environ, CARGO_TARGET_DIR=os.path.join(ROOT, "target"), CARGO_TERM_COLOR="never")
+                application = APPLICATION.fullmatch(line[2:])
+                command = START.format(command=application[1], folder=folder) if application else line[2:]
+                script += [command, "echo '%s'" % MARK]
+    environment = dict(os.environ, CARGO_TARGET_DIR=os.path.join(ROOT, "target"), CARGO_TERM_COLOR="never",
+                       PYTHONPATH=os.path.join(ROOT, "cli/python"))
     try:
         done = subprocess.run(["bash", "-c", "\n".join(script)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                               env=environment, check=False)
@@ -125,7 +150,7 @@ def update(block, options, outputs):
         is_simulation = re.search(r"(chatroom|\./counter) sim ", command)
         if outputs or is_simulation and (options.long or "sim explore" not in command):
             printed = shown(outputs.pop(0) if outputs else run(command), output)
-            if SPEED.sub("", "\n".join(printed)) != SPEED.sub("", "\n".join(output)):
+            if essence(printed) != essence(output):
                 output = printed
         new += output
     return "".join(line + "\n" for line in new)
@@ -181,7 +206,8 @@ def main():
 
 
 if __name__ == "__main__":
-    os.environ["PATH"] = os.path.join(ROOT, "target/release") + os.pathsep + os.environ["PATH"]
+    program = os.path.abspath(os.environ.pop("CHATROOM_TEST_BINARY", os.path.join(ROOT, "target/release/chatroom")))
+    os.environ["PATH"] = os.path.dirname(program) + os.pathsep + os.environ["PATH"]
     # Commands may write files, so they run in a folder that only links to the checkout.
     with tempfile.TemporaryDirectory() as scratch:
         for entry in os.listdir(ROOT):

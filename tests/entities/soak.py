@@ -1,0 +1,314 @@
+#!/usr/bin/env python3
+"""Runs the bank on three real servers, each with a `chatroom run --grid`, under random faults.
+
+The faults are killed and paused servers, supervisors and workers, deploys of changed code, and splits and merges of
+shards. No call may fail, and at the end:
+
+- each balance is the sum of its account's acknowledged calls, so money is conserved and each call took effect once;
+- each account's subscriber has seen every change, once and in order;
+- the approval service has seen one idempotency key for each transfer, and no key is stuck.
+"""
+
+import argparse
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+import threading
+import time
+import traceback
+from collections import Counter, defaultdict
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from support import ENVIRONMENT, PROGRAM, ROOT, TIMEOUT, Servers, children, until, workers
+
+import chatroom
+
+ACCOUNTS = [f"account-{number}" for number in range(12)]
+TYPES = ["Account", "Transfer", "Approval"]
+CLIENTS = 8
+# In seconds. The longer ones exceed the timeouts for a silent worker, supervisor and server.
+PAUSES = [0.3, 1, 4, 6, 11]
+
+
+class Approvals(BaseHTTPRequestHandler):
+    """The outside service. A transfer's amount decides the verdict, but any attempt may fail or be too slow."""
+
+    def do_POST(self):
+        with suppress(OSError, json.JSONDecodeError):
+            transfer = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))))
+            self.server.keys[transfer["transfer"]].add(self.headers["Idempotency-Key"])
+            luck = random.random()
+            time.sleep(6 if luck < 0.02 else 0)
+            self.send_response(503 if luck > 0.95 else 200 if transfer["amount"] % 10 else 403)
+            self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+class Cluster:
+    """The processes, and the faults that strike them."""
+
+    def __init__(self, grid, options, log):
+        self.grid, self.options, self.log = grid, options, log
+        self.random = random.Random(options.seed)
+        self.shards = dict.fromkeys(TYPES, 1)
+        self.supervisors, self.change, self.release = {}, None, 0
+
+    def start(self):
+        self.write_grid("grid.toml")
+        for number in range(3):
+            self.write_code(number)
+            self.start_server(number)
+            self.start_supervisor(number)
+
+    def write_grid(self, name):
+        tables = (f'[agent.{kind}]\ntype = "entity"\nvoters = 3\nshards = {self.shards[kind]}\n' for kind in TYPES)
+        self.grid.write(tail="".join(tables), name=name)
+
+    def write_code(self, number):
+        """Each release adds a field to the state, which the other releases don't know, and signs its events."""
+        self.release += 1
+        code = (ROOT / "examples/bank/bank.py").read_text()
+        for old, more in [
+            ("    balance: int = 0\n", f"    added_{self.release}: int = 1\n"),
+            ("ctx.publish({", f'"release": {self.release}, '),
+        ]:
+            assert old in code, f"bank.py has no {old!r}"
+            code = code.replace(old, old + more)
+        draft = self.grid.folder / f"code-{number}/draft"
+        draft.parent.mkdir(exist_ok=True)
+        draft.write_text(code)
+        draft.replace(draft.with_name("bank.py"))
+
+    def spawn(self, *words):
+        environment = {**ENVIRONMENT, "APPROVAL_URL": f"http://{self.grid.host}:8000/", "no_proxy": "*"}
+        return subprocess.Popen(
+            [self.grid.program, *words], cwd=self.grid.folder, env=environment, stdout=self.log, stderr=self.log)
+
+    def start_server(self, number):
+        self.grid.start(number, "--state", ".", "--runtime", self.options.runtime, stderr=self.log)
+
+    def start_supervisor(self, number):
+        self.supervisors[number] = self.spawn("run", f"code-{number}/bank.py", "--grid=grid.toml", f"--id={number}")
+
+    def send(self, pids, sent):
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, sent)
+
+    def pause(self, *pids):
+        self.send(pids, signal.SIGSTOP)
+        time.sleep(self.random.choice(PAUSES))
+        self.send(pids, signal.SIGCONT)
+
+    def kill_server(self, *numbers):
+        self.grid.kill(*numbers)
+        time.sleep(self.random.uniform(0, 2))
+        for number in numbers:
+            self.start_server(number)
+
+    def kill_all_servers(self, _):
+        self.kill_server(0, 1, 2)
+
+    def pause_server(self, number):
+        self.pause(self.grid.processes[number].pid)
+
+    def kill_supervisor(self, number):
+        self.supervisors[number].kill()
+        self.supervisors[number].wait()
+        time.sleep(self.random.uniform(0, 2))
+        self.start_supervisor(number)
+
+    def pause_supervisor(self, number):
+        self.pause(self.supervisors[number].pid)
+
+    def kill_workers(self, number):
+        self.send(workers(self.supervisors[number].pid), signal.SIGKILL)
+
+    def pause_workers(self, number):
+        self.pause(*workers(self.supervisors[number].pid))
+
+    def deploy_by_reload(self, number):
+        self.write_code(number)
+
+    def deploy_by_restart(self, number):
+        supervisor = self.supervisors[number]
+        until(lambda: len(children(supervisor.pid)) > 1, "the supervisor has started")
+        supervisor.terminate()
+        assert supervisor.wait(TIMEOUT) == 0, "a supervisor did not stop cleanly"
+        self.write_code(number)
+        self.start_supervisor(number)
+
+    def reshard(self, _):
+        """Begins a change, which the next faults strike."""
+        self.finish_change()
+        for kind, shards in self.shards.items():
+            self.shards[kind] = self.random.choice([count for count in (1, 2, 3, 4) if count != shards])
+        self.write_grid("next.toml")
+        self.change = self.spawn("grid", "apply", "next.toml")
+
+    def finish_change(self):
+        # A fault may have cut the command off. Repeating it waits for the same change.
+        if self.change and self.change.wait(3 * TIMEOUT) != 0:
+            self.change = self.spawn("grid", "apply", "next.toml")
+            assert self.change.wait(3 * TIMEOUT) == 0, "resharding failed"
+
+    def faults(self):
+        """Injects each kind of fault in turn, and yields its name."""
+        kinds = [
+            self.kill_server, self.kill_all_servers, self.pause_server, self.kill_supervisor, self.pause_supervisor,
+            self.kill_workers, self.pause_workers, self.deploy_by_reload, self.deploy_by_restart, self.reshard]
+        while True:
+            for fault in self.random.sample(kinds, len(kinds)):
+                number = self.random.randrange(3)
+                print(f"== {fault.__name__} {number}", file=self.log, flush=True)
+                fault(number)
+                time.sleep(self.random.uniform(0.5, 2))
+                for process in [*self.grid.processes.values(), *self.supervisors.values()]:
+                    assert process.poll() is None, f"{process.args} ended with {process.returncode}"
+                yield fault.__name__
+
+    def close(self):
+        for process in filter(None, [*self.supervisors.values(), self.change]):
+            process.kill()
+            process.wait()
+
+
+class Customers:
+    """The clients and subscribers, and what they were told."""
+
+    def __init__(self, addresses, options):
+        self.addresses, self.options = addresses, options
+        self.stopping, self.errors, self.outcomes, self.latencies, self.approved = threading.Event(), [], [], [], []
+        # The changes of each balance that acknowledged calls imply, and the events that its subscriber got.
+        self.changes = {account: [] for account in ACCOUNTS}
+        self.events = {account: [] for account in ACCOUNTS}
+
+    def client(self, number):
+        first = number % 3
+        return chatroom.Entities(self.addresses[first:] + self.addresses[:first], timeout=2 * TIMEOUT)
+
+    def thread(self, work, number):
+        def run():
+            try:
+                work(self.client(number), number)
+            except Exception:  # noqa: BLE001 (the main thread reports it)
+                self.errors.append(traceback.format_exc())
+
+        thread = threading.Thread(target=run, daemon=True)
+        thread.start()
+        return thread
+
+    def call(self, client, number):
+        rng = random.Random(f"{self.options.seed} {number}")
+        while not self.stopping.wait(rng.expovariate(self.options.rate / CLIENTS)):
+            (source, target), name = rng.sample(ACCOUNTS, 2), f"{rng.getrandbits(64):x}"
+            began = time.monotonic()
+            if rng.random() < 0.5:
+                self.deposit(client, source, rng.randint(1, 100), rng.choice([None, name]))
+            else:
+                self.transfer(client, name, source, target, rng.randint(1, 1000))
+            self.latencies.append(time.monotonic() - began)
+
+    def deposit(self, client, key, amount, idempotency_key):
+        account = client.get("Account", key, idempotency_key=idempotency_key)
+        balance = account.deposit(amount=amount)
+        assert not idempotency_key or account.deposit(amount=amount) == balance, "a repeated call got another result"
+        self.changes[key].append(amount)
+        self.outcomes.append("deposited")
+
+    def transfer(self, client, name, source, target, amount):
+        try:
+            outcome = client.get("Transfer", name).start(source=source, target=target, amount=amount)
+        except chatroom.Refused as refusal:
+            assert "insufficient funds" in str(refusal), refusal
+            self.outcomes.append("refused")
+            return
+        assert outcome in ("timed out", "done" if amount % 10 else "declined"), f"{name}: {amount} was {outcome}"
+        self.changes[source].append(-amount)
+        self.changes[target if outcome == "done" else source].append(amount)
+        self.outcomes.append(outcome)
+        if outcome == "done":
+            self.approved.append(name)
+
+    def subscribe(self, client, number):
+        account, balance = ACCOUNTS[number], 0
+        for expected, event in enumerate(client.events("Account", account), 1):
+            balance += event.value["change"]
+            assert (event.number, event.value["balance"]) == (expected, balance), f"{account}: a gap before {event}"
+            assert balance >= 0, f"{account} is overdrawn"
+            self.events[account].append(event.value)
+
+    def check(self):
+        assert not self.errors, "\n".join(self.errors)
+        client = self.client(0)
+        for account, changes in self.changes.items():
+            balance, events = client.get("Account", account).get(), self.events[account]
+            assert balance == sum(changes), f"{account} has {balance}: expected {sum(changes)}"
+            until(lambda: len(events) >= len(changes) or self.errors, f"the subscriber of {account} has all events")
+            assert not self.errors, "\n".join(self.errors)
+            assert Counter(event["change"] for event in events) == Counter(changes), f"{account} has other events"
+        assert self.approved, "no transfer succeeded"
+
+
+def soak(cluster, options):
+    grid = cluster.grid
+    service = ThreadingHTTPServer((grid.host, 8000), Approvals)
+    service.keys = defaultdict(set)
+    threading.Thread(target=service.serve_forever, daemon=True).start()
+    cluster.start()
+    until(lambda: options.log.read_text().count("ready: ") >= 3, "all supervisors are ready")
+    customers = Customers(grid.addresses, options)
+    for number in range(len(ACCOUNTS)):
+        customers.thread(customers.subscribe, number)
+    callers = [customers.thread(customers.call, number) for number in range(CLIENTS)]
+
+    faults, end = Counter(), time.monotonic() + options.seconds
+    for name in cluster.faults():
+        faults[name] += 1
+        if time.monotonic() > end or customers.errors:
+            break
+    customers.stopping.set()
+    for caller in callers:
+        caller.join()
+    cluster.finish_change()
+
+    customers.check()
+    for name in {*customers.approved, *service.keys}:
+        assert len(service.keys[name]) == 1, f"transfer {name} had the idempotency keys {service.keys[name]}"
+    stuck = [grid.program, "entity", "keys", "--stuck", "--grid", grid.file]
+    until(lambda: not subprocess.check_output(stuck, env=ENVIRONMENT), "no key is stuck")
+    releases = [event["release"] for events in customers.events.values() for event in events]
+    print("faults:", dict(faults))
+    print("calls:", dict(Counter(customers.outcomes)), f"the slowest took {max(customers.latencies):.1f} s")
+    print(f"passed: {len(releases)} events from {len(set(releases))} releases")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seconds", type=float, default=60)
+    parser.add_argument("--runtime", choices=["std", "smol"], default="std")
+    parser.add_argument("--binary", type=Path, default=PROGRAM, help="the program `chatroom`")
+    parser.add_argument("--rate", type=float, default=50, help="calls per second, at most")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="chooses the faults and the calls")
+    parser.add_argument("--log", type=Path, help="the file for the output of all processes")
+    options = parser.parse_args()
+    options.log = options.log or ROOT / f"target/entities-soak-{options.runtime}.log"
+    print(f"seed {options.seed}, log in {options.log}", flush=True)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    with Servers(3, options.binary) as grid, open(options.log, "w") as log:
+        cluster = Cluster(grid, options, log)
+        try:
+            soak(cluster, options)
+        finally:
+            cluster.close()
+
+
+if __name__ == "__main__":
+    main()
