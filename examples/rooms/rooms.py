@@ -1,5 +1,7 @@
 """Durable chat rooms: `chatroom run rooms.py --http 8080 --static static`, then open http://127.0.0.1:8080."""
 
+import time
+
 import chatroom
 
 
@@ -16,5 +18,5 @@ class Room:
         if not text.strip() or len(text) > 2000:
             raise chatroom.Refused("a message needs 1 to 2000 characters")
         self.messages += 1
-        ctx.publish({"number": self.messages, "name": name, "text": text, "time": ctx.now})
+        ctx.publish({"number": self.messages, "name": name, "text": text, "time": time.time()})
         return self.messages

@@ -14,7 +14,7 @@ os.environ["CHATROOM_TEST_BINARY"] = sys.argv[1]
 
 from driver import KEYS, Browser
 from support import ROOT, TIMEOUT, App, until
-from up import AXE, SHOTS, Grid, ask
+from up import AXE, BINARY, SHOTS, Grid, Servers, ask
 
 MARKUP = "<img src=x> & <b>bold</b>"
 # Control-A, the release of Control, and Backspace.
@@ -65,7 +65,10 @@ class LivePage(PageTest):
         self.callers = ThreadPoolExecutor()
         self.addCleanup(self.callers.shutdown)
         self.app = App(self, ROOT / "tests/entities/fragile.py", servers=servers)
-        self.page = Grid("--grid", self.app.grid, "--role", role)
+        self.open_page(self.app.grid, role)
+
+    def open_page(self, grid, role):
+        self.page = Grid("--grid", grid, "--role", role)
         self.addCleanup(self.page.end)
         self.addCleanup(self.browser.open, "about:blank")
         self.browser.console_errors()
@@ -75,6 +78,10 @@ class LivePage(PageTest):
     def call(self, kind, key, handler, **arguments):
         done = self.app.chatroom("entity", "call", kind, key, handler, json.dumps(arguments), f"--timeout={TIMEOUT}s")
         return done.stdout + done.stderr
+
+    def select_request(self):
+        # Without the pointer, under which the list would stand still.
+        self.browser.run("document.querySelector('#requests button').click()")
 
     def open_entities(self):
         self.browser.type("#tab-composed", KEYS["right"])
@@ -153,6 +160,12 @@ class LivePage(PageTest):
             ("call", entity, "expected types"), ("show", b"{}", 'parameter "type"'), ("show", b"[", "not a JSON object"),
         ]:
             self.assertIn(error, ask(self.page.address, "query/entities/" + path, body)[1])
+        # The page's plain messages to agents are no way around the role: the call is still there to skip below.
+        self.browser.click("#tab-composed")
+        self.browser.run("document.getElementById('ask-words').value = 'skip\\tann'")
+        self.browser.click("#ask button")
+        self.expect_part("#answer", "error")
+        self.open_entities()
         admin = Grid("--grid", self.app.grid, "--role", "admin")
         self.addCleanup(admin.end)
         skip = "query/entities/skip"
@@ -160,6 +173,19 @@ class LivePage(PageTest):
         self.assertEqual(ask(admin.address[:-2] + "/", skip, entity)[0], 404)
         self.assertEqual(ask(admin.address, skip, entity), (200, "null"))
         self.expect("#entity-status", "idle")
+
+    def test_a_servers_certificate_may_look_but_not_repair(self):
+        servers = Servers(1, BINARY)
+        self.addCleanup(servers.close)
+        servers.write(tail="".join(f'[agent.{name}]\ntype = "entity"\nvoters = 1\n' for name in ["Counter", "Note"]),
+                      tls=True)
+        servers.start_all("--state", "state", "--log", "off")
+        self.open_page(servers.file, "admin")
+        self.open_entities()
+        self.enter("#entity-key", "ann")
+        self.expect("#entity-status", "idle")
+        self.assertEqual(ask(self.page.address, "query/entities/skip", b'{"type": "Counter", "key": "ann"}'),
+                         (409, "this page is not allowed to repair"))
 
     def test_requests_are_readable_and_can_be_filtered(self):
         self.watch("read", servers=3)
@@ -171,12 +197,12 @@ class LivePage(PageTest):
         for words, found in [("counter ADD", calls[1:]), ("error", calls[1:2]), ("nobody", []), ("cy.", calls[:1])]:
             self.enter("#request-filter", words)
             self.expect("#requests .said, #no-requests", *found or ["No recent request matches."])
-        self.browser.click("#requests button")
+        self.select_request()
         self.expect("#way td.said", calls[0], "null")
         # The call to the note is a hop of the result that sent it.
         self.enter("#request-filter", "note000.write")
-        self.expect_part("#requests", "worker finished cy")
-        self.browser.click("#requests button")
+        self.expect_part("#requests", "cy finished: return ok null; send Note note000.write(")
+        self.select_request()
         self.expect_part("#way", "Counter → Note")
         self.enter("#request-filter", "")
         until(lambda: set(self.texts("#requests .said")) >= set(calls), "all requests are listed again")
@@ -223,6 +249,7 @@ class Rooms(PageTest):
         self.browser.open(app.url)
         self.expect("li p", *said)
         self.expect("li bdi", "Ann", "Bob", "Ann", "Bob")
+        self.assertNotRegex("".join(self.texts("li time")), "1969|1970")
         self.check_looks("rooms")
 
         self.enter("#text", " ")

@@ -9,6 +9,9 @@ from pathlib import Path
 
 from support import PROGRAM, TIMEOUT, App, until
 
+# isort: split
+from kit import Servers
+
 FRAGILE = Path(__file__).resolve().with_name("fragile.py")
 
 
@@ -136,6 +139,28 @@ class Command(unittest.TestCase):
         with open(screen, encoding="utf-8") as lines:
             line = next(line for line in lines if line.startswith("right"))
         self.assertEqual(line, 'right\\u{202e}left\t{"total":1}\n')
+
+
+class Tls(unittest.TestCase):
+    def test_the_certificate_decides_what_is_allowed(self):
+        servers = Servers(1, PROGRAM)
+        self.addCleanup(servers.close)
+        servers.write(tail='[agent.Counter]\ntype = "entity"\nvoters = 1\n', tls=True)
+        servers.start_all("--state", "state", "--log", "off")
+        for role in ["read", "write", "admin"]:
+            servers.cert("client", "test", role)
+        for role, words, output in [
+            ("read", ["show", "Counter", "ann"], "idle"),
+            ("read", ["call", "Counter", "ann", "add"], "forbidden"),
+            ("write", ["retry", "Counter", "ann"], "forbidden"),
+            ("write", ["skip", "Counter", "ann"], "forbidden"),
+            ("admin", ["skip", "Counter", "ann"], "is not stuck"),
+        ]:
+            options = ["--grid", servers.file, "--timeout", f"{TIMEOUT}s", "--tls-ca", "test-ca.pem",
+                       "--tls-cert", f"test-client-{role}.pem", "--tls-key", f"test-client-{role}.key"]
+            done = subprocess.run(
+                [PROGRAM, "entity", *words, *options], cwd=servers.folder, capture_output=True, text=True, check=False)
+            self.assertIn(output, done.stdout + done.stderr, (role, words))
 
 
 if __name__ == "__main__":

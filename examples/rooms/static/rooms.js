@@ -24,7 +24,8 @@ function showStatus(status) {
   $("status").className = status;
 }
 
-// Shows the retained history, and then each new message.
+// Shows the retained history, and then each new message. The stream takes one of the six connections
+// that a browser opens to an HTTP/1.1 server, so more than five tabs need a proxy with HTTP/2.
 function subscribe() {
   const events = new EventSource(`${entity}/events?after=0`);
   events.addEventListener("open", () => $("messages").replaceChildren(), { once: true });

@@ -9,15 +9,44 @@ pub(super) fn readable(message: &[u8]) -> Option<String> {
     let fields: Vec<&str> = message.split('\t').collect();
     Some(match fields[..] {
         ["events" | "show" | "alarm", ..] => return None,
-        ["call" | "send", key, handler, "{}", ..] => format!("{key}.{handler}()"),
-        ["call" | "send", key, handler, arguments, ..] => format!("{key}.{handler}({arguments})"),
+        ["call" | "send", key, handler, arguments, ..] => call(key, handler, arguments),
         ["done", key, _epoch, _ticket, ref effects @ ..] => {
-            format!("worker finished {key}: {}", effects.join(" "))
+            format!("{key} finished: {}", readable_effects(effects))
         }
-        ["again", key, _epoch, _ticket, reason] => format!("worker postponed {key}: {reason}"),
-        ["crashed", key, _epoch, _ticket, reason] => format!("worker crashed at {key}: {reason}"),
+        ["again", key, _epoch, _ticket, reason] => format!("{key} will retry: {reason}"),
+        ["crashed", key, _epoch, _ticket, reason] => format!("{key} crashed: {reason}"),
         _ => fields.join(" "),
     })
+}
+
+fn call(key: &str, handler: &str, arguments: &str) -> String {
+    let arguments = if arguments == "{}" { "" } else { arguments };
+    format!("{key}.{handler}({arguments})")
+}
+
+/// Separates the effects of a handler, each of which is a name and a fixed number of fields.
+fn readable_effects(mut fields: &[&str]) -> String {
+    let mut effects = Vec::new();
+    while let Some(&name) = fields.first() {
+        let field_count = match name {
+            "defer" | "delete" => 0,
+            "state" | "cancel" | "event" => 1,
+            "return" => 2,
+            "reply" => 3,
+            "ask" | "timer" => 4,
+            "send" => 6,
+            _ => fields.len(),
+        };
+        let (effect, rest) = fields.split_at(fields.len().min(1 + field_count));
+        effects.push(match effect {
+            ["send", route, key, handler, arguments, ..] => {
+                format!("send {route} {}", call(key, handler, arguments))
+            }
+            _ => effect.join(" "),
+        });
+        fields = rest;
+    }
+    effects.join("; ")
 }
 
 /// Returns the readable form of an entity's reply, and whether it is an error.
@@ -42,13 +71,10 @@ mod tests {
             ),
             ("send\tann\tclose\t{}", Some("ann.close()")),
             (
-                "done\tann\t1\t7\treturn\tok\t5",
-                Some("worker finished ann: return ok 5"),
+                "done\tann\t1\t7\treturn\tok\t5\tsend\tBank\tb\tpay\t{}\t\t{}\tdelete",
+                Some("ann finished: return ok 5; send Bank b.pay(); delete"),
             ),
-            (
-                "crashed\tann\t1\t7\tSIGSEGV",
-                Some("worker crashed at ann: SIGSEGV"),
-            ),
+            ("crashed\tann\t1\t7\tSIGSEGV", Some("ann crashed: SIGSEGV")),
             ("skip\tann", Some("skip ann")),
             ("events\tann\t3", None),
         ] {

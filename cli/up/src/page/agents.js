@@ -131,8 +131,8 @@ const showRequests = ({ d, v: [count, oldest], listed }) => {
   $("waiting-count").className = count ? "some" : "";
   fill("waiting", [oldest, followed?.id], () => items(oldest));
   // The list stands still while somebody chooses from it.
-  if (!$("requests").matches(":hover, :has(:focus-visible)") || $("request-filter").matches(":focus") || filled.get("followed") !== followed?.id) fill("requests", [listed, followed?.id], () => items(listed));
-  filled.set("followed", followed?.id);
+  if (!$("requests").matches(":hover, :has(:focus-visible)") || filled.get("followed") !== followed?.id || filled.get("filter") !== appliedFilter) fill("requests", [listed, followed?.id], () => items(listed));
+  filled.set("followed", followed?.id).set("filter", appliedFilter);
 };
 
 const showWay = (composed) => fill("way", [followed, followed && Math.round(Math.log2(composed.u))], () => {

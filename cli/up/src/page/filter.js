@@ -2,15 +2,17 @@
 // server does the search, among all that it has kept.
 
 /* global $, changed:writable, poller, query, shown */
-/* exported changed, listenFilter, matchingRequests */
+/* exported appliedFilter, changed, listenFilter, matchingRequests */
 
-// The newest requests that match, or null without a filter.
+// The newest requests that match `appliedFilter`, or null without a filter.
 let matchingRequests = null;
+let appliedFilter = "";
 
 const requestFilter = () => $("request-filter").value.trim();
 
 function showMatches(requests) {
   matchingRequests = requests;
+  appliedFilter = requestFilter();
   $("waiting").hidden = requests !== null;
   $("no-requests").hidden = requests?.length !== 0;
   changed = true;
