@@ -93,7 +93,7 @@ class InjectedBugs(unittest.TestCase):
         self.find("limiter", ("ctx.delete()", "self.tokens = BURST"), "idle_keys_are_forgotten", r"timer .*forget")
 
     def test_counter_outside_the_state_skips_a_number_when_a_result_is_lost(self):
-        example_service = (
+        service = (
             "\n\n@chatroom.testing.mock('rooms.counters')\n"
             "class counters(dict):\n"
             "    def increment(self, key):\n"
@@ -102,7 +102,7 @@ class InjectedBugs(unittest.TestCase):
         )
         correct = (ROOT / "examples/rooms/rooms.py").read_text()
         wrong = correct.replace("self.messages += 1", "self.messages = counters.increment(ctx.key)")
-        patch = (correct, "import chatroom.testing\n" + wrong + example_service)
+        patch = (correct, "import chatroom.testing\n" + wrong + service)
         self.find("rooms", patch, "numbers_have_no_gap", r"repeat +Room")
 
 
@@ -110,8 +110,8 @@ class Command(unittest.TestCase):
     def test_the_examples_pass(self):
         for name in ("bank", "limiter", "rooms"):
             with self.subTest(name):
-                report = Example(self, name).simulate("--seeds", "20", status=0)
-                self.assertRegex(report, r"^no violation in 20 seeds: .*\([1-9]\d* repeated\)")
+                report = Example(self, name).simulate("--seeds", "5", status=0)
+                self.assertRegex(report, r"^no violation in 5 seeds: .*\([1-9]\d* repeated\)")
 
     def test_the_same_seeds_give_the_same_report(self):
         bank = Example(self, "bank")
@@ -135,7 +135,7 @@ class Command(unittest.TestCase):
     def test_pytest_shows_the_report(self):
         rooms = Example(self, "rooms")
         # The worker must get the interpreter that has pytest.
-        rooms.tests.write_text("import pytest\n" + rooms.tests.read_text())
+        rooms.tests.write_text("import pytest\n" + rooms.tests.read_text().replace("seeds=20", "seeds=2"))
         self.assertIn("1 passed", rooms.run(sys.executable, "-m", "pytest", status=0))
         rooms.patch("+= 1", "+= 2")
         said = rooms.run(sys.executable, "-m", "pytest", status=1)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Installs the program in each way that the README names, and does the lab with it.
+"""Installs the program in each way that the README names, and does the lab and runs entities with it.
 
     python3 tests/packages/install.py [-k WORD]
 
@@ -20,6 +20,18 @@ BUILT = ROOT / "target/release/chatroom"
 # Runs a command after the arguments CHECKOUT and CARGO, which it hides.
 ALONE = ["unshare", "--map-root-user", "--net", "--mount", "sh", "-ec",
          'ip link set lo up; mount -t tmpfs none "$1"; mount --bind /dev/null "$2"; shift 2; exec "$@"', "-"]
+# Serves bank.py for one deposit over HTTP, and prints the reply.
+DEPOSIT = """
+import subprocess, urllib.request
+with subprocess.Popen(["chatroom", "run", "bank.py", "--http", "127.0.0.1:8080"], stdout=subprocess.PIPE) as bank:
+    try:
+        assert any(line.startswith(b"ready:") for line in bank.stdout)
+        request = urllib.request.Request("http://127.0.0.1:8080/Account/ann/deposit", b'{"amount": 5}',
+                                         {"Content-Type": "application/json"})
+        print(int(urllib.request.urlopen(request, timeout=60).read()))
+    finally:
+        bank.terminate()
+"""
 
 
 def tracked(*patterns):
@@ -91,6 +103,19 @@ class Ways(Installation):
         found = self.run_alone("python3", "-c", "import chatroom; print(chatroom.__file__)")
         self.assertTrue(found.startswith(str(self.prefix)), found)
 
+    def check_entities(self):
+        shutil.rmtree(self.work)
+        self.work.mkdir()
+        for name in ("bank.py", "test_bank.py"):
+            shutil.copy(ROOT / "examples/bank" / name, self.work)
+        # The second start finds the state of the first.
+        self.assertEqual([self.run_alone("python3", "-c", DEPOSIT) for _ in range(2)], ["5\n", "10\n"])
+        self.assertIn("no violation in 3 seeds", self.run_alone("chatroom", "test", "bank.py", "--seeds", "3"))
+        bank = self.work / "bank.py"
+        bank.write_text(bank.read_text().replace("amount > self.balance", "False"))
+        said = self.run_alone("python3", "-c", "import test_bank; test_bank.test_bank()", status=1)
+        self.assertIn("violates no_overdraft", said)
+
     def test_wheel(self):
         self.pip("wheel", "--wheel-dir", self.home, ".")
         (wheel,) = self.home.glob("chatroom-*-py3-none-manylinux_*.whl")
@@ -100,6 +125,7 @@ class Ways(Installation):
         self.pip("install", "--no-index", wheel)
         self.check_lab()
         self.check_client()
+        self.check_entities()
 
     def test_pip_from_git(self):
         # pip's clone would compile everything again. `test_wheel` runs ./build, `test_cargo_from_git` a clone.

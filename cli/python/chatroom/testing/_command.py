@@ -14,10 +14,15 @@ class Violation(AssertionError):
 
 
 def simulate(
-    application: str | os.PathLike[str], *, seeds: int | None = None, replay: str | os.PathLike[str] | None = None
+    application: str | os.PathLike[str],
+    *,
+    seeds: int | None = None,
+    replay: str | os.PathLike[str] | None = None,
+    grid: str | os.PathLike[str] | None = None,
 ) -> str:
     """Runs `chatroom test` on an application's file, with so many `seeds` or on the saved failure `replay`.
 
+    `grid` is a grid file with the agents that the entities ask.
     Returns the report if all runs pass. Raises `Violation` if one fails, and `RuntimeError` if the test can't run.
     """
     # Tells pytest to leave this function out of a traceback.
@@ -28,8 +33,9 @@ def simulate(
     command = [_program(), "test", os.fspath(application)]
     if seeds is not None:
         command += ["--seeds", str(seeds)]
-    if replay is not None:
-        command += ["--replay", os.fspath(replay)]
+    for option, path in (("--replay", replay), ("--grid", grid)):
+        if path is not None:
+            command += [option, os.fspath(path)]
     done = subprocess.run(
         command,
         env=_environment(),
