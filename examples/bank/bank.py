@@ -8,6 +8,7 @@ Without that variable, every transfer is approved.
 
 import json
 import os
+import re
 import urllib.error
 import urllib.request
 from typing import Literal
@@ -55,7 +56,7 @@ class Transfer:
     def start(self, ctx: Context, source: str, target: str, amount: int) -> Outcome:
         if self.status != "new":
             raise Refused("this transfer id is already used")
-        self.source, self.target, self.amount = source, target, checked(amount)
+        self.source, self.target, self.amount = account(source), account(target), checked(amount)
         self.status, self.caller = "withdrawing", ctx.defer()
         ctx.send(Account, source, then=self.withdrawn).withdraw(amount)
         return chatroom.LATER
@@ -119,6 +120,13 @@ def approve(idempotency_key: str, transfer: dict[str, object]) -> bool:
         if error.code == 403:
             return False
         raise
+
+
+def account(key: str) -> str:
+    """Refuses a name that can't be a key, before any money has moved."""
+    if not 0 < len(key.encode()) <= 256 or re.search(r"[\x00-\x1f\x7f-\x9f]", key):
+        raise Refused("account: expected 1 to 256 bytes without control characters")
+    return key
 
 
 def checked(amount: int) -> int:

@@ -69,7 +69,7 @@ class Bank(unittest.TestCase):
     def test_errors_have_their_classes(self):
         for error, message, call in [
             (chatroom.Refused, "insufficient", lambda: self.client.get(Transfer, "big").start("poor", "b", 1)),
-            (chatroom.FailedError, "key: expected", lambda: self.client.get(Transfer, "bad").start("", "b", 1)),
+            (chatroom.Refused, "account", lambda: self.client.get(Transfer, "bad").start("ann", "", 1)),
             (chatroom.InvalidError, "amount", lambda: self.client.get("Account", "a").deposit(amount="1")),
             (chatroom.NotFoundError, "withdraw", lambda: self.client.get(Account, "a").withdraw(1)),
             (chatroom.NotFoundError, "Acount", lambda: self.client.get("Acount", "a").get()),
@@ -138,15 +138,16 @@ class Others(unittest.TestCase):
 
     def test_an_entity_asks_a_store_under_tls(self):
         grid = closing(self, Servers(1, PROGRAM))
-        grid.write(tail=AGENTS, tls=True)
+        grid.write('state = "state"', AGENTS, tls=True)
         for role in ("speak", "admin"):
             grid.cert("client", "test", role)
         (grid.folder / "clerk.py").write_text(CLERK)
-        command = [PROGRAM, "run", "clerk.py", "--grid", grid.file, "--id", "0", "--state", "state", "--log", "error"]
-        grid.processes[0] = run = subprocess.Popen(command, cwd=grid.folder, env=ENVIRONMENT, stdout=subprocess.PIPE)
-        for cleanup in (run.stdout.close, run.wait, run.terminate):
-            self.addCleanup(cleanup)
-        self.assertIn(b"ready: ", run.stdout.readline())
+        command = [PROGRAM, "run", "clerk.py", "--grid", grid.file, "--id", "0", "--log", "error"]
+        command += ["--tls-cert=test-client-admin.pem", "--tls-key=test-client-admin.key", "--tls-ca=test-ca.pem"]
+        grid.start(0, "--log", "error")
+        run = subprocess.Popen(command, cwd=grid.folder, env=ENVIRONMENT, stdout=subprocess.DEVNULL)
+        self.addCleanup(run.wait)
+        self.addCleanup(run.kill)
         files = ["test-client-speak.pem", "test-client-speak.key", "test-ca.pem"]
         options = {"timeout": TIMEOUT, "tls": chatroom.Tls(*(grid.folder / name for name in files))}
         client = closing(self, chatroom.Entities(grid.addresses, **options))

@@ -41,17 +41,6 @@ def parse(line: str) -> Task:
     return Task(*line.split("\t")[1 : 1 + len(Task._fields)])
 
 
-def run(types: Types, task: Task, report: Report) -> str:
-    """Runs a task to its end, and returns the answer. An `async def` gets an event loop of its own."""
-    answer = start(types, task, report)
-    if isinstance(answer, str):
-        return answer
-    # This import would double the start-up time of an application that does not need it.
-    import asyncio
-
-    return asyncio.run(answer)
-
-
 def start(types: Types, task: Task, report: Report) -> str | Coroutine[Any, Any, str]:
     """Runs a task, and returns the answer or, for an `async def`, a coroutine that returns the answer."""
     kind = types.get(task.type)
