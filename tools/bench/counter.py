@@ -23,7 +23,9 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
 
@@ -47,7 +49,7 @@ BATCH = 1000
 KEY, STATE = "k{:07}", '{"n":1}'
 
 
-def descendants(pid):
+def descendants(pid: int) -> list[int]:
     """Returns a process's id, and those of all processes below it."""
     found = [pid]
     for children in Path(f"/proc/{pid}/task").glob("*/children"):
@@ -58,7 +60,7 @@ def descendants(pid):
     return found
 
 
-def add_subject(script, folder):
+def add_subject(script: dict[str, Any], folder: Path) -> None:
     """Adds our counter to the globals of the yardstick's script."""
     script["SUBJECTS"]["entity"] = {"app.py": APP}, [[OURS, "run", "app.py", "--state", "state", "--http", "8080"]]
     their_value, their_measure, their_family = script["value"], script["measure"], script["family"]
@@ -66,12 +68,12 @@ def add_subject(script, folder):
     if source.count(BARE) != 1:
         sys.exit(f"{folder}/load.c: expected one request that ends in {BARE}")
 
-    def value(name, key):
+    def value(name: str, key: str) -> int:
         if name == "entity":
             return int(script["post"](8080, f"/Counter/{key}/add", '{"by":0}'))
-        return their_value(name, key)
+        return int(their_value(name, key))
 
-    def measure(name, state, load, note):
+    def measure(name: str, state: Path, load: str, note: object) -> None:
         if name == "entity":
             load += "-named"
             command = ["gcc", "-O2", "-xc", "-o", load, "-"]
@@ -82,10 +84,10 @@ def add_subject(script, folder):
     script.update(value=value, measure=measure, family=lambda pid: {*their_family(pid), *descendants(pid)})
 
 
-def compare(folder, parser):
+def compare(folder: Path, parser: argparse.ArgumentParser) -> None:
     """Runs the yardstick's script statement by statement, since importing it would start the measurement."""
     path = folder / "counter.py"
-    script = {"__file__": str(path)}
+    script: dict[str, Any] = {"__file__": str(path)}
     for statement in ast.parse(path.read_text()).body:
         known = set(script)
         exec(compile(ast.Module([statement], []), path, "exec"), script)  # noqa: S102 (running it is the purpose)
@@ -104,12 +106,12 @@ def compare(folder, parser):
 
 
 @contextlib.contextmanager
-def running(folder, host):
+def running(folder: str, host: str) -> Iterator[tuple[int, Master]]:
     """Runs the application, and yields its process id and a connection that speaks the protocol of entities."""
-    command = [OURS, "run", "app.py", "--state", "state", "--host", host, "--log", "error"]
+    command = [str(OURS), "run", "app.py", "--state", "state", "--host", host, "--log", "error"]
     with subprocess.Popen(command, cwd=folder, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as process:
         try:
-            assert process.stdout.readline().startswith("ready: ")
+            assert process.stdout and process.stdout.readline().startswith("ready: ")
             with contextlib.closing(Master(connect(host, MASTERS))) as client:
                 assert client.ask("@grid entities") == "entities"
                 yield process.pid, client
@@ -117,7 +119,7 @@ def running(folder, host):
             process.terminate()
 
 
-def add_to_each(client, numbers, by):
+def add_to_each(client: Master, numbers: range, by: int) -> None:
     """Calls the counter of each number, and checks that it is then 1."""
     name = os.urandom(12).hex()
     for at in range(0, len(numbers), BATCH):
@@ -129,7 +131,7 @@ def add_to_each(client, numbers, by):
             assert reply.endswith("\tok\t1"), reply
 
 
-def at_rest(pid, seconds):
+def at_rest(pid: int, seconds: float) -> tuple[int, float]:
     """Returns the resident bytes of all processes, and their milliseconds of processor time a second."""
     # Lets a snapshot finish.
     time.sleep(seconds / 2)
@@ -143,7 +145,7 @@ def at_rest(pid, seconds):
     return pages * os.sysconf("SC_PAGESIZE"), used / seconds * 1000
 
 
-def measure_idle(count, seconds):
+def measure_idle(count: int, seconds: float) -> None:
     host, numbers, rows = next(HOSTS), range(1, count + 1), {}
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "app.py").write_text(APP)
@@ -161,7 +163,7 @@ def measure_idle(count, seconds):
         print(f"{name:24}{memory / 2**20:8.1f}{processor:16.2f}{overhead:34.0f}")
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--yardstick", type=Path, metavar="DIR")
     parser.add_argument("--entities", type=int, default=0, metavar="N")
