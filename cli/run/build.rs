@@ -13,10 +13,9 @@ fn pack(folder: &Path, archive: &mut String) -> io::Result<()> {
         if path.is_dir() {
             pack(&path, archive)?;
         } else if path.extension().is_some_and(|extension| extension == "py") {
-            // A debug build reads the sources when it runs, so an edit needs no rebuild.
-            if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_none() {
-                println!("cargo::rerun-if-changed={}", path.display());
-            }
+            // Watching folders would include Python's caches. A new file is packed once another
+            // one changes to import it.
+            println!("cargo::rerun-if-changed={}", path.display());
             let name = path.strip_prefix("python").expect("packing begins there");
             *archive += &format!("{}\0{}\0", name.display(), fs::read_to_string(&path)?);
         }

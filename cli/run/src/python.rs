@@ -72,10 +72,6 @@ impl Python {
 
 /// Returns a folder that contains this program's copy of the package.
 fn package_folder() -> io::Result<PathBuf> {
-    let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/python"));
-    if cfg!(debug_assertions) && sources.exists() {
-        return Ok(sources.to_owned());
-    }
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = env::home_dir().map(|home| home.join(".cache"));
     let unpacked = match cache
@@ -123,7 +119,7 @@ mod tests {
     #[test]
     fn unpacking_repairs_a_damaged_cache() {
         let cache = env::temp_dir().join(format!("chatroom-python-{}", process::id()));
-        let file = unpack(&cache).unwrap().join("chatroom/__init__.py");
+        let file = unpack(&cache).unwrap().join("chatroom/_worker.py");
         let text = fs::read_to_string(&file).unwrap();
         assert!(text.contains("import"));
         fs::write(&file, "").unwrap();
