@@ -64,6 +64,9 @@ def suites(long):
         found["cli/python"] = ([sys.executable, "-m", "unittest", "discover", "tests"], ROOT / "cli/python", {})
         found["store/conformance"] = ([sys.executable, "-m", "unittest", "discover", "tests/store"], ROOT,
                                       {"RUST_CLIENT": programs["store_conformance"]})
+        for path in sorted((ROOT / "tests/entities").glob("test_*.py")):
+            command = [sys.executable, "-m", "unittest", "discover", "tests/entities", "--pattern", path.name]
+            found["entities/" + path.stem.removeprefix("test_")] = (command, ROOT, {})
         found["lab"] = ([sys.executable, "grading.py", "--no-build", "--jobs", str(2 * PROCESSORS)], ROOT,
                         {"LAB_BINARY": programs["chatroom"]})
     return found
