@@ -34,12 +34,9 @@ PLAN = re.compile(r"^```plan\n(chatroom-plan 1\n# (\S+\.plan): .*?)^```$", re.DO
 DRAWINGS = {
     "docs/hello-twice.svg": "--broken twice docs/plans/hello-twice.plan --format svg",
 }
-SESSIONS = ["docs/BACKUP.md", "docs/RECOVERY.md", "docs/COMPOSING.md", "docs/CHANGING.md", "docs/SERVERS.md"]
-SESSIONS += ["docs/ENTITIES-REPAIR.md"]
-SESSIONS += ["docs/TUTORIAL.md", "docs/ENTITIES-TESTING.md"]
-SESSIONS += ["docs/ENTITIES-HTTP.md"]
-SESSIONS += ["docs/ENTITIES-RUST.md"]
-SESSIONS += ["docs/ENTITIES.md", "docs/ENTITIES-OPERATIONS.md"]
+SESSIONS = ["docs/BACKUP.md", "docs/RECOVERY.md", "docs/COMPOSING.md", "docs/CHANGING.md", "docs/SERVERS.md",
+            "docs/TUTORIAL.md", "docs/ENTITIES.md", "docs/ENTITIES-HTTP.md", "docs/ENTITIES-OPERATIONS.md",
+            "docs/ENTITIES-REPAIR.md", "docs/ENTITIES-RUST.md", "docs/ENTITIES-TESTING.md"]
 # A block of a page, and the name of a file in its first line.
 ANY = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 NAME = re.compile(r"(?:#|//) ([\w/]+\.\w+)\n")
