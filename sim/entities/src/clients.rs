@@ -3,7 +3,7 @@
 
 use crate::application::Application;
 use crate::history::{History, Request};
-use crate::message::{Address, Answer, Call, Reply, fields};
+use crate::message::{Address, Answer, Call, Origin, Reply, fields};
 use crate::network::{CLIENTS, Network};
 use crate::{Checked, MS, SECOND, violated};
 use chatroom_sim::names::{Client, Host};
@@ -193,6 +193,7 @@ impl Clients {
                 let after = if code == "ok" {
                     receive_events(history, entity, *after, rest)?
                 } else {
+                    history.entity(entity).expired.insert(after + 1);
                     0
                 };
                 self.open.remove(&purpose);
@@ -272,16 +273,16 @@ fn receive_events(
         );
     };
     for (number, event) in (before + 1..).zip(&events) {
-        if history
+        // After `expired`, a replica that lags may serve old events again.
+        let earlier = history
             .entity(entity)
             .received
-            .insert(number, (*event).into())
-            .is_some()
-        {
+            .insert(number, (*event).into());
+        if earlier.is_some_and(|earlier| earlier != *event) {
             return violated(
                 "no-gap",
                 format!(
-                    "the subscriber of {entity} got `expired`, though event {number} is retained"
+                    "the subscriber of {entity} got two different events with the number {number}"
                 ),
             );
         }
@@ -302,17 +303,21 @@ fn receive_summary(
         return Ok(());
     }
     application.settle(history, &address, state)?;
-    let entity = history.entity(&address);
-    let expected = [
-        entity.timers.len(),
-        entity.deferred.len(),
-        entity.events.len(),
-    ];
-    if application.is_traceable() && [timers, deferred, last].map(str::parse) != expected.map(Ok) {
+    let entity = &history.entities[&address];
+    // Servers owe no reply to a send without a callback, and a task does not say if it has one.
+    let owed = entity
+        .deferred
+        .iter()
+        .filter(|index| history.deliveries[**index].task.origin == Origin::Client);
+    let owed = owed.count()..=entity.deferred.len();
+    let expected = [entity.timers.len(), entity.events.len()];
+    let agrees = [timers, last].map(str::parse) == expected.map(Ok)
+        && deferred.parse().is_ok_and(|count| owed.contains(&count));
+    if application.is_traceable() && !agrees {
         return violated(
             "atomic",
             format!(
-                "{address} has {timers} timers, {deferred} deferred calls and {last} events: expected {expected:?}"
+                "{address} has {timers} timers, {last} events and {deferred} deferred calls: expected {expected:?} and {owed:?}"
             ),
         );
     }

@@ -71,6 +71,8 @@ pub(crate) struct Entity {
     pub(crate) events: Vec<String>,
     /// The events that the entity's subscriber received, by number.
     pub(crate) received: BTreeMap<usize, String>,
+    /// The events for which the subscriber got `expired`.
+    pub(crate) expired: BTreeSet<usize>,
     /// Whether the operator has asked to skip a call. A late request may hit a later stuck call.
     pub(crate) may_skip: bool,
 }
@@ -243,7 +245,10 @@ impl History {
         for effect in effects {
             match effect {
                 Effect::Return(reply) => self.deliveries[index].reply = Some(reply),
-                Effect::Defer => entity.deferred.extend([index]),
+                Effect::Defer => match self.deliveries[index].task.origin {
+                    Origin::Client | Origin::Entity => entity.deferred.extend([index]),
+                    Origin::Timer { .. } | Origin::Callback(_) => {}
+                },
                 Effect::Reply { id, reply } => {
                     if let Some(deferred) = self
                         .ids

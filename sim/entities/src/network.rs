@@ -2,7 +2,7 @@
 //! events into whole messages, and messages into changes for the engine.
 
 use crate::{Checked, violated};
-use chatroom_agents::{Agents, AgentsEvent};
+use chatroom_agents::{Agents, AgentsEvent, Composition};
 use chatroom_core::{MASTERS, Node, NodeEvent};
 use chatroom_sim::names::{Client, Host};
 use chatroom_sim::observer::{Context, Event, Observer};
@@ -68,8 +68,9 @@ impl Network {
         self.changes.push(Change::Leave(client));
     }
 
-    /// Sends the operator's lines once, and ignores the replies.
-    pub(crate) fn reconfigure(&mut self, host: Host, orders: String) {
+    /// Asks a server once for another configuration, and ignores the reply.
+    pub(crate) fn reconfigure(&mut self, host: Host, wanted: &Composition) {
+        let orders = wanted.to_orders() + "@grid apply\n";
         let client = Client {
             host,
             number: OPERATOR,

@@ -82,8 +82,8 @@ impl AnySubject for EntityServers {
         plan.notes.insert("protocol".into(), "entities".into());
         plan.notes.insert("profile".into(), profile.to_string());
         for (note, chance, low, high) in [
-            (HIGH_WATER, 700, 1_000, 4_000),
-            (QUOTA, 100, 500, 4_000),
+            (HIGH_WATER, 600, 1_000, 4_000),
+            (QUOTA, 100, 300, 2_000),
             (HISTORY, 200, 100, 400),
         ] {
             let choice = choice.on(note.name);

@@ -4,7 +4,7 @@
 use crate::application::Application;
 use crate::clients::{self, Clients};
 use crate::directive::Directive;
-use crate::grid::Grid;
+use crate::grid::{Grid, QUOTA};
 use crate::history::{Entry, History};
 use crate::message::{Address, Call};
 use crate::network::{Network, SUPERVISOR};
@@ -185,7 +185,7 @@ impl Simulation<'_> {
                 {
                     agent.shards = Some(shards.into());
                 }
-                network.reconfigure(host, self.composition.to_orders() + "@grid apply\n");
+                network.reconfigure(host, &self.composition);
                 self.history
                     .record(Entry::Fault(format!("{kind} is resharded to {shards}")));
             }
@@ -232,7 +232,23 @@ impl Simulation<'_> {
         if now >= self.calm_at && self.history.unsettled().next().is_none() {
             self.skip_to_next_timer(network);
         }
+        self.lift_quota_if_stalled(network);
         self.check_progress()
+    }
+
+    /// Messages to a shard at twice its quota wait for the operator.
+    fn lift_quota_if_stalled(&mut self, network: &mut Network) {
+        let History {
+            now, progress_at, ..
+        } = self.history;
+        let is_stalled = now > self.calm_at.max(progress_at) + DEADLINE / 3;
+        if is_stalled && now.is_multiple_of(SECOND) && self.plan.notes.contains_key(QUOTA.name) {
+            for agent in &mut self.composition.agents {
+                agent.attributes.remove(QUOTA.name);
+            }
+            network.reconfigure(Host(0), &self.composition);
+            self.history.counts.hit("lifted the quota");
+        }
     }
 
     /// Advances all clocks, which is much cheaper than simulating the heartbeats of that time.

@@ -149,6 +149,12 @@ impl ApplicationTest {
             Grid::new(plan, &self.agents, entity_type(), &self.worker.kinds).map_err(invalid)?;
         self.worker.reset(plan.seed)?;
         let outcome = simulate(plan, &grid, &mut self.worker, Detail::None).map_err(invalid)?;
+        if outcome.verdict.simulated >= plan.phases.end.as_micros() {
+            return Err(io::Error::other(format!(
+                "the plan ends at {}, before the entities are at rest: expected a later `end`",
+                plan.phases.end
+            )));
+        }
         // Otherwise a misspelt workload, or the plan of another application, would pass.
         for request in &outcome.history.requests {
             if let Some(reply) = request

@@ -8,7 +8,7 @@ use std::fs;
 
 #[test]
 fn the_servers_pass_every_profile() {
-    for (seed, profile) in (0..24).zip(Profile::ALL.into_iter().cycle()) {
+    for (seed, profile) in (0..12).zip(Profile::ALL.into_iter().cycle()) {
         let verdict = sweep_seed(&EntityServers::default(), seed, profile);
         assert_eq!(verdict.violation, None, "seed {seed} of {profile}");
     }

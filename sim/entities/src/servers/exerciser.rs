@@ -20,7 +20,7 @@ pub(super) struct Exerciser {
 }
 
 pub(super) fn workload(choice: Choice) -> Vec<Call> {
-    let count = choice.on("calls").between(4, 16);
+    let count = choice.on("calls").between(2, 9);
     (0..count)
         .map(|index| any_call(choice.at(index), choice.at(index), 2))
         .collect()

@@ -116,13 +116,15 @@ impl Oracle {
                     );
                 }
             }
-            let Some(missed) =
-                (1..=entity.events.len()).rfind(|number| !entity.received.contains_key(number))
-            else {
+            let missed =
+                (1..=entity.events.len()).rfind(|number| !entity.received.contains_key(number));
+            let Some(missed) = missed.max(entity.expired.last().copied()) else {
                 continue;
             };
-            let sizes = entity.events[missed - 1..]
+            let sizes = entity
+                .events
                 .iter()
+                .skip(missed - 1)
                 .map(|event| event.len() + EVENT_OVERHEAD);
             if sizes.sum::<usize>() <= self.retained_bytes {
                 return violated(

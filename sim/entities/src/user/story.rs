@@ -3,9 +3,13 @@
 use crate::history::{Delivery, Entry, History};
 use crate::message::{Answer, Effect, Origin, excerpt};
 use crate::{MS, SECOND};
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
 
 /// The middle of a longer story is left out.
 const MAX_LINES: usize = 40;
+/// A state of up to this many bytes is shown whole.
+const SHORT_STATE: usize = 60;
 
 pub(super) fn tell(history: &History) -> Vec<String> {
     let start = history.timeline.first().map_or(0, |(at, _)| *at);
@@ -66,7 +70,10 @@ fn describe_run(Delivery { task, runs, .. }: &Delivery, run: usize) -> String {
             parts.dedup();
             let state = answer.state_after(&task.state);
             if state != task.state && !state.is_empty() {
-                parts.push(format!("state {}", excerpt(state)));
+                parts.push(format!(
+                    "state {}",
+                    excerpt(&changes(&task.state, state).unwrap_or_else(|| state.into()))
+                ));
             }
         }
     }
@@ -75,6 +82,18 @@ fn describe_run(Delivery { task, runs, .. }: &Delivery, run: usize) -> String {
     } else {
         format!("{call} -> {}", parts.join("; "))
     }
+}
+
+/// Abbreviates a long state to the fields that have changed. Returns `None` to have it shown whole.
+fn changes(before: &str, after: &str) -> Option<String> {
+    let parse = |state| serde_json::from_str::<BTreeMap<String, &RawValue>>(state).ok();
+    let (old, new) = (parse(before)?, parse(after)?);
+    let changed = new
+        .iter()
+        .filter(|(name, value)| old.get(*name).is_none_or(|old| old.get() != value.get()));
+    let changed = Vec::from_iter(changed.map(|(name, value)| format!("{name:?}:{value}")));
+    let helps = after.len() > SHORT_STATE && (1..new.len()).contains(&changed.len());
+    helps.then(|| format!("{{{},…}}", changed.join(",")))
 }
 
 /// Leaves out sends and timers, which get lines of their own when they run.
