@@ -64,8 +64,8 @@ impl Framer {
         all.take(count).copied().collect()
     }
 
-    /// Accepts lines and frames of up to `max` bytes from now on. Returns whether `max` is more
-    /// than before.
+    /// Raises the size limit of lines and frames to `max` bytes, but never lowers it. Returns
+    /// whether the limit grew.
     pub(crate) fn extend(&mut self, max: usize) -> bool {
         let before = self.max;
         self.max = before.max(max);

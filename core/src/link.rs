@@ -121,7 +121,7 @@ pub(crate) struct Link {
     pub(crate) fast_path_max: usize,
     /// The peer's suspicion timeout, if that is known. The longer one applies to the link.
     pub(crate) peer_suspicion: Duration,
-    /// After how many bytes the peer's broadcasts are acknowledged at once.
+    /// The number of bytes of the peer's broadcasts that triggers an immediate acknowledgement.
     pub(crate) ack_every: u64,
     /// The send-log offset at which broadcasts began on this link.
     pub(crate) began: u64,

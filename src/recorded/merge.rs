@@ -71,7 +71,7 @@ impl MachineEvent for RecordedText<'_> {
     }
 }
 
-/// Merges recordings of different servers of one grid.
+/// Merges recordings of different servers of one grid (cluster).
 pub(crate) fn merge(recordings: &[Recording]) -> Merged {
     let links = links(recordings);
     let clocks = align(recordings.len(), &links.bounds);

@@ -1,5 +1,5 @@
-//! Tests merging with recordings of simulated grids, whose clocks are unrelated. The simulator
-//! knows which ends belong together, and the true difference of the clocks.
+//! Tests merging with recordings of simulated grids (clusters), whose clocks are unrelated. The
+//! simulator knows which ends belong together, and the true difference of the clocks.
 
 use super::clocks::{Bounds, align};
 use super::matching::links;

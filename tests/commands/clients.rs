@@ -1,4 +1,6 @@
 //! The crate `chatroom-client` and `chatroom kv`, against real servers.
+//!
+//! A *grid* is a cluster of servers.
 #![cfg(unix)]
 
 use crate::server::{

@@ -1,4 +1,6 @@
 //! GoOvid's boxes: their terminals, their configurations and their stored state.
+//!
+//! A *box* is a server process that hosts agents, and is named by its address.
 
 mod configurations;
 

@@ -40,7 +40,7 @@ const BOUND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Newcomer {
-    /// Connects, sends `alive`, and leaves after the reply.
+    /// Connects, sends `alive` (which asks who is up), and leaves after the reply.
     Master,
     /// Sends a `ping` and leaves after the `ping` of the other side. It uses the timeouts of our
     /// servers, so it looks like a peer that restarts.

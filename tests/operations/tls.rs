@@ -1,4 +1,5 @@
-//! A grid with TLS: who is admitted, who is refused, and certificates that change at run time.
+//! A grid (cluster) with TLS: who is admitted, who is refused, and certificates that change at run
+//! time.
 #![cfg(unix)]
 
 use crate::server::{

@@ -92,7 +92,7 @@ impl Event for GatewayEvent {
     }
 }
 
-/// The connection to the grid.
+/// The connection to the grid (cluster).
 #[derive(Debug)]
 struct Upstream {
     conn: Conn,
@@ -276,8 +276,8 @@ impl Gateway {
         self.conns.finish(client.conn);
     }
 
-    /// Completes each call: disconnects clients that read too slowly, sends the session's output to
-    /// the grid, and finishes a shutdown.
+    /// Runs after the gateway has handled an input: disconnects clients that read too slowly, sends
+    /// the session's output to the grid, and finishes a shutdown.
     fn finish_call(&mut self) {
         let slow = self.clients.iter();
         let slow = slow.filter(|(_, client)| self.conns.unsent(client.conn) > MAX_UNSENT);

@@ -1,5 +1,7 @@
-//! Tests sessions on a grid whose servers crash and restart: every client sees each message once,
-//! in order.
+//! Tests sessions on a grid (cluster) whose servers crash and restart: every client sees each
+//! message once, in order.
+//!
+//! An *incarnation* is one run of a server's process.
 
 use chatroom_rooms::{
     Event, LeaveReason, Line, MAX_UNDELIVERED, Message, Name, PRESENCE_TIMEOUT, Person, Room,

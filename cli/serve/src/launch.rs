@@ -1,5 +1,7 @@
 //! Runs a node as a process until a signal or a crash stops it: starts the log, TLS, metrics, the
 //! watchdog and the runtime, and turns the outcome into an exit status.
+//!
+//! An *incarnation* is one run of a server's process.
 
 use crate::choice::Choice;
 use crate::failure::Failure;

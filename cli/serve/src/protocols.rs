@@ -1,4 +1,6 @@
 //! Runs a server of each protocol with its options.
+//!
+//! A *grid* is a cluster of servers.
 
 use crate::choice::Choice;
 use crate::commit_by::CommitBy;

@@ -125,7 +125,8 @@ impl Serve {
     }
 }
 
-/// Wraps the server in a recorder that writes to `path`.
+/// Wraps the server in a recorder that writes to `path` or, if that is a directory, to a new file
+/// in it.
 fn record<P: Protocol>(
     server: Node<P>,
     header: &str,

@@ -37,8 +37,8 @@ const GRACE: Duration = Duration::from_millis(1_000);
 /// The configuration of a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct CounterConfig {
-    /// After how many additions the counter stores a snapshot and discards the records it covers; 0
-    /// for never.
+    /// The number of additions after which the counter stores a snapshot and discards the records
+    /// it covers; 0 for never.
     pub snapshot_every: u64,
     /// Whether the counter keeps the id of each addition, for checkers.
     pub keep_ids: bool,

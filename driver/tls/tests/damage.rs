@@ -14,7 +14,7 @@ use std::sync::{Arc, LazyLock};
 static CREDENTIALS: LazyLock<[Credentials; 2]> =
     LazyLock::new(|| credentials::issue("damage", [Holder::Node(0), Holder::Client(Role::Read)]));
 
-/// Lets a client send `alive` three times. Returns what it received.
+/// Lets a client send `alive` (which asks who is up) three times. Returns what it received.
 fn converse(record: usize, pieces: &[usize], flip: Option<usize>) -> String {
     let [node, client] = &*CREDENTIALS;
     let rules = Rules {

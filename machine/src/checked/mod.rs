@@ -1,7 +1,8 @@
 //! A wrapper that enforces the contract between a machine and its driver.
 //!
 //! The *machine* is a server's logic without I/O, and the *driver* does that I/O. A *drain* polls
-//! the machine until it has no more actions.
+//! the machine until it has no more actions. *Pending* bytes are output that is queued for a
+//! connection, but not sent yet.
 
 mod call;
 mod machine;

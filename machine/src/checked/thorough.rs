@@ -1,5 +1,7 @@
-//! The checks that only [`Checks::thorough`](super::Checks::thorough) makes: of pending bytes, and
-//! of the text of events.
+//! Two of the checks that only [`Checks::thorough`](super::Checks::thorough) makes: of pending
+//! bytes, and of the text of events.
+//!
+//! *Pending* bytes are output that is queued for a connection, but not sent yet.
 
 use super::rule::Rule;
 use super::table::Stage;

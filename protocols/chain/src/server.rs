@@ -1,6 +1,8 @@
 //! The lab's server: connects a replica, its membership and the playlist with peers and clients.
 //!
 //! An update is *stable* once the tail has it. A replica's *history* is its sequence of updates.
+//! The replicated state is a *playlist*, a map from songs to URLs. An *armed* crash is one that a
+//! client has scheduled for a given protocol step.
 
 use crate::command::{self, Command, CrashPoint};
 use crate::event::ChainEvent;

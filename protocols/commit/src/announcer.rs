@@ -13,7 +13,8 @@ use chatroom_machine::{Conn, Duration, Instant};
 
 /// How long a new coordinator delays its announcement after its predecessor's death. Also how long
 /// a new client must stay silent to get the announcement: a client that has sent a request expects
-/// the reply to it instead.
+/// the reply to it instead. The value is scaled up if the failure detector's timeout is above its
+/// default.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The pending `coordinator ID` announcements.

@@ -2,7 +2,8 @@
 //! [termination protocol](crate::termination) reuses its pre-commit and decision steps.
 //!
 //! A *round* is the transactions that run together. A *slot* is a transaction's position in the
-//! global order.
+//! global order. The replicated state is a *playlist*, a map from songs to URLs. An *armed* crash
+//! is one that a client has scheduled for a given protocol step.
 
 use crate::deferred::Deferred;
 use crate::message::{Message, Mode};
@@ -68,7 +69,7 @@ pub(crate) enum Kind {
     /// A new coordinator completes what the previous one began.
     Elect,
     /// The coordinator becomes the only member of a new group, or of one that is recovering from a
-    /// total failure.
+    /// total failure (of all members).
     Form,
     /// The coordinator admits joining servers. `announced` is set if one of them has told its
     /// clients that it is the coordinator.

@@ -1,7 +1,9 @@
 //! Actions deferred until the log is durable, so that no message or `get` reveals state that a
 //! crash could undo.
 //!
-//! A *round* is the transactions that run together.
+//! A *round* is the transactions that run together. The replicated state is a *playlist*, a map
+//! from songs to URLs. An *armed* crash is one that a client has scheduled for a given protocol
+//! step.
 
 use crate::message::{Message, Mode};
 use crate::playlist::Playlist;
@@ -127,9 +129,9 @@ impl<R: Rules> Commit<R> {
     }
 
     /// Records a decision. A member applies it without waiting for the record, because no crash can
-    /// reverse it: even after a total failure, the logs of the last servers to fail yield the same
-    /// decision. A recovering server waits, because its decision may depend on which servers are
-    /// back.
+    /// reverse it: even after a total failure (of all members), the logs of the last servers to
+    /// fail yield the same decision. A recovering server waits, because its decision may depend on
+    /// which servers are back.
     pub(crate) fn record_decision(&mut self, cx: &mut Cx<'_>, round: Round) {
         let until = cx.now() + HOLD;
         self.ledger.journal.hold(to_line(&round), until);

@@ -1,4 +1,6 @@
 //! Events for logs, metrics and checkers.
+//!
+//! The replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::servers::Servers;
 use crate::transaction::{Decision, Pending};
@@ -11,8 +13,8 @@ use core::fmt;
 pub enum CommitEvent {
     /// This server became the coordinator, and is about to tell its clients.
     Coordinator,
-    /// After a total failure, this server waits for others, one of which may have failed last and
-    /// so may know more decisions.
+    /// After a total failure (of all members), this server waits for others, one of which may have
+    /// failed last and so may know more decisions.
     Waiting {
         /// The servers that must still come back.
         missing: Servers,

@@ -2,7 +2,7 @@
 //! which are durable, and discards those that a snapshot replaces.
 //!
 //! A *round* is the transactions that run together. It is *committable* at a server that has its
-//! pre-commit.
+//! pre-commit. The replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::round::PendingRound;
 use crate::words::to_line;

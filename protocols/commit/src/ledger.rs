@@ -1,6 +1,8 @@
 //! The log of distributed transactions (DT log) that a server keeps on disk, and the state in
 //! memory that follows from it.
 //!
+//! The replicated state is a *playlist*, a map from songs to URLs.
+//!
 //! Each record is text, and starts with its kind:
 //! - `uncertain`: a YES vote or a vote request. It is omitted if the pre-commit is the next record.
 //! - `committable`: a pre-commit, logged before it is acknowledged. The textbook does not log it,

@@ -87,7 +87,7 @@
 //! join it when they return, and lose their playlist.
 //!
 //! # Example
-//! A server of a grid of three with up to 64 concurrent transactions, for any
+//! A server of a grid (cluster) of three with up to 64 concurrent transactions, for any
 //! runtime:
 //!
 //! ```
@@ -334,7 +334,8 @@ pub struct Commit<R = Sound> {
     deferred: VecDeque<(u64, Deferred)>,
     /// Whether this server counts as crashed because its disk or process stalled.
     failed: bool,
-    /// Whether an armed crash was triggered. The server then only flushes output already queued.
+    /// Whether a crash that a client scheduled for a protocol step was triggered. The server then
+    /// only flushes output already queued.
     crashing: bool,
 }
 

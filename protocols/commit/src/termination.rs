@@ -3,7 +3,7 @@
 //! after an election, as recovery after a total failure, and as catch-up for a server that rejoins.
 //!
 //! A *rank* is a coordinator's epoch: its term, and a counter within that term. A *round* is the
-//! transactions that run together.
+//! transactions that run together. The replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::coordinator::{Kind, Work};
 use crate::deferred::Deferred;

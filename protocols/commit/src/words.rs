@@ -1,5 +1,7 @@
 //! Parses the space-separated fields of messages and log records. Each parser returns `None` for
 //! invalid input.
+//!
+//! The replicated state is a *playlist*, a map from songs to URLs.
 
 use crate::round::{PendingRound, Report, Round};
 use crate::servers::Servers;
@@ -26,7 +28,7 @@ pub(crate) fn to_line(item: &impl Display) -> String {
 pub(crate) struct Words<'a> {
     /// What follows the last word and its space; `None` after the end of the line.
     rest: Option<&'a str>,
-    /// The number of servers in the grid; ids are below it.
+    /// The number of servers in the grid (cluster); ids are below it.
     servers: u32,
 }
 

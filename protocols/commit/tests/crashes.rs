@@ -1,6 +1,9 @@
 //! Random crashes, at random moments and in random orders, on servers that only crash: no two
 //! servers decide differently, nothing acknowledged is lost, and in the end all have the same
 //! playlist and continue.
+//!
+//! The replicated state is a *playlist*, a map from songs to URLs. An *incarnation* is one run of a
+//! server's process.
 
 use crate::grid::SteppedGrid;
 use chatroom_commit::{CommitEvent, Options, Txn};

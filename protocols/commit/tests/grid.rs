@@ -1,5 +1,7 @@
 //! Several servers with an in-memory network and disks. Each transfer of bytes or records is one
 //! step; the steps are taken in turn, or in an order chosen by a seed. Virtual time, no threads.
+//!
+//! An *incarnation* is one run of a server's process.
 #![allow(unreachable_pub, missing_docs)]
 
 use chatroom_commit::{CommitEvent, CommitServer, Config, LINKS, MASTERS, NodeEvent, Options};
@@ -70,7 +72,7 @@ impl SteppedGrid {
         Self::with_options(servers, Options::default(), None)
     }
 
-    /// Creates a grid. A seed chooses the order of steps.
+    /// Creates a grid (cluster). A seed chooses the order of steps.
     pub fn with_options(servers: usize, options: Options, seed: Option<u64>) -> Self {
         Self {
             now: Instant::from_micros(1),

@@ -1,12 +1,15 @@
 //! The rules of the protocol, one at a time, on servers that the test drives step by step.
+//!
+//! The replicated state is a *playlist*, a map from songs to URLs. An *armed* crash is one that a
+//! client has scheduled for a given protocol step.
 
 use crate::grid::SteppedGrid;
 use chatroom_commit::{Framing, Mode, Options, Vote};
 
-/// In how many orders of its steps a test runs whose outcome must not depend on that.
+/// How many random orders of steps a test tries, if its outcome must not depend on the order.
 const ORDERS: u64 = 100;
 
-/// Starts a grid with all its servers, and a client at each.
+/// Starts a grid (cluster) with all its servers, and a client at each.
 fn started(servers: usize) -> (SteppedGrid, Vec<usize>) {
     let mut grid = SteppedGrid::new(servers);
     let clients = start_all(&mut grid, servers);

@@ -11,7 +11,7 @@ use std::fs;
 struct Server {
     conn: usize,
     is_armed: bool,
-    /// Its answer to the last `alive`, once that has arrived.
+    /// Its answer to the last `alive` (which asks who is up), once that has arrived.
     alive: Option<Vec<usize>>,
 }
 

@@ -20,7 +20,8 @@ use chatroom_replica::state_machine::StateMachine;
 /// `client_timeout` extends the limit.
 const TIMEOUT: Duration = Duration::from_millis(2_000);
 
-/// How long a lack of voters must last before [`PaxosEvent::VotesLost`] is emitted.
+/// How long a lack of voters must last before [`PaxosEvent::VotesLost`] is emitted. The value is
+/// scaled up if the failure detector's timeout is above its default.
 const VOTES_LOST: Duration = Duration::from_millis(2_000);
 
 /// The membership events already emitted, so that none is repeated.

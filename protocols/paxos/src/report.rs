@@ -194,7 +194,8 @@ impl<S: StateMachine, R: Rules> Paxos<S, R> {
     }
 
     /// Returns why this server is not ready, or `None` if it is. A ready server knows a leader,
-    /// lags by at most [`ALPHA`] slots, and, if it is a member, has its current disk registered.
+    /// lags by at most [`ALPHA`] slots (the limit on proposals in flight), and, if it is a member,
+    /// has its current disk registered.
     pub(crate) fn unready_reason(&self) -> Option<String> {
         let (id, next, group) = (self.id, self.frontier(), self.consensus.group());
         let members = group.memberships().at(next);

@@ -26,7 +26,8 @@ use core::hash::{Hash, Hasher};
 use core::ops::Range;
 
 /// How long a command may wait for its decision before all pending ones are sent to the leader
-/// again. The pause doubles until one of them is decided.
+/// again. The pause doubles until one of them is decided. The value is scaled up if the failure
+/// detector's timeout is above its default.
 pub(crate) const RETRY: Duration = Duration::from_millis(300);
 /// The retry interval grows by [`RETRY`] for each multiple of this many bytes of pending commands.
 /// Otherwise retransmissions would saturate a slow link.

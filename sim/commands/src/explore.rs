@@ -1,4 +1,4 @@
-//! `chatroom sim explore`: tries every order of a few events on a small grid.
+//! `chatroom sim explore`: tries every order of a few events on a small grid (cluster).
 
 use super::{ServerOptions, program};
 use chatroom_cli::failure::Failure;

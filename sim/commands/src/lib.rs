@@ -1,5 +1,6 @@
-//! `chatroom sim`: simulates grids of servers, for every protocol. It is a separate crate, so that
-//! the simulators are compiled with optimizations, and only once for the program and its tests.
+//! `chatroom sim`: simulates grids (clusters) of servers, for every protocol. It is a separate
+//! crate, so that the simulators are compiled with optimizations, and only once for the program and
+//! its tests.
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 // The print macros panic when nobody reads the output, so everything is printed through `output`.

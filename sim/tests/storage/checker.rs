@@ -1,5 +1,7 @@
 //! Checks counters from outside: what clients sent, what they were told, and what the machines
 //! contain.
+//!
+//! An *incarnation* is one run of a server's process.
 
 use chatroom_machine::Instant;
 use chatroom_sim::names::{Host, Incarnation};

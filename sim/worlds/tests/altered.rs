@@ -39,7 +39,7 @@ pub(crate) enum Fault {
     IgnoresGet,
     /// Answers `get` with an empty log once a peer has died.
     ForgetsLog,
-    /// Answers `alive` with both servers.
+    /// Answers `alive` (which asks who is up) with both servers.
     ListsBothAlive,
     RefusesMaster,
     RejectsDialled,

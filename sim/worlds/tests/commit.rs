@@ -1,5 +1,7 @@
 //! Atomic commit on the simulator: the production protocols violate no property, and each injected
 //! bug is caught by its checker.
+//!
+//! The replicated state is a *playlist*, a map from songs to URLs.
 
 use chatroom_commit::{Broken, PaxosCommit};
 use chatroom_core::Node;

@@ -1,5 +1,5 @@
-//! Checks every rule between machine and driver in simulated grids; the engine itself makes only
-//! the fast checks.
+//! Checks every rule between machine and driver in simulated grids (clusters); the engine itself
+//! makes only the fast checks.
 
 use chatroom_machine::{Checked, Checks};
 use chatroom_sim::generate::Profile;

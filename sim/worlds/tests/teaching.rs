@@ -1,4 +1,6 @@
 //! Tests the chat's bugs that `--broken` injects for teaching, and the plans in the documentation.
+//!
+//! An *incarnation* is one run of a server's process.
 
 use chatroom_machine::{Duration, Instant};
 use chatroom_sim::generate::Profile;

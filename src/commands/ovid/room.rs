@@ -7,7 +7,7 @@ use chatroom_machine::{Conn, Instant, Role};
 
 type Cx<'a> = Context<'a, ChatEvent>;
 
-/// The chat, in which `alive` lists names instead of ids.
+/// The chat, in which `alive` (which asks who is up) lists names instead of ids.
 #[derive(Debug)]
 pub(super) struct Room {
     chat: Chat,

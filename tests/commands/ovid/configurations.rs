@@ -1,4 +1,6 @@
 //! Configurations that are generated, changed between two starts, or huge.
+//!
+//! A *box* is a server process that hosts agents, and is named by its address.
 
 use crate::server::{Folder, Lines, Server, chatroom, folder, host, text, until, wrapped};
 use serde_json::{Value, json};
@@ -72,7 +74,7 @@ impl Grid {
         grid
     }
 
-    /// Returns a grid in whose store `colour` is `red`.
+    /// Returns a grid (cluster) in whose store `colour` is `red`.
     fn with_data() -> Self {
         let grid = Self::new(&store(|_| {}));
         assert_eq!(grid.ask(5002, "put colour red\nget colour"), "red");
@@ -107,8 +109,8 @@ impl Grid {
         Server::spawn(command, *host, port)
     }
 
-    /// Runs the terminal and the store in box `port`, types lines, and returns the answer to the
-    /// last one.
+    /// Runs the store in the box at `port` and the terminal in another box, types `lines`, and
+    /// returns the answer to the last one.
     fn ask(&self, port: u16, lines: &str) -> String {
         let (_store, mut terminal) = (self.start(port), self.start(5000));
         let shown = Lines::new(terminal.stdout.take().unwrap());

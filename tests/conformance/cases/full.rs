@@ -1,4 +1,5 @@
-//! A full log: new messages are refused, the gap is announced, and the server stays in the grid.
+//! A full log: new messages are refused, the gap is announced, and the server stays in the grid
+//! (cluster).
 
 use crate::grid::pump::{complete, numbers, text};
 use crate::grid::watch::Watch;

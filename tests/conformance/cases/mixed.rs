@@ -1,5 +1,5 @@
-//! Grids of different servers: both runtimes, earlier releases, and a server that shares no code
-//! with ours.
+//! Grids (clusters) of different servers: both runtimes, earlier releases, and a server that shares
+//! no code with ours.
 
 use crate::grid::pump::{Pump, is_ascending, numbers, text};
 use crate::grid::server::Signal;

@@ -1,4 +1,6 @@
 //! How servers exit and restart: killed, suspended, terminated, and all at once.
+//!
+//! An *incarnation* is one run of a server's process.
 
 use crate::grid::pump::{Pump, complete, is_ascending, numbers, text};
 use crate::grid::server::Signal;

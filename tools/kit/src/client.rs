@@ -160,7 +160,7 @@ impl<S: Read + Write> Master<S> {
     }
 }
 
-/// Returns the ids in a reply to `alive`.
+/// Returns the ids in a reply to `alive`, which lists the servers that are up.
 ///
 /// # Errors
 /// If `reply` is not a reply to `alive`.

@@ -355,8 +355,8 @@ impl<'a> Soak<'a> {
         }
     }
 
-    /// Pauses all faults, waits until the grid is fully connected and every server has the latest
-    /// message of every server, and checks for leaks.
+    /// Pauses all faults, waits until the grid (cluster) is fully connected and every server has
+    /// the latest message of every server, and checks for leaks.
     fn checkpoint(&mut self) -> io::Result<()> {
         self.adversary.set_paused(true);
         for id in 0..self.n() {
@@ -573,7 +573,7 @@ fn record_stalls(ledger: &Arc<Mutex<Ledger>>) {
     });
 }
 
-/// Returns a server's reply to `alive` on a new connection.
+/// Returns a server's reply to `alive` (which asks who is up) on a new connection.
 fn alive(client_address: SocketAddr) -> io::Result<String> {
     let socket = TcpStream::connect_timeout(&client_address, CONDITION_LIMIT)?;
     Master::new(socket, CONDITION_LIMIT)?.try_ask("alive")

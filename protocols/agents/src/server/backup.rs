@@ -24,7 +24,8 @@ use participant::Participant;
 use restore::Restore;
 use save::Save;
 
-/// How long a client may be silent before its backup or restore is abandoned.
+/// How long a client may be silent before its backup or restore is abandoned. The value is scaled
+/// up if the failure detector's timeout is above its default.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(30_000);
 
 type Failure = (ErrorCode, String);

@@ -15,10 +15,11 @@ use alloc::vec;
 use alloc::vec::Vec;
 use chatroom_machine::{Duration, Instant};
 
-/// The pause between two rounds of offers, in which their outcome reaches all servers.
+/// The pause between two rounds of offers, in which their outcome reaches all servers. The value is
+/// scaled up if the failure detector's timeout is above its default.
 const ROUND: Duration = Duration::from_millis(500);
 /// How long a peer must have been connected to get offers, so that one that keeps crashing gets
-/// none.
+/// none. The value is scaled up if the failure detector's timeout is above its default.
 const PROBATION: Duration = Duration::from_millis(5_000);
 /// The maximum number of offers of one server in one round.
 const MAX_OFFERS: usize = 16;
@@ -39,7 +40,7 @@ pub(super) struct Balancer {
 pub(super) struct Offers {
     /// How many groups the peer led before the last round in which it got offers.
     led: Option<usize>,
-    /// In how many rounds in a row that number has not grown.
+    /// The count of consecutive rounds in which that number has not grown.
     failures: u32,
     next_at: Instant,
 }

@@ -18,7 +18,8 @@ use alloc::vec::Vec;
 use chatroom_core::{ErrorCode, NamedGauge};
 use chatroom_machine::{Duration, Instant};
 
-/// How long a server must have been down before a reconfiguration goes on without it.
+/// How long a server must have been down before a reconfiguration goes on without it. The value is
+/// scaled up if the failure detector's timeout is above its default.
 const ABSENCE: Duration = Duration::from_millis(1_000);
 
 /// What a server knows about the set of servers, besides which peers are connected.

@@ -14,7 +14,8 @@ use chatroom_machine::{Duration, Instant};
 
 /// The minimum chunk size in bytes for checkpoints during a shutdown, when latency matters less.
 pub(super) const CHUNK_SIZE: usize = 2 << 20;
-/// How long to wait for one sync, for a leader's last values, or for the repair of a successor.
+/// How long to wait for one sync, for a leader's last values, or for the repair of a successor. The
+/// value is scaled up if the failure detector's timeout is above its default.
 const TIMEOUT: Duration = Duration::from_millis(10_000);
 
 #[derive(Debug, Default)]

@@ -9,10 +9,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
-/// The timeout of a client's request while its agent has neither a leader nor an election.
+/// The timeout of a client's request while its agent has neither a leader nor an election. The
+/// value is scaled up if the failure detector's timeout is above its default.
 pub(super) const TIMEOUT: Duration = Duration::from_millis(2_000);
 /// How long a request that its agent has handled but not yet answered may hold back later replies.
-/// It is long enough for the agents that work on it to fail over.
+/// It is long enough for the agents that work on it to fail over. The value is scaled up if the
+/// failure detector's timeout is above its default.
 const DEFERRED_TIMEOUT: Duration = Duration::from_millis(6_000);
 /// [`DEFERRED_TIMEOUT`] is extended by the duration of this many syncs, to allow for slow disks.
 const DEFERRED_SYNCS: u64 = 16;

@@ -13,7 +13,8 @@ use chatroom_core::Protocol;
 use chatroom_machine::Duration;
 
 /// How long after its start a server waits for peers that are down and have no replica. They may
-/// run an earlier release, but may also be gone for good.
+/// run an earlier release, but may also be gone for good. The value is scaled up if the failure
+/// detector's timeout is above its default.
 const ABSENT_PEER_TIMEOUT: Duration = Duration::from_millis(10_000);
 
 impl Agents {

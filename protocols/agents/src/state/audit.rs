@@ -23,7 +23,8 @@ use core::hash::Hasher;
 /// The tag of the log checksum that follows a value's timestamp. No kind of entry uses this tag.
 const EXPECTED_LOG: u8 = 16;
 /// How many values in a row may be skipped for a wrong log checksum. A deposed leader leaves at
-/// most [`ALPHA`] values behind, so many more mean that this replica's own log is wrong.
+/// most [`ALPHA`] values behind (the limit on proposals in flight), so many more mean that this
+/// replica's own log is wrong.
 const MAX_SKIPPED: u64 = 2 * ALPHA;
 /// The fixed cost of checksumming one key bucket, expressed in bytes of state.
 const BUCKET_COST: usize = 16;

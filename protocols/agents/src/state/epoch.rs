@@ -1,10 +1,12 @@
 //! Chooses a replica group's epoch, which identifies the group's history from an empty state until
 //! that state is lost.
 //!
+//! A *bucket* is one instance of an agent's state. A sharded agent divides its keys among many.
+//!
 //! Clients may still hold lock tokens, leases and revisions from a lost history, so a new one must
-//! not reuse them. A grid on empty disks can't tell whether it had a predecessor. So every epoch
-//! encodes a first id, from which these ids count. The first id is derived from the wall clock,
-//! because a resource that checks fencing tokens needs later tokens to be higher.
+//! not reuse them. A grid (cluster) on empty disks can't tell whether it had a predecessor. So
+//! every epoch encodes a first id, from which these ids count. The first id is derived from the
+//! wall clock, because a resource that checks fencing tokens needs later tokens to be higher.
 //!
 //! A server knows the wall clock from its *incarnation*, the id of this run of its process, which
 //! is normally its start time in nanoseconds since 1970.

@@ -1,4 +1,5 @@
-//! A full log: dropped messages are counted and announced, and the server stays in the grid.
+//! A full log: dropped messages are counted and announced, and the server stays in the grid
+//! (cluster).
 
 use crate::harness::solo::Solo;
 use crate::harness::{ms, us};

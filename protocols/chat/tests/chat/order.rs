@@ -1,5 +1,7 @@
 //! Message ordering on a small network: under any interleaving, chunking and crash points,
 //! properties 1 to 5, 8 and 9 of the contract hold; 6 and 11 hold once the faults stop.
+//!
+//! An *incarnation* is one run of a server's process.
 
 use crate::harness::net::Net;
 use chatroom_chat::{ChatServer, Config};
@@ -178,7 +180,8 @@ impl RandomGrid {
         }
     }
 
-    /// Ends the faults: every server runs, and the grid is complete again within a second.
+    /// Ends the faults: every server runs, and the grid (cluster) is complete again within a
+    /// second.
     fn heal(&mut self) {
         for at in 0..self.size {
             self.start(at);

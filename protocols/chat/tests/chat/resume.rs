@@ -1,5 +1,7 @@
 //! What our servers send after their first `ping`, and sessions that resume an earlier one. The
 //! test plays the peer, line by line.
+//!
+//! An *incarnation* is one run of a server's process.
 
 use crate::harness::solo::Solo;
 use crate::harness::{ms, us};

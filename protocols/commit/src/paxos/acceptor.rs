@@ -2,7 +2,8 @@
 //! is durable.
 //!
 //! A *slot* is a transaction's position in the global order. The *participants* are the servers
-//! that vote on the transaction, and the *acceptors* store its outcome.
+//! that vote on the transaction, and the *acceptors* store its outcome. The replicated state is a
+//! *playlist*, a map from songs to URLs.
 
 use super::lost_disk::{ABSTAINS, ACCEPTS};
 use super::message::{Answers, DisplayValue, Message, value};

@@ -17,7 +17,7 @@ use chatroom_machine::Duration;
 
 /// The minimum time that a server waits for progress before it retries or starts a new ballot. The
 /// timeout is at least three times the disk latency and the previous wait, and doubles whenever it
-/// expires.
+/// expires. The value is scaled up if the failure detector's timeout is above its default.
 const BALLOT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The additional wait for each lower id, so that servers do not start ballots at the same time.
 const BALLOT_STAGGER: Duration = Duration::from_millis(60);

@@ -1,7 +1,7 @@
 //! Messages between servers of Paxos Commit, one line each.
 //!
 //! A *ballot* corresponds to a Raft term, and a *slot* is a transaction's position in the global
-//! order.
+//! order. The replicated state is a *playlist*, a map from songs to URLs.
 
 use super::Value;
 use crate::PIPELINE_MAX;
@@ -16,7 +16,7 @@ use core::ops::Range;
 /// `next` or `free` changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Status {
-    /// How many acceptors may fail; equal on all servers of a grid.
+    /// How many acceptors may fail; equal on all servers of a grid (cluster).
     pub(crate) faults: u32,
     /// The highest ballot that the sender knows.
     pub(crate) ballot: u64,

@@ -2,7 +2,7 @@
 //! crash, the only fault that the protocol is designed for.
 //!
 //! The *explorer* is the model checker. It never fires a timer that is due at or after the
-//! *horizon*.
+//! *horizon*. The replicated state is a *playlist*, a map from songs to URLs.
 
 use super::checker::{AGREEMENT, DURABILITY, Replica, TERMINATION, VALIDITY};
 use crate::explored::{server, violated};

@@ -2,7 +2,7 @@
 //!
 //! The checker checks the atomic commit conditions AC1 to AC5 of Bernstein, Hadzilacos and Goodman
 //! (section 7.3), durability, that no two concurrent transactions change the same song, and that
-//! after a total failure nothing is decided without the server that failed last.
+//! after a total failure (of all members) nothing is decided without the server that failed last.
 
 mod checker;
 mod explored;

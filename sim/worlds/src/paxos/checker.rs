@@ -1,6 +1,7 @@
 //! The properties that every run of a chat on the replicated log must have.
 //!
-//! A *slot* is an index of the replicated log. A server's *epoch* increases with each restart.
+//! A *slot* is an index of the replicated log. A server's *epoch* increases with each restart. An
+//! *armed* crash is one that a client has scheduled for a given protocol step.
 
 use super::availability::{Availability, is_uncheckable};
 use super::chat::Chat;

@@ -18,10 +18,11 @@ use alloc::vec::Vec;
 use chatroom_core::ErrorCode;
 use chatroom_machine::{Duration, Instant};
 
-/// How long a round of calls may take, plus the duration of `ROUND_SYNCS` disk syncs.
+/// How long a round of calls may take, plus the duration of `ROUND_SYNCS` disk syncs. The value is
+/// scaled up if the failure detector's timeout is above its default.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(8_000);
 const ROUND_SYNCS: u64 = 16;
-/// After how long a call to a group's leader is repeated.
+/// How long to wait before repeating a call to a group's leader.
 const REPEAT_AFTER: Duration = Duration::from_millis(1_000);
 
 /// What a coordinator asks of a replica. `version` is the version of the coordinator's table of

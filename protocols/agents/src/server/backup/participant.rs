@@ -19,7 +19,8 @@ use alloc::vec::Vec;
 use chatroom_machine::Duration;
 
 /// How long a leader pauses at most, plus the duration of `PAUSE_SYNCS` syncs. A pause lasts that
-/// long only if another leader or the coordinator fails during it.
+/// long only if another leader or the coordinator fails during it. The value is scaled up if the
+/// failure detector's timeout is above its default.
 const MAX_PAUSE: Duration = Duration::from_millis(1_000);
 const PAUSE_SYNCS: u64 = 4;
 

@@ -1,5 +1,5 @@
-//! Benchmarks real grids and replicated logs through the command line, and other servers and raw
-//! sockets for comparison. Linux only.
+//! Benchmarks real grids (clusters) and replicated logs through the command line, and other servers
+//! and raw sockets for comparison. Linux only.
 
 mod broker;
 mod flood;
