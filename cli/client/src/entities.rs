@@ -41,7 +41,7 @@ use threads::Threads;
 /// hangs, and then repeats its open requests at the next one; a repeated call takes effect once.
 /// Each method returns within the [timeout](Config::timeout), except that [`Self::events`] may wait
 /// 30 s longer. A request that returns an error had no effect, unless the code is
-/// [`Code::Uncertain`].
+/// [`Code::Uncertain`], or a handler committed and deferred its reply.
 #[derive(Clone, Debug)]
 pub struct Entities {
     threads: Arc<Threads>,

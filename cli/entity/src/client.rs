@@ -60,8 +60,8 @@ impl<E: Entity> Ref<E> {
     /// Calls a handler, and reads its reply as a `T`.
     ///
     /// # Errors
-    /// The call had no effect, unless the code is [`Code::Uncertain`]. A reply that is not a `T`
-    /// has that code too.
+    /// The call had no effect, unless the code is [`Code::Uncertain`] or the handler had deferred
+    /// its reply. A reply that is not a `T` also gives `Uncertain`.
     pub fn call<T: DeserializeOwned>(&self, call: E::Call) -> Result<T, Error> {
         self.request(&call, None)
     }

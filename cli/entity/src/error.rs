@@ -6,7 +6,7 @@ use std::fmt::{self, Display};
 /// The result of a handler, which is also what a callback receives.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call had no effect.
+/// Why a call failed. It had no effect, unless its handler committed and deferred its reply.
 ///
 /// `?` turns any standard error into one of the kind [`ErrorKind::Failed`]. To allow that
 /// conversion, this type does not implement [`std::error::Error`] itself.

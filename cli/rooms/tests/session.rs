@@ -95,8 +95,8 @@ impl Client {
         }
     }
 
-    /// Exchanges data with the server, after connecting to another one if it is down. A server that
-    /// dies may accept a command without forwarding it.
+    /// Exchanges data with the server until the session has nothing more to send. If the client is
+    /// disconnected, or its server is down or has restarted, it first connects to one that is up.
     fn sync(&mut self, now: Time, grid: &mut InstantGrid) {
         let is_up = |server: &usize| grid.lines[*server].is_some();
         let same = |server: usize| is_up(&server) && grid.incarnations[server] == self.incarnation;

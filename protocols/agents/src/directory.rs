@@ -152,7 +152,7 @@ impl Directory {
         self.by_name.get(name).copied()
     }
 
-    /// Returns the agent with a name, if it is an entity type.
+    /// Returns the agent with the given name, if it is an entity type.
     pub(crate) fn find_entity(&self, name: &str) -> Option<usize> {
         self.find(name)
             .filter(|agent| self.agents[*agent].kind.is_entity())
@@ -196,7 +196,7 @@ impl Directory {
         scan.filter(|_| !self.table.agents[agent].spec.without.contains("scan"))
     }
 
-    /// Returns the groups of the agent with an id.
+    /// Returns the groups of the agent with the given id.
     pub(crate) fn groups_of(&self, agent: u64) -> Range<usize> {
         self.agent(agent).map_or(0..0, |agent| {
             let first = self.agents[agent].first;

@@ -117,7 +117,8 @@ impl<'a> Scope<'a> {
         self.call("send", || self.directory.target_in(format, target, message))?
     }
 
-    /// Returns the type with a name, or else the one that the table gives the agent.
+    /// Returns the agent type called `name` or, if this program has no such type, the agent's
+    /// currently configured type.
     fn kind(self, name: &str) -> &'a AgentType {
         self.directory.kind(name).unwrap_or(&self.agent.kind)
     }

@@ -190,7 +190,7 @@ impl Pairs {
         self.count
     }
 
-    /// Returns the pair with a key.
+    /// Returns the pair with the given key.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Pair<'_>> {
         let mut node = self.root.as_ref()?;

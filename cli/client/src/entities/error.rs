@@ -70,7 +70,8 @@ impl Code {
     }
 }
 
-/// Why a request failed. It had no effect, unless the code is [`Code::Uncertain`].
+/// Why a request failed. It had no effect, unless the code is [`Code::Uncertain`], or a handler
+/// committed and deferred its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Error {

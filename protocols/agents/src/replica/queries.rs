@@ -39,7 +39,7 @@ pub(crate) struct Queries {
     /// The leader's log time, the clock with which it timestamps log entries, at the latest read
     /// index.
     leader_time: u64,
-    /// When to go on, if the last pass used up its budget.
+    /// When to resume answering queries, if the last pass used up its budget.
     resumes_at: Option<Instant>,
     trials: Trials,
 }

@@ -154,25 +154,26 @@ injected_bugs! {
 
     /// A replica answers a read without a read index.
     StaleRead: "stale-read",
-    /// A change does not wake its watchers.
+    /// A write does not wake the clients that watch its key.
     WatchNeverWoken: "watch-never-woken",
-    /// A leader goes on as soon as it has copied its state for a backup.
+    /// A leader resumes proposing as soon as it has copied its state for a backup, instead of
+    /// waiting until all other leaders have copied theirs.
     BackupUnpaused: "backup-unpaused",
     /// A backup leaves out the messages in flight.
     BackupWithoutOutbox: "backup-no-outbox",
     /// A restart skips the records between the chunks of a streamed checkpoint.
     InterleavedForgotten: "interleaved-forgotten",
-    /// A change waits for a minority that is down.
+    /// A reconfiguration waits for a minority of voters that is down, instead of proceeding.
     AbsentAwaited: "absent-awaited",
     /// A bucket moves to another shard without the sessions that have used it.
     MovedWithoutSessions: "moved-without-sessions",
-    /// A server that is down becomes a voter with a disk that it never had.
+    /// A server that is down is made a voter under a wrong disk id.
     AbsentMisnamed: "absent-misnamed",
     /// A server that the operator removes keeps its replicas.
     RemovalIgnored: "removal-ignored",
-    /// Leaders stay where restarts have left them.
+    /// Leaders stay where restarts have left them, instead of being spread over the servers.
     NeverBalanced: "never-balanced",
-    /// A server takes over groups that nobody has offered to it.
+    /// A server takes over the leadership of replica groups whose leaders have not offered it.
     LeadersFlap: "leaders-flap",
 }
 

@@ -269,7 +269,7 @@ impl State {
     }
 
     /// Releases the held outputs of a slot if their checksums match the leader's. A mismatch stops
-    /// the replica, unless the operator accepts the replay.
+    /// the replica, unless `effects.accepts_replay` turns the check off, as `--accept-replay` does.
     pub(super) fn confirm(
         &mut self,
         leaders: Confirmation,

@@ -40,7 +40,8 @@ pub(super) struct Leases {
     held: Pairs,
     /// The total [size](Rules::held_size) of all leased keys, in bytes.
     pub(super) size: usize,
-    /// The times in microseconds at which the host will call back, in descending order.
+    /// The deadlines of the timers that the store has asked the host for in order to expire leases,
+    /// in microseconds and in descending order.
     pub(super) alarms: Vec<u64>,
 }
 
