@@ -80,8 +80,8 @@ struct Worker {
     /// Whether it was started for a single task.
     is_alone: bool,
     started: Duration,
-    /// The time of its `hello` or its last `pong`. Answers don't count: a worker with a blocked
-    /// event loop may still run other handlers.
+    /// The time of its `hello`, or of the last ping that it has answered. Results don't count: a
+    /// worker with a blocked event loop may still run other handlers.
     heard: Option<Duration>,
     ping: Option<Ping>,
     next_ping: Duration,
@@ -276,7 +276,8 @@ impl Pool {
                 return Ok(());
             }
         } else if word == "pong" {
-            (worker.ping, worker.heard) = (None, Some(self.now));
+            // A late pong says nothing about the tasks that have waited behind its ping.
+            worker.heard = worker.ping.take().map(|ping| ping.since).or(worker.heard);
         } else {
             let (number, effects) = first_field(rest);
             let ("done" | "again", Ok(number)) = (word, number.parse()) else {
@@ -403,7 +404,7 @@ impl Pool {
     pub(crate) fn tick(&mut self, io: &mut impl Io) {
         let (mut hung, mut overdue) = (Vec::new(), Vec::new());
         self.workers.retain(|id, worker| {
-            // A worker that was heard after a deadline was not blocked by another call.
+            // A worker that has answered a ping from after a call's deadline got to run that call.
             while let Some(oldest) = worker.running.first_entry()
                 && Some(oldest.get().1) <= worker.heard
             {

@@ -213,6 +213,21 @@ fn a_short_deadline_blames_no_call_in_a_blocked_worker() {
 }
 
 #[test]
+fn a_late_pong_blames_no_call_that_waited_behind_its_ping() {
+    let mut world = World::new();
+    world.pool.call_timeout = Duration::from_millis(500);
+    world.model.processes.get_mut(&1).unwrap().blocked_until = CALL_TIMEOUT;
+    world.run(1);
+    world.call(1, "wait 0");
+    world.run(1);
+    for line in ["pong", "done\t1\tdefer"] {
+        world.pool.handle_message(&mut world.model, 1, line);
+        world.pool.tick(&mut world.model);
+    }
+    assert_eq!(world.model.answers, ["done\t0\tdefer"]);
+}
+
+#[test]
 fn only_answers_to_a_backlog_excuse_a_missing_pong() {
     for (backlog, is_replaced) in [(0, true), (10, false)] {
         let mut world = World::new();
