@@ -11,6 +11,7 @@ import os
 import re
 import urllib.error
 import urllib.request
+from http.client import HTTPException
 from typing import Literal
 
 import chatroom
@@ -104,7 +105,7 @@ class Approval:
     def request(self, ctx: Context, source: str, target: str, amount: int) -> bool:
         try:
             return approve(ctx.id, {"transfer": ctx.key, "source": source, "target": target, "amount": amount})
-        except OSError as error:
+        except (OSError, HTTPException) as error:
             raise chatroom.Retry(f"the approval service failed: {error}") from error
 
 

@@ -61,6 +61,12 @@ class RustBank(unittest.TestCase):
             self.assert_moved(app, 3)
         self.assertEqual(service.requests[0][1], {"transfer": "200-0", **ORDER})
 
+    def test_either_language_asks_again_after_a_malformed_response(self):
+        for code in (RUST, PYTHON):
+            app, service = self.bank(code, 0)
+            self.assertEqual(app.post("/Transfer/t/start", ORDER), (200, "timed out"), code)
+            until(lambda requests=service.requests: len(requests) > 1, "the request is repeated")
+
     def test_wrong_calls_are_rejected(self):
         app = App(self, RUST, http=True)
         for path, arguments, code, reason in (
@@ -90,6 +96,7 @@ class RustBank(unittest.TestCase):
     def take_over(self, first, second):
         app, service = self.bank(first, 503)
         start = ["entity", "call", "Transfer", "t", "start", json.dumps(ORDER), "--idempotency-key", "once"]
+        start += ["--timeout", f"{TIMEOUT}s"]
         with subprocess.Popen([PROGRAM, *start], env={**ENVIRONMENT, "CHATROOM_SERVERS": app.addresses[0]}) as caller:
             until(lambda: service.requests, "the transfer waits for its approval")
             caller.kill()

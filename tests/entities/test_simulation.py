@@ -74,7 +74,7 @@ class InjectedBugs(unittest.TestCase):
         self.find("bank", FRESH_KEY, "approved_once", r"repeat +Approval")
 
     def test_outage_of_the_outside_service_is_not_handled(self):
-        self.find("bank", ("except OSError as", "except ConnectionError as"), "no-exception", "TimeoutError")
+        self.find("bank", ("except (OSError,", "except (ConnectionError,"), "no-exception", "TimeoutError")
 
     def test_declined_transfer_is_paid(self):
         self.find("bank", ("result.ok and result.value", "result.ok"), "approved_once", r"decisions = \[False\]")

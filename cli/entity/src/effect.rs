@@ -16,8 +16,8 @@ const MAX_CONTEXT: usize = 4 << 10;
 const MAX_EFFECTS: usize = (1 << 20) - 32;
 /// Longer reasons are cut to this many characters.
 const MAX_REASON: usize = 2000;
-/// Maximum nesting of JSON. serde_json writes any depth, but reads fewer than 128 levels.
-const MAX_DEPTH: usize = 120;
+/// Maximum nesting of JSON. Python's workers and clients read no more.
+const MAX_DEPTH: usize = 64;
 
 #[derive(Debug)]
 pub(crate) enum Effect {
@@ -145,6 +145,7 @@ impl Fields {
     }
 
     fn message(&mut self, message: &str) -> Result<&mut Self> {
+        check_size("the message", message, MAX_VALUE)?;
         if message.contains(['\t', '\n', '\r']) {
             return Err(Error::failed(format!(
                 "the message {message:?} must not contain tabs or line breaks"

@@ -9,8 +9,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The maximum nesting of arrays and objects. Workers parse JSON recursively, and serde_json stops
-/// at 128, which leaves room to store an argument inside a state.
+/// The maximum nesting of arrays and objects, since workers parse JSON recursively.
 const MAX_DEPTH: usize = 64;
 /// The most bytes that the bodies of all open requests may have together.
 pub(crate) const BUDGET: usize = 64 << 20;

@@ -111,6 +111,7 @@ class Worker(unittest.TestCase):
             (task("hidden", origin="timer"), "done 1 return ok null"),
             (task("back", origin="callback", result="ok\t1"), "done 1 return ok null"),
             (task("back", origin="callback", result="ok\t[]"), "again 1 result: expected an integer"),
+            (task("add").replace("\tT\t", "\tOther\t"), "again 1 type: expected T, got 'Other'"),
             (task("newer", origin="entity"), "again 1 T has no handler 'newer'"),
             (task("add", '{"newer":1}', origin="entity"), "again 1 newer: unknown field"),
             (task("add", state='{"n":""}'), "again 1 the state is unreadable: T.n"),

@@ -1,7 +1,7 @@
 //! An application that uses every feature, and a worker process that runs it.
 
 use chatroom_entity::testing::Random;
-use chatroom_entity::{App, Context, Entity, Error, Reply, Result, Service, reply};
+use chatroom_entity::{App, Context, Entity, Error, Reply, Result, Service, json, reply};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
@@ -108,6 +108,8 @@ fn act(ctx: &mut Context<Till>, action: &str) -> Result<Reply> {
         "delete" => ctx.delete(),
         "ask" => _ = ctx.ask("store", "get tea"),
         "ask two lines" => _ = ctx.ask("store", "a\nb"),
+        "ask too much" => _ = ctx.ask("store", &"x".repeat(257 << 10)),
+        "deep" => ctx.publish((0..65).fold(json!(0), |inner, _| json!([inner]))),
         "no result" => ctx.ask("store", "a").then::<String>(|_| Call::Get),
         "huge" => ctx.publish("x".repeat(256 << 10)),
         "many" => (0..5).for_each(|_| ctx.publish("x".repeat(250 << 10))),

@@ -80,6 +80,8 @@ fn mistakes_fail_the_call() {
         (forward("a\tb"), "control characters"),
         (forward(&"x".repeat(257)), "the key has 257 bytes"),
         (act("ask two lines"), "line breaks"),
+        (act("ask too much"), "the message has 263168 bytes"),
+        (act("deep"), "nested deeper than 64 levels"),
         (act("no result"), "a field named `result`"),
         (act("huge"), "the event has 262146 bytes"),
         (act("many"), "the sum of the effects"),

@@ -45,7 +45,8 @@ def start(types: Types, task: Task, report: Report) -> str | Coroutine[Any, Any,
     """Runs a task, and returns the answer or, for an `async def`, a coroutine that returns the answer."""
     kind = types.get(task.type)
     if kind is None:
-        return _reject(task, "not-found", wire.expected(" or ".join(types), task.type, "type"), report)
+        # The servers have this type, so the task was meant for the code before or after a deploy.
+        return _again(task, wire.expected(" or ".join(types), task.type, "type"))
     handler = kind.handlers.get(task.handler)
     if handler is None or not _is_reachable(handler, task.origin):
         known = [name for name, other in kind.handlers.items() if _is_reachable(other, task.origin)]
