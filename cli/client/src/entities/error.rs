@@ -65,7 +65,7 @@ impl Code {
 
     /// Returns the code that has this name in the protocol.
     #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
+    pub(super) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|code| code.name() == name)
     }
 }
