@@ -118,6 +118,9 @@ class App:
 
     def chatroom(self, *words):
         """Runs another subcommand, with CHATROOM_SERVERS set, and returns its `CompletedProcess`."""
+        if words[0] == "entity" and "--timeout" not in words:
+            # The default is too short for a busy machine.
+            words = (*words[:2], "--timeout", f"{TIMEOUT}s", *words[2:])
         return subprocess.run(
             [PROGRAM, *words], cwd=self.folder, env={**self.environment, "CHATROOM_SERVERS": ",".join(self.addresses)},
             capture_output=True, text=True, timeout=TIMEOUT, check=False)

@@ -105,7 +105,9 @@ class Case(unittest.TestCase):
 class Gateway(Case):
     @classmethod
     def setUpClass(cls):
-        cls.app = App(cls, SOURCE, "--static", "web", "--http-host", "own.test", http=True, start=False)
+        # However long a test takes, the gateway must not give up on its slow reader.
+        options = ["--static", "web", "--http-host", "own.test", "--http-timeout", "10m"]
+        cls.app = App(cls, SOURCE, *options, http=True, start=False)
         web = cls.app.folder / "web"
         (web / "a/b").mkdir(parents=True)
         for name in "index.html", "a/b/c d.js", ".hidden.json", "node.key", "../outside.txt":

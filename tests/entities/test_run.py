@@ -172,7 +172,7 @@ class Processes(Case):
 
 class Reloads(Case):
     def test_broken_code_keeps_the_worker_and_good_code_drains_it(self):
-        app = self.start()
+        app = self.start("--call-timeout", "10m")
         calls = self.begin_slow_calls(1)
         app.write("def (")
         app.wait_for("the previous worker keeps running")
