@@ -29,7 +29,7 @@ EXAMPLE
 
 EXIT STATUS
     0  success
-    1  the command failed, and had no effect
+    1  the command failed
     2  the command line or the grid's file is wrong
     3  the handler refused the call
     4  the command may have taken effect, or may still do so")]
@@ -216,8 +216,8 @@ impl Action {
     /// Returns what the user can do if this action has failed with `code`.
     const fn hint(&self, code: Code) -> &'static str {
         match (code, self) {
-            (Code::Refused, _) => "the handler refused the call, which had no effect",
-            (Code::Failed, _) => "the call had no effect; see the log of `chatroom run`",
+            (Code::Refused, _) => "the handler refused the call",
+            (Code::Failed, _) => "see the log of `chatroom run`",
             (Code::Invalid | Code::TooLong, _) => "correct the request, which had no effect",
             (Code::NotFound, Self::Call { .. }) => {
                 "`chatroom entity types` lists the types; internal handlers cannot be called"
