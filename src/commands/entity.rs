@@ -136,10 +136,12 @@ impl Entity {
             Err(Stop::Request(error)) => {
                 let message = escape_untrusted(&error.to_string());
                 let failed = Failure::denied(message, self.action.hint(error.code)).report();
-                Ok(match error.code {
-                    Code::Refused => REFUSED.into(),
-                    Code::Uncertain => UNCERTAIN.into(),
-                    _ => failed,
+                Ok(if error.code == Code::Refused {
+                    REFUSED.into()
+                } else if error.code == Code::Uncertain {
+                    UNCERTAIN.into()
+                } else {
+                    failed
                 })
             }
         }

@@ -156,8 +156,7 @@ injected_bugs! {
     StaleRead: "stale-read",
     /// A write does not wake the clients that watch its key.
     WatchNeverWoken: "watch-never-woken",
-    /// A leader resumes proposing as soon as it has copied its state for a backup, instead of
-    /// waiting until all other leaders have copied theirs.
+    /// During a backup, a leader resumes proposing before all others have copied their states.
     BackupUnpaused: "backup-unpaused",
     /// A backup leaves out the messages in flight.
     BackupWithoutOutbox: "backup-no-outbox",
