@@ -359,6 +359,19 @@ impl Pool {
         self.suspects.retain(|group| !group.is_empty());
     }
 
+    /// Gives up a worker that was killed from outside. If it was still loading its code, that says
+    /// nothing about the code, so another one is started.
+    pub(crate) fn handle_kill(&mut self, io: &mut impl Io, id: WorkerId, what: &str) {
+        if self.with_role(Role::Successor).all(|other| other != id) {
+            return self.handle_failure(io, id, what);
+        }
+        warn!("a starting worker {what}; trying again");
+        self.workers.remove(&id);
+        io.end(id);
+        self.increase_backoff();
+        self.replace_at = Some(self.now + self.backoff);
+    }
+
     fn handle_failed_start(&mut self, io: &mut impl Io, worker: &Worker, what: &str) {
         let why = format!("the code does not start: its worker {what}");
         if worker.role != Role::Successor {

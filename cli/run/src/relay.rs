@@ -10,9 +10,11 @@ use crate::pool::{Io, Pool, WorkerId};
 use crate::program::{Mode, Program};
 use crate::task::ConnectionId;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use signal_hook::consts::{SIGKILL, SIGTERM};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt;
 use std::process::Child;
 use std::time::{Duration, Instant};
 use std::{fmt, mem};
@@ -190,7 +192,12 @@ impl Relay {
         for (id, status) in exited.collect::<Vec<_>>() {
             // Calls that it has finished need not run again.
             while self.read_worker(pool, id) {}
-            pool.handle_failure(self, id, &format!("ended with {status}"));
+            let what = format!("ended with {status}");
+            if matches!(status.signal(), Some(SIGKILL | SIGTERM)) {
+                pool.handle_kill(self, id, &what);
+            } else {
+                pool.handle_failure(self, id, &what);
+            }
         }
         self.exiting
             .retain_mut(|(child, _)| matches!(child.try_wait(), Ok(None)));

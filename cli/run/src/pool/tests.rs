@@ -295,6 +295,16 @@ fn a_reload_drains_the_old_worker_and_broken_code_keeps_it() {
 }
 
 #[test]
+fn a_worker_that_is_killed_while_it_starts_is_replaced() {
+    let mut world = World::new();
+    world.pool.reload(&mut world.model);
+    world.pool.tick(&mut world.model);
+    world.pool.handle_kill(&mut world.model, 2, "was killed");
+    world.run(1);
+    assert!(world.model.processes.keys().eq([&3]));
+}
+
+#[test]
 fn without_a_worker_tasks_are_handed_back_and_starts_back_off() {
     let mut world = World::new();
     world.model.is_broken = true;
