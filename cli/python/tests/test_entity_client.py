@@ -83,6 +83,23 @@ class Dialogues(unittest.TestCase):
         self.assertEqual(peer.read()[7:], ["3", "3"])
         peer.send("3", "ok", "null")
 
+    def test_a_waiting_call_pins_one_window_of_results(self):
+        def quick():
+            result, request = self.call(), peer.read()
+            peer.send(request[1], "ok", "null")
+            result.result()
+            return request[6] == first[6], int(request[7]) - int(request[8])
+
+        slow, peer = self.call(), Peer(self)
+        first = peer.read()
+        with mock.patch("chatroom._entities.calls._WINDOW", 3, create=True):
+            spans = [quick() for _ in range(4)]
+            peer.send(first[1], "pending", "why")
+            self.assertEqual(peer.read(), first)
+            peer.send(first[1], "ok", "null")
+            slow.result()
+            self.assertEqual([*spans, quick()], [(True, 1), (True, 2), (False, 0), (False, 0), (True, 0)])
+
     def test_a_refusal_of_a_retry_is_uncertain_only_if_an_attempt_may_have_counted(self):
         for code, error in [("unavailable", chatroom.FullError), ("uncertain", chatroom.UncertainError)]:
             result = self.call(idempotency_key="once")

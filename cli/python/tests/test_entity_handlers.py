@@ -6,6 +6,9 @@
 import asyncio
 import runpy
 import unittest
+from collections import defaultdict
+from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
 import chatroom
@@ -61,6 +64,10 @@ class Effects(unittest.TestCase):
             "Notes.add.note: expected a string": lambda entity, ctx: ctx.send(Notes, "b").add(1),
             "Notes.add.note: missing": lambda entity, ctx: ctx.after(1).add(),
             "Notes.ad does not exist": lambda entity, ctx: ctx.after(1).ad(""),
+            "Notes.da does not exist": lambda entity, ctx: ctx.send("Notes", "b").da(),
+            "Notes.add.x: unknown": lambda entity, ctx: ctx.send("Notes", "c").add(x=1),
+            "notes: expected no change after ctx.delete": lambda entity, ctx: ctx.delete() or entity.notes.append(""),
+            "no timer after ctx.delete": lambda entity, ctx: ctx.delete() or ctx.after(1).add(""),
             "key: expected": lambda entity, ctx: ctx.send(Notes, "a\tb").add(""),
             "then=Notes.add": lambda entity, ctx: ctx.ask("kv", "get", then=entity.add),
             "answered.x: unknown": lambda entity, ctx: ctx.ask("kv", "get", then=entity.answered, context={"x": 1}),
@@ -74,6 +81,43 @@ class Effects(unittest.TestCase):
                 self.act(lambda entity, ctx, mistake=mistake: ctx.publish("early") or mistake(entity, ctx))
         self.assertEqual(self.harness.events(Notes, "a"), [])
         self.assertEqual(self.harness.get(Notes, "a").add("fine"), ["fine"])
+
+    def test_the_first_call_gets_the_same_types_as_later_ones(self):
+        @chatroom.entity
+        class Tally:
+            counts: dict[str, int] = defaultdict(int)
+
+            def touch(self, ctx) -> str:
+                self.counts["a"] = 1
+                return type(self.counts).__name__
+
+        tally = chatroom.Harness(Tally).get(Tally, "a")
+        self.assertEqual([tally.touch(), tally.touch()], ["dict", "dict"])
+
+    def test_a_nested_attribute_must_be_declared_or_derived(self):
+        @dataclass
+        class Item:
+            price: int = 1
+
+            def __post_init__(self):
+                self.tax = 2 * self.price
+
+            @cached_property
+            def total(self):
+                return self.price + self.tax
+
+        @chatroom.entity
+        class Cart:
+            items: list[Item] = [Item()]
+
+            def assign(self, ctx, name: str) -> int:
+                setattr(self.items[0], name, 5)
+                return self.items[0].total
+
+        cart = chatroom.Harness(Cart).get(Cart, "a")
+        self.assertEqual(cart.assign("price"), 7)
+        with self.assertRaisesRegex(ValueError, r"Cart.items\[0\].prize: expected a field that Item declares"):
+            cart.assign("prize")
 
     def test_only_named_timers_replace_each_other(self):
         def set_timers(_, ctx):
@@ -97,7 +141,7 @@ class Effects(unittest.TestCase):
 
     def test_deleting_ends_timers_and_deferred_calls(self):
         waiting = self.act(lambda entity, ctx: entity.notes.append(ctx.defer()) or ctx.after(1).add("late"))
-        self.act(lambda entity, ctx: ctx.delete())
+        self.act(lambda entity, ctx: entity.notes.clear() or ctx.delete())
         self.harness.advance(2)
         self.assertIsNone(self.notes())
         self.assertIsInstance(waiting.exception(0), chatroom.FailedError)

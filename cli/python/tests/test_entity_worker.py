@@ -10,10 +10,11 @@ from pathlib import Path
 
 TIMEOUT = 90
 APPLICATION = """
-import asyncio, sys, threading, chatroom
+import asyncio, sys, threading, time, chatroom
 
 released, blocked = threading.Event(), threading.Event()
 crowd = threading.Barrier(300)
+computing = set()
 
 @chatroom.entity
 class T:
@@ -29,6 +30,14 @@ class T:
     def spin(self, ctx):
         while True:
             pass
+
+    def compute(self, ctx) -> int:
+        computing.add(ctx.key)
+        end = time.thread_time() + 0.01
+        while time.thread_time() < end:
+            sum(range(500))
+        computing.remove(ctx.key)
+        return len(computing)
 
     def meet(self, ctx):
         crowd.wait()
@@ -134,6 +143,15 @@ class Worker(unittest.TestCase):
         self.assertEqual({first, self.ask(), self.ask()}, {"done 1 return ok null", "done 3 return ok null", "pong"})
         self.socket.shutdown(socket.SHUT_RDWR)
         self.assertEqual(self.process.wait(TIMEOUT), 0)
+
+    def test_a_burst_of_computing_calls_gets_few_threads(self):
+        self.start()
+        answers = [self.ask(*(task("compute", number=n) for n in range(200)))] + [self.ask() for _ in range(199)]
+        self.assertLess(max(int(answer.split()[-1]) for answer in answers), 40)
+
+    def test_a_backlog_of_endless_loops_does_not_withhold_the_pong(self):
+        self.start()
+        self.assertEqual(self.ask(*(task("spin", number=n) for n in range(1000)), "ping"), "pong")
 
     def test_hundreds_of_slow_calls_run_at_once(self):
         self.start()

@@ -22,6 +22,9 @@ from .proxy import Invocation
 
 # The most calls in flight, which is what one mailbox holds. Further ones wait.
 _MAX_IN_FLIGHT = 1024
+# Servers keep an identity's results from its oldest open call onwards. So that one slow call pins at most
+# this many, a client has several identities, called lanes, and a call takes the first lane with room.
+_WINDOW = 1024
 # A write ends with the request that takes it beyond this many bytes.
 _MAX_WRITE = 256 << 10
 # These codes describe the call. Others describe one attempt, so an earlier attempt may have taken effect.
@@ -35,6 +38,7 @@ class _CallRequest(Request):
         self.idempotency_key = idempotency_key
         # It is assigned at the first attempt, and is the tag too.
         self.number = 0
+        self.lane = 0
         # Why the last attempt brought no result, if a server said so.
         self.hindrance = ""
 
@@ -101,16 +105,19 @@ class Calls(Core):
 
     def _unsent(self, exchange: Exchange) -> list[bytes]:
         """Returns the next requests to send, and records that they are in flight."""
-        messages, room, oldest = [], _MAX_WRITE, 0
+        messages, room = [], _MAX_WRITE
+        oldest_by_lane: dict[int, int] = {}
         for driver in self.callers[:_MAX_IN_FLIGHT]:
             request = driver.request
             if not isinstance(request, _CallRequest) or request.outcome is not None:
                 continue
-            # Numbers rise along the queue, so the first is the lowest whose result is still needed.
+            # Numbers rise along the queue, so a lane's first is the lowest whose result is still needed.
             if not request.number:
                 self._last_number += 1
                 request.number = self._last_number
-            oldest = oldest or request.number
+                while request.number - oldest_by_lane.get(request.lane, request.number) >= _WINDOW:
+                    request.lane += 1
+            oldest = oldest_by_lane.setdefault(request.lane, request.number)
             if request.awaited is exchange:
                 continue
             # A caller that gives up withdraws first. So either it sees the doubt, or nothing is sent.
@@ -118,8 +125,8 @@ class Calls(Core):
             if not request.is_pending():
                 continue
             request.awaited, self._sent[str(request.number)] = exchange, request
-            key = request.idempotency_key
-            identity = (self._client, request.number, oldest) if key is None else (key.encode(), 0, 0)
+            key, client = request.idempotency_key, b"%b%d" % (self._client, request.lane)
+            identity = (client, request.number, oldest) if key is None else (key.encode(), 0, 0)
             messages.append(b"call\t%d\t%b\t%b\t%d\t%d" % (request.number, request.command, *identity))
             room -= len(request.command)
             if room < 0:

@@ -369,9 +369,14 @@ class _Dataclass(Codec):
         if type(value) is not self._kind:
             raise expected(f"an instance of {self._kind.__name__}", value)
         data = self._fields.encode(value, unknown)
-        if hasattr(value, "__post_init__"):
+        undeclared = getattr(value, "__dict__", {}).keys() - self._fields.codecs.keys()
+        if undeclared or hasattr(value, "__post_init__"):
             # The object may have changed since its own validation, which the next reader repeats.
-            self.decode(data, {})
+            reread = self.decode(data, {})
+            # What the constructor or a cached property derives from the fields is not lost.
+            for name in sorted(undeclared - getattr(reread, "__dict__", {}).keys()):
+                if not isinstance(getattr(self._kind, name, None), functools.cached_property):
+                    raise Mismatch(f"expected a field that {self._kind.__name__} declares", f".{name}")
         return data
 
 

@@ -31,18 +31,22 @@ LATER = _Later()
 class Context:
     """A handler's call. The effects of its methods commit with the new state, or not at all if the handler raises."""
 
-    __slots__ = ("_effects", "_is_deferred", "_is_deleted", "_kind", "id", "key", "now")
+    __slots__ = ("_effects", "_final_state", "_instance", "_is_deferred", "_kind", "_types", "id", "key", "now")
 
-    def __init__(self, kind: EntityType, key: str, call_id: str, now: float) -> None:
+    def __init__(
+        self, types: Mapping[str, EntityType], kind: EntityType, instance: object, key: str, call_id: str, now: float
+    ) -> None:
         self.key = key
         """The key of this entity."""
         self.id = call_id
         """Identifies the call, and is the same if the handler runs again: an idempotency key for outside services."""
         self.now = now
         """The log time in seconds at which the call arrived. It stands still in an outage, so it is no date."""
-        self._kind = kind
+        self._types, self._kind, self._instance = types, kind, instance
         self._effects: list[str] = []
-        self._is_deferred = self._is_deleted = False
+        self._is_deferred = False
+        # The state at the call of `delete`, if there was one.
+        self._final_state: dict[str, Any] | None = None
 
     def send(
         self,
@@ -59,6 +63,9 @@ class Context:
         callback = self._callback(then, context)
 
         def send(call: Invocation) -> None:
+            if call.signature is None and call.type in self._types:
+                # A call that the receiver does not understand would block its mailbox.
+                self._types[call.type].callable_handler(call.handler).check_arguments(call.arguments)
             self._add("send", call.type, call.key, call.handler, call.arguments, *callback)
 
         return Sender(entity, key, send)
@@ -88,6 +95,8 @@ class Context:
         milliseconds = math.ceil(round(seconds * 1000, 3))
 
         def set_timer(call: Invocation) -> None:
+            if self._final_state is not None:
+                raise wire.Mismatch("expected no timer after ctx.delete(), which would discard it", "ctx.after")
             timer = f"{self.id}#{len(self._effects)}" if name is None else wire.name(name, "timer")
             self._add("timer", timer, str(milliseconds), call.handler, call.arguments)
 
@@ -102,8 +111,11 @@ class Context:
         self._add("event", wire.dumps(INFERRED.encode(event, None), "event"))
 
     def delete(self) -> None:
-        """Removes the state and the timers when the handler ends, and fails the calls that still await a reply."""
-        self._is_deleted = True
+        """Removes the state and the timers when the handler ends, and fails the calls that still await a reply.
+
+        Changing the state or setting a timer afterwards fails the call.
+        """
+        self._final_state = self._kind.fields.encode(self._instance, None)
 
     def defer(self) -> str:
         """Leaves the caller waiting, and returns a token for `reply` or `refuse` in a later call of this entity."""

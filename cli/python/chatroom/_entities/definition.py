@@ -8,7 +8,7 @@ import inspect
 import re
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, ClassVar, TypeVar, overload
 
 from . import wire
@@ -140,6 +140,13 @@ class Handler:
             raise error.within(f"{self.place}.{name}") from None
         return wire.dumps(data, self.place, limit)
 
+    def check_arguments(self, text: str) -> None:
+        """Raises `Mismatch` unless the handler accepts this JSON as its arguments."""
+        try:
+            self.parameters.decode(wire.loads(text, ""), None)
+        except Mismatch as error:
+            raise error.within(self.place) from None
+
     def load_value(self, text: str) -> Any:
         """Parses the handler's reply, ignoring fields that newer code has added."""
         # A handler that returns None may have deferred a reply of any type.
@@ -153,6 +160,11 @@ def _result_codec(parameter: str, hints: dict[str, Any]) -> Codec | None:
     codec = codec_for((*typing.get_args(hint), Any)[0])
     # A callback that wants no value need not wait for new code when the handler begins to return one.
     return ANY if codec is NONE else codec
+
+
+def _as_stored(codec: Codec, default: Callable[[], Any]) -> Any:
+    """Returns a default as later calls will read it, such as a plain dict for a `defaultdict`."""
+    return codec.decode(codec.encode(default(), None), None)
 
 
 class EntityType:
@@ -194,7 +206,7 @@ class EntityType:
             default = default_of(declared.get(name, dataclasses.MISSING))
             if default is None:
                 raise TypeError(f"{self.name}.{name}: expected a default, which is the value in a new entity")
-            fields.defaults[name] = default
+            fields.defaults[name] = partial(_as_stored, fields.codecs[name], default)
         for name, member in self._members.items():
             is_exempt = name in hints or name.isupper() or name.startswith("__")
             if not is_exempt and isinstance(member, (list, dict, set, dataclasses.Field)):
@@ -209,6 +221,15 @@ class EntityType:
             for name, member in self._members.items()
             if inspect.isfunction(member) and not name.startswith("_")
         }
+
+    def callable_handler(self, name: str) -> Handler:
+        """Returns a handler that is no callback, or raises `AttributeError`."""
+        handler = self.handlers.get(name)
+        if handler is None or handler.result is not None:
+            known = [other.name for other in self.handlers.values() if other.result is None]
+            problem = "does not exist" if handler is None else "is a callback"
+            raise AttributeError(f"{self.name}.{name} {problem}: expected {' or '.join(known)}")
+        return handler
 
     def load(self, state: str, unknown: Unknown = None) -> Any:
         """Returns an instance for a state's JSON, which is empty for a new entity."""

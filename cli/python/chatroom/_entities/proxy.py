@@ -46,13 +46,7 @@ class _Proxy(Generic[E]):
     def __getattr__(self, name: str) -> Callable[..., Any]:
         if name.startswith("_"):
             raise AttributeError(f"{name}: expected a handler, whose name does not begin with _")
-        signature = None
-        if self._kind is not None:
-            signature = self._kind.handlers.get(name)
-            if signature is None or signature.result is not None:
-                known = [handler.name for handler in self._kind.handlers.values() if handler.result is None]
-                problem = "does not exist" if signature is None else "is a callback"
-                raise AttributeError(f"{self._kind.name}.{name} {problem}: expected {' or '.join(known)}")
+        signature = None if self._kind is None else self._kind.callable_handler(name)
         return lambda *args, **kwargs: self._deliver(self._invocation(name, signature, args, kwargs))
 
     def _invocation(

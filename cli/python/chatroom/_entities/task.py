@@ -58,7 +58,7 @@ def start(types: Types, task: Task, report: Report) -> str | Coroutine[Any, Any,
     except Mismatch as error:
         return _reject(task, "invalid", error if error.path else error.within("arguments"), report)
     try:
-        attempt = _Attempt(kind, handler, task, report)
+        attempt = _Attempt(types, kind, handler, task, report)
     except Exception as error:  # noqa: BLE001 (the application's `upgrade` may raise anything)
         report(task, error)
         return _again(task, f"the state is unreadable: {_describe(error)}")
@@ -105,12 +105,12 @@ def _describe(error: BaseException) -> str:
 class _Attempt:
     """One run of a handler, on an instance of its own."""
 
-    def __init__(self, kind: EntityType, handler: Handler, task: Task, report: Report) -> None:
+    def __init__(self, types: Types, kind: EntityType, handler: Handler, task: Task, report: Report) -> None:
         self._kind, self._handler, self._task, self._report = kind, handler, task, report
         self._unknown: Unknown = {}
         self._instance = kind.load(task.state, self._unknown)
         self._before = task.state or kind.dump(self._instance)
-        self._context = Context(kind, task.key, task.id, int(task.time) / 1000)
+        self._context = Context(types, kind, self._instance, task.key, task.id, int(task.time) / 1000)
 
     def start(self, results: tuple[Result[Any], ...], arguments: dict[str, Any]) -> str | Coroutine[Any, Any, str]:
         try:
@@ -127,7 +127,11 @@ class _Attempt:
 
     def _done(self, value: object) -> str:
         fields = ["done", self._task.number, self._reply(value)]
-        if self._context._is_deleted:
+        if (final := self._context._final_state) is not None:
+            for name, data in self._kind.fields.encode(self._instance, None).items():
+                if data != final[name]:
+                    place = f"{self._kind.name}.{name}"
+                    raise Mismatch("expected no change after ctx.delete(), which would discard it", place)
             fields.append("delete")
         elif (state := self._kind.dump(self._instance, self._unknown)) != self._before:
             fields += ("state", state)

@@ -1,0 +1,42 @@
+"""Tells a blocked thread from one that computes, or that waits for a processor or the interpreter lock."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import threading
+import time
+
+
+class Activity:
+    """Lets another thread observe the thread that creates this object."""
+
+    def __init__(self) -> None:
+        self._stat = f"/proc/self/task/{threading.get_native_id()}/stat"
+        self._clock: int | None = None
+        if sys.platform == "linux":
+            self._clock = time.pthread_getcpuclockid(threading.get_ident())
+
+    def stays_blocked(self, seconds: float) -> bool:
+        """Sleeps for longer than the interpreter's switch interval, and returns whether the thread did too."""
+        before = self._cpu_time()
+        time.sleep(seconds)
+        if self._clock is None:
+            return self._cpu_time() - before < seconds / 10
+        # A thread that wants the interpreter lock wakes in each switch interval, so it has run or is runnable.
+        # It may run while its state is read, hence the second look at its clock.
+        return self._cpu_time() == before and self._is_asleep() and self._cpu_time() == before
+
+    def _cpu_time(self) -> float:
+        """Returns the thread's CPU time, or the process's if the thread has no clock or has ended."""
+        if self._clock is not None:
+            with contextlib.suppress(OSError):
+                return time.clock_gettime(self._clock)
+        return time.process_time()
+
+    def _is_asleep(self) -> bool:
+        try:
+            with open(self._stat, "rb", buffering=0) as stat:
+                return stat.read(256).rpartition(b") ")[2].startswith(b"S")
+        except OSError:
+            return True
