@@ -4,7 +4,7 @@
     python3 tools/bench/counter.py --entities 1000000
     python3 tools/bench/counter.py --yardstick DIR [--peers DIR] [--seconds 5] [--rounds 3] [--only entity,workerd]
 
-$CHATROOM_BIN names the program, by default target/release/chatroom. The state is in $TMPDIR, which must be on a disk.
+The program is target/release/chatroom. The state is in $TMPDIR, which must be on a disk.
 
 --entities creates that many counters, and reports their memory and the processor time that they take while idle.
 
@@ -31,7 +31,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "kit"))
 
 from kit import ENVIRONMENT, HOSTS, MASTERS, PROGRAM, Master, connect
 
-OURS = Path(os.environ.get("CHATROOM_BIN", PROGRAM)).resolve()
 APP = """import chatroom
 
 @chatroom.entity
@@ -62,7 +61,7 @@ def descendants(pid: int) -> list[int]:
 
 def add_subject(script: dict[str, Any], folder: Path) -> None:
     """Adds our counter to the globals of the yardstick's script."""
-    script["SUBJECTS"]["entity"] = {"app.py": APP}, [[OURS, "run", "app.py", "--state", "state", "--http", "8080"]]
+    script["SUBJECTS"]["entity"] = {"app.py": APP}, [[PROGRAM, "run", "app.py", "--state", "state", "--http", "8080"]]
     their_value, their_measure, their_family = script["value"], script["measure"], script["family"]
     source = (folder / "load.c").read_text()
     if source.count(BARE) != 1:
@@ -108,7 +107,7 @@ def compare(folder: Path, parser: argparse.ArgumentParser) -> None:
 @contextlib.contextmanager
 def running(folder: str, host: str) -> Iterator[tuple[int, Master]]:
     """Runs the application, and yields its process id and a connection that speaks the protocol of entities."""
-    command = [str(OURS), "run", "app.py", "--state", "state", "--host", host, "--log", "error"]
+    command = [str(PROGRAM), "run", "app.py", "--state", "state", "--host", host, "--log", "error"]
     with subprocess.Popen(command, cwd=folder, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout and process.stdout.readline().startswith("ready: ")
