@@ -24,9 +24,12 @@ PROCESSORS = os.cpu_count() or 1
 SLOWEST = ["conformance", "lab", "sim/worlds/suite", "network"]
 # These programs combine unrelated modules to shorten the build. Each module is a suite, such as operations/tls.
 COMBINED = ["commands", "hostile", "operations", "services"]
-# These cases of `conformance` flood a server, and assert a time limit. Beside other suites they
-# would measure the server's share of the processors, so they run last, one at a time.
-FLOODS, FLOOD_CASES = "conformance/floods", ["clients_are_served_under", "peers_that_ping_but_never_read"]
+# These cases keep their servers busy, and assert a time limit. Beside other suites they would measure
+# the servers' share of the processors, so they run last, one at a time, as the suite PROGRAM/PART.
+ALONE = {
+    "conformance/floods": ["clients_are_served_under", "peers_that_ping_but_never_read"],
+    "soak/replicated": ["store_is_linearizable_under_faults", "agents_do_what_their_code_says"],
+}
 
 
 def suites(long):
@@ -57,9 +60,11 @@ def suites(long):
         for module in sorted({test.split(":")[0] for test in listed.splitlines()}):
             found[f"{program}/{module}"] = (command + [f"{module}::"], folder, environment)
     if not long:
-        command, folder, environment = found["conformance"]
-        found["conformance"] = (command + [f"--skip={case}" for case in FLOOD_CASES], folder, environment)
-        found[FLOODS] = (command + [*FLOOD_CASES, "--test-threads=1"], folder, environment)
+        for name, cases in ALONE.items():
+            program = name.split("/")[0]
+            command, folder, environment = found[program]
+            found[program] = (command + [f"--skip={case}" for case in cases], folder, environment)
+            found[name] = (command + [*cases, "--test-threads=1"], folder, environment)
         found["documentation"] = (["nice"] + CARGO + ["--doc"], ROOT, {})
         found["cli/python"] = ([sys.executable, "-m", "unittest", "discover", "tests"], ROOT / "cli/python", {})
         found["store/conformance"] = ([sys.executable, "-m", "unittest", "discover", "tests/store"], ROOT,
@@ -98,12 +103,11 @@ def main():
     chosen = {name: suite for name, suite in suites(options.long).items()
               if not options.words or any(word in name for word in options.words)}
     begin, used = time.monotonic(), processor_time()
-    floods = chosen.pop(FLOODS, None)
+    alone = {name: chosen.pop(name) for name in ALONE if name in chosen}
     order = sorted(chosen, key=lambda name: SLOWEST.index(name) if name in SLOWEST else len(SLOWEST))
     with concurrent.futures.ThreadPoolExecutor(2 * PROCESSORS) as pool:
         passed = list(pool.map(lambda name: run(name, *chosen[name]), order))
-    if floods:
-        passed.append(run(FLOODS, *floods))
+    passed += [run(name, *suite) for name, suite in alone.items()]
     print(f"{sum(passed)} of {len(passed)} suites passed in {time.monotonic() - begin:.0f} s, "
           f"with {processor_time() - used:.0f} s of processor time")
     sys.exit(not passed or not all(passed))
