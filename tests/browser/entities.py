@@ -13,7 +13,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "entities")
 os.environ["CHATROOM_TEST_BINARY"] = sys.argv[1]
 
 from driver import KEYS, Browser
-from support import ROOT, TIMEOUT, App, until
+from support import ROOT, App, until
 from up import AXE, BINARY, SHOTS, Grid, Servers, ask
 
 MARKUP = "<img src=x> & <b>bold</b>"
@@ -76,7 +76,7 @@ class LivePage(PageTest):
         self.expect("#tab-entities", "Entities")
 
     def call(self, kind, key, handler, **arguments):
-        done = self.app.chatroom("entity", "call", kind, key, handler, json.dumps(arguments), f"--timeout={TIMEOUT}s")
+        done = self.app.chatroom("entity", "call", kind, key, handler, json.dumps(arguments))
         return done.stdout + done.stderr
 
     def select_request(self):
