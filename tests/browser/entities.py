@@ -79,9 +79,13 @@ class LivePage(PageTest):
         done = self.app.chatroom("entity", "call", kind, key, handler, json.dumps(arguments))
         return done.stdout + done.stderr
 
-    def select_request(self):
+    def select_request(self, text):
+        """Selects the oldest request with this text. The list may still show the matches of a half-typed filter."""
         # Without the pointer, under which the list would stand still.
-        self.browser.run("document.querySelector('#requests button').click()")
+        script = f"""const found = [...document.querySelectorAll('#requests button')]
+            .findLast((button) => button.textContent.includes({json.dumps(text)}));
+            found?.click(); return Boolean(found)"""
+        until(lambda: self.browser.run(script), f"a request contains {text}")
 
     def open_entities(self):
         self.browser.type("#tab-composed", KEYS["right"])
@@ -197,12 +201,11 @@ class LivePage(PageTest):
         for words, found in [("counter ADD", calls[1:]), ("error", calls[1:2]), ("nobody", []), ("cy.", calls[:1])]:
             self.enter("#request-filter", words)
             self.expect("#requests .said, #no-requests", *found or ["No recent request matches."])
-        self.select_request()
+        self.select_request(calls[0])
         self.expect("#way td.said", calls[0], "null")
         # The call to the note is a hop of the result that sent it.
         self.enter("#request-filter", "note000.write")
-        self.expect_part("#requests", "cy finished: return ok null; send Note note000.write(")
-        self.select_request()
+        self.select_request("cy finished: return ok null; send Note note000.write(")
         self.expect_part("#way", "Counter → Note")
         self.enter("#request-filter", "")
         until(lambda: set(self.texts("#requests .said")) >= set(calls), "all requests are listed again")
