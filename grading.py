@@ -333,10 +333,11 @@ def run_all(items, jobs, run, done=lambda item: None):
         stopping.set()
         for which in ENDING:
             signal.signal(which, signal.SIG_IGN)
+        raise
+    finally:
         for thread in threads:
             if thread.is_alive():
                 thread.join(15)
-        raise
 
 
 def say_where(kept):

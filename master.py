@@ -814,8 +814,17 @@ class Master(object):
             except Signalled as signalled:  # then it was not raised above
                 forced, self.status = True, 128 + signalled.number
             self.stop(forced)
+            self.end_threads()
         self.debug(b"Goodbye :)")
         return self.status
+
+    def end_threads(self):
+        """Python 2 empties all modules when it exits, and a thread that still runs then prints a
+        traceback."""
+        for watch in self.watches.values():
+            watch.close()
+        if self.relays:
+            self.relays.close()
 
     def prepare(self):
         """Prepares the run before the first command."""

@@ -17,7 +17,7 @@ import threading
 import time
 
 import sandbox
-from master import now, retry_on_eintr
+from master import END_LIMIT, now, retry_on_eintr
 
 CHECK_INTERVAL = 0.01   # seconds between two checks of which servers listen
 BUFFER_BYTES = 1 << 16  # how many bytes a relay buffers in each direction
@@ -111,9 +111,15 @@ class Relays(object):
         self.listeners = {}     # (dialler, dialled server): listening socket
         self.links = []         # pairs of Direction
         self.lock = threading.Lock()    # also held while a process is created, which would inherit sockets
-        thread = threading.Thread(target=self.serve)
-        thread.daemon = True
-        thread.start()
+        self.closed = False
+        self.thread = threading.Thread(target=self.serve)
+        self.thread.daemon = True
+        self.thread.start()
+
+    def close(self):
+        """Ends the thread, and waits for it."""
+        self.closed = True
+        self.thread.join(END_LIMIT)
 
     def network(self, pid):
         """Returns the network of a server, which is created at the first call."""
@@ -139,7 +145,7 @@ class Relays(object):
 
     def serve(self):
         checked = 0
-        while True:
+        while not self.closed:
             with self.lock:
                 if now() >= checked + CHECK_INTERVAL:
                     self.update_listeners()

@@ -136,14 +136,19 @@ class Watch(object):
             self.connection = Connection(server.address[0], server.address[1], master.limit(1.0))
         self.connection.socket.setblocking(True)
         self.connection.socket.sendall(b"watch\n")
-        thread = threading.Thread(target=self.listen)
-        thread.daemon = True
-        thread.start()
+        self.thread = threading.Thread(target=self.listen)
+        self.thread.daemon = True
+        self.thread.start()
 
     def close(self):
-        """Ends the watch. Its thread ends with the connection."""
+        """Ends the watch, and waits for its thread, unless a stopped terminal holds that up."""
+        from master import END_LIMIT
         self.ended = True
-        self.connection.socket.shutdown(socket.SHUT_RDWR)
+        try:
+            self.connection.socket.shutdown(socket.SHUT_RDWR)
+        except socket.error:
+            pass    # the server has ended the connection
+        self.thread.join(END_LIMIT)
 
     def listen(self):
         rest = b""

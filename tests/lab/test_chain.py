@@ -8,14 +8,17 @@ from test_submissions import needs_sandbox
 
 # The pauses that others' servers get are those of the course, seconds long.
 HURRIED = """
-import sys
+import sys, threading
 sys.path.insert(0, %r)
 import master
 master.labs_module()
 import chain_lab
 chain_lab.PAUSE = chain_lab.Chain.connect_after = 0.05
 chain_lab.DIE_LIMIT = 1.0
-sys.exit(master.main(sys.argv[1:]))
+status = master.main(sys.argv[1:])
+# Under Python 2, a thread that outlives the master sometimes prints a traceback.
+assert threading.active_count() == 1, threading.enumerate()
+sys.exit(status)
 """
 
 # A replica without links, which says who got which command. It accepts one connection, never
