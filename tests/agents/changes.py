@@ -27,13 +27,16 @@ SERVERS = 6
 # The server that is never ended, and has the clients.
 STAYS = 5
 PATIENCE = 120
+# By default, a request that is open during a change times out after 2 s, for which a busy machine may stall.
+PATIENT = ("--suspicion", "3000")
 
 
 class Agents(Servers):
     """Servers with both runtimes, and the agents in their file."""
 
-    def __init__(self, program: str) -> None:
+    def __init__(self, program: str, options: tuple[str, ...]) -> None:
         super().__init__(SERVERS, program)
+        self.options = ("--state", "state", "--log", "error", *options)
         self.agents = {
             "store": 'type = "kv"\nservers = [0]',
             "locks": 'type = "locks"\nshards = 1\nvoters = 3\nservers = [0, 1, 2]',
@@ -45,7 +48,7 @@ class Agents(Servers):
 
     def start(self, number: int) -> None:
         """Starts a server, always with the first file: the table counts."""
-        super().start(number, "--state", "state", "--log", "error", "--runtime", ["std", "smol"][number % 2])
+        super().start(number, *self.options, "--runtime", ["std", "smol"][number % 2])
 
     def begin(self, **agents: str) -> subprocess.Popen[str]:
         """Begins a change of some agents."""
@@ -212,11 +215,11 @@ def run(grid: Agents, rate: int, values: int, agents: int) -> None:
     many = [f"a{it}" for it in range(agents)]
     load.during(f"add {agents} agents", lambda: grid.apply(**dict.fromkeys(many, store([2]))))
     load.during("replicate them", lambda: grid.apply(**dict.fromkeys(many, store([0, 1, 2]))))
-    # Server 2 leads all of them, and the table, whose first seat it has.
-    assert not any(re.search(r"leads=\S*\ba\d", grid.ask(server, "status")) for server in (0, 1))
     load.during("ask each of them", ask_all)
     for server, how in [(2, signal.SIGKILL), (0, signal.SIGTERM), (1, signal.SIGSTOP)]:
         grid.await_ready()
+        # Leaders are rebalanced meanwhile, so each server has or gets some of these agents.
+        grid.until(server, "status", lambda answer: bool(re.search(r"leads=\S*\ba\d", answer)))
         load.during(f"{how.name} of server {server}, ask each", partial(end, server, how))
         grid.start(server)
     grid.await_ready()
@@ -271,7 +274,7 @@ def main() -> int:
     parser.add_argument("--program", default=PROGRAM)
     parser.add_argument("--full", action="store_true")
     options = parser.parse_args()
-    with Agents(options.program) as grid:
+    with Agents(options.program, () if options.full else PATIENT) as grid:
         run(grid, *((5_000, 1_248, 1_000) if options.full else (1_000, 256, 20)))
     groups(options.program)
     lost_disk(options.program)

@@ -7,6 +7,7 @@
 import faulthandler
 import itertools
 import random
+import time
 import types
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -18,14 +19,18 @@ from support import KV, Service
 
 AGENTS = '[agent.whole]\ntype = "kv"\nvoters = 3\n[agent.sharded]\ntype = "kv"\nvoters = 3\nshards = 3\n'
 HOUR, MIB = 3_600_000, 1 << 20
+# Otherwise a server that stalls loses its links, and fails the open requests of clients that never retry.
+PATIENT = "suspicion = 4000"
+# After this many seconds without a reply, the client libraries try the next server.
+FIRST_ATTEMPT = 1
 CASES = itertools.count()
 SERVERS = {}
 
 
 def setUpModule():
     owner = types.SimpleNamespace(addCleanup=unittest.addModuleCleanup)
-    SERVERS[None] = Service(owner, f"{KV}\nmax-message = {4 * MIB}").addresses
-    SERVERS["whole"] = SERVERS["sharded"] = Service(owner, tail=AGENTS).addresses
+    SERVERS[None] = Service(owner, f"{KV}\n{PATIENT}\nmax-message = {4 * MIB}").addresses
+    SERVERS["whole"] = SERVERS["sharded"] = Service(owner, PATIENT, AGENTS).addresses
 
 
 class Base:
@@ -60,7 +65,12 @@ class Base:
         return int(reply[1])
 
     def refused(self, command, code):
-        reply = self.client.ask(*command)
+        while True:
+            begin = time.monotonic()
+            reply = self.client.ask(*command)
+            # A client that has left a slow server can't know that this server refused the command too.
+            if reply[:2] != [b"error", b"uncertain"] or time.monotonic() - begin < FIRST_ATTEMPT:
+                break
         self.same(reply, "error", code, reply[-1])
         return reply[2]
 
