@@ -99,6 +99,12 @@ fn the_shop_sells_what_it_has_although_a_server_dies() {
         let mut client = Master::connect((host, master_port(id)), TIMEOUT);
         client.ask(&format!("agent {agent}\n{message}"))
     };
+    // A request times out if it waits 2 s for servers to start.
+    let await_ready = |server: &Server| {
+        let status = || server.master().ask("status");
+        wait_for(status, |status| !status.contains("unready"));
+    };
+    servers.iter().for_each(await_ready);
     assert_eq!(ask(0, "stock", "add tea 1"), "1 tea");
     // The program has all commands of `chatroom`.
     let added = run("shop", &format!("ask --grid {file} stock add tea 1"));
@@ -107,6 +113,7 @@ fn the_shop_sells_what_it_has_although_a_server_dies() {
     drop(servers.remove(2));
     assert!(ask(0, "till", "buy tea").starts_with("receipt "));
     servers.push(server(2, "smol"));
+    await_ready(&servers[2]);
     assert_eq!(ask(2, "till", "buy tea"), "no tea left");
     // The till replies before its receipt is stored.
     wait_for(

@@ -208,7 +208,10 @@ impl Writer {
                 }
             }
             Load::Ordered => {
-                let log = ask(&mut server.master(), "get").expect("a log");
+                // `get` reads locally, and this server may lag behind the writer's.
+                let last = self.texts.last().expect("a text").as_str();
+                let read = || ask(&mut server.master(), "get").expect("a log");
+                let log = wait_for(read, |log| texts(log).contains(&last));
                 let found = texts(&log);
                 let acknowledged = found
                     .iter()

@@ -212,7 +212,16 @@ fn a_suspended_agent_can_be_deleted() {
     grid.file.write(&(on(&grid.hosts) + STORE));
     let applied = run(&format!("grid apply --delete {}", grid.file));
     assert!(applied.status.success(), "{applied:?}");
-    drop(servers);
+    // A server that has not stored the last version of the table would run the agent again.
+    let version = text(&applied.stdout).split_whitespace().next_back();
+    let table = format!(" table={} ", version.unwrap());
+    for (server, _) in &servers {
+        let status = || server.master().ask("status");
+        wait_for(status, |status| status.contains(&table));
+    }
+    for (mut server, _) in servers {
+        server.end(Signal::TERM);
+    }
     for (server, _) in &grid.start_ready("faulty", "") {
         assert_eq!(server.master().ask("agent store\nget a"), "value 1");
     }
