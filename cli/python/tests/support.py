@@ -21,6 +21,11 @@ PROGRAM = max(filter(Path.is_file, BUILDS), key=lambda path: path.stat().st_mtim
 KV = 'protocol = "kv"'
 
 
+def patient():
+    """Returns a patch with which a client waits a quarter of its timeout for a slow server, instead of a second."""
+    return mock.patch("chatroom._link._PATIENCE", TIMEOUT)
+
+
 def silent(test, accepts=True):
     """Returns a listener that sends nothing. Unless it `accepts`, its full queue drops handshakes."""
     listener = socket.create_server(("127.0.0.1", 0), backlog=128 if accepts else 0)

@@ -101,7 +101,10 @@ class Dialogues:
     def test_client_plays_its_part(self):
         self.assertGreater(len(DIALOGUES), 10)
         for dialogue in DIALOGUES:
-            with self.subTest(dialogue.partition("\n")[0]):
+            # In the others, an attempt that timed out would repeat a request against the script.
+            needs_timeout = "hangs" in dialogue or "(ok after" in dialogue
+            patience = contextlib.nullcontext() if needs_timeout else support.patient()
+            with self.subTest(dialogue.partition("\n")[0]), patience:
                 self.play(dialogue)
 
     def test_wrong_arguments_are_named(self):

@@ -10,7 +10,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import support
-from support import KV, Service, until
+from support import KV, Service, patient, until
 
 import chatroom
 from chatroom import Event, Txn
@@ -74,19 +74,25 @@ class Services:
         self.assertTrue(store.cas("a", "1", "2"))
         self.assertNotEqual(store.server(), first)
 
+    @patient()
     def test_chats_go_on_at_another_server(self):
         for head in ["", 'order = "total"']:
             grid = Service(self, head)
             chat = self.client("Chat", grid.addresses, follow_leader=False)
-            self.assertEqual(chat.alive(), [0, 1, 2])
+            until(lambda chat=chat: chat.alive() == [0, 1, 2], "all servers are up")
             chat.say("one, two")
             self.assertRaises(chatroom.InvalidError, chat.say, "a\ncrash")
             self.assertRaises(chatroom.TooLongError, chat.say, "x" * 70_000)
             self.assertEqual(chat.log(), "one, two")
             events = (it for it in self.closing(chat.watch(100)) if it.kind not in {"up", "down"})
             self.assertEqual(next(events), Event("delivered", 0, "one, two"))
+            # Otherwise the watcher could get the text again there.
+            until(lambda grid=grid: grid.ask(1, "get") == "messages one, two", "the next server has the text")
             grid.kill(grid.at(chat.server()))
             self.assertEqual(next(events), Event("reconnected"))
+            if head:
+                # A text is sent only once, and could time out during an election.
+                until(lambda grid=grid: any("role=leader" in grid.ask(n, "status") for n in (1, 2)), "one leads")
             chat.say("three")
             self.assertEqual(next(events), Event("delivered", 1, "three"))
 
@@ -158,6 +164,7 @@ class TestBlocking(Services, support.Blocking):
         for names in [[], [client, named], [node, ("URI", "urn:a")], [named, ("DNS", "b")]]:
             self.assertRaises(chatroom.ForbiddenError, tls.check, {"subjectAltName": names})
 
+    @patient()
     def test_watcher_of_a_chat_leaves_a_stopped_server(self):
         grid = Service(self)
         events = self.closing(self.client("Chat", grid.addresses).watch())

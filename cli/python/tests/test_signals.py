@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import faulthandler
+import gc
 import itertools
 import signal
 import sys
@@ -12,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import support
-from support import KV, TIMEOUT, Service, named, silent
+from support import KV, TIMEOUT, Service, named, silent, until
 
 import chatroom
 
@@ -25,11 +26,14 @@ class Strike:
         self.tried, self.handler, self.has_struck = tried, handler, False
 
     def during(self, call, *args):
+        # Python would drop an interrupt that strikes a finalizer of some earlier test's garbage.
+        gc.disable()
         sys.setprofile(self.visit)
         try:
             return call(*args)
         finally:
             sys.setprofile(None)
+            gc.enable()
 
     def visit(self, frame, event, _):
         if event in {"call", "c_return"} and frame.f_code.co_filename != __file__:
@@ -139,7 +143,9 @@ class TestSignals(support.Blocking):
         for take in [lambda: [next(watch)], watch.poll]:
             for point, strike in strikes(raising(KeyboardInterrupt)):
                 store.put("a", str(point))
-                changes = self.interrupt(strike, KeyboardInterrupt, take) or watch.poll()
+                changes = self.interrupt(strike, KeyboardInterrupt, take) or []
+                # A poll returns nothing if the server takes more than a second.
+                until(lambda found=changes: found or found.extend(watch.poll()), "the change arrives")
                 self.assertEqual([change.value for change in changes], [b"%d" % point])
 
     def test_interrupted_watch_of_a_chat_reports_any_loss(self):
