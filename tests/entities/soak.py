@@ -272,7 +272,8 @@ def soak(cluster, options):
     faults, end = Counter(), time.monotonic() + options.seconds
     for name in cluster.faults():
         faults[name] += 1
-        if time.monotonic() > end or customers.errors:
+        # Long pauses can use up a short run before the accounts hold enough for any transfer.
+        if time.monotonic() > end + (0 if customers.approved else TIMEOUT) or customers.errors:
             break
     customers.stopping.set()
     for caller in callers:

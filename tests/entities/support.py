@@ -44,7 +44,8 @@ def children(pid):
 
 def workers(pid):
     """Returns the process ids of the workers of a `chatroom run`."""
-    return [child for child, words in children(pid).items() if words[1:2] not in (["serve"], ["run"], ["grid"])]
+    # At its start, it checks the interpreter with `python3 -c`.
+    return [child for child, words in children(pid).items() if {"serve", "run", "grid", "-c"}.isdisjoint(words)]
 
 
 class App:
