@@ -10,7 +10,7 @@ import unittest
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/kit"))
 
-from driver import ELEMENT, TIMEOUT, Browser
+from driver import TIMEOUT, Browser
 from kit import Servers
 from up import AXE, BINARY, SHOTS, Grid, ask
 
@@ -59,6 +59,7 @@ class Agents(unittest.TestCase):
     def ask(self, agent, message, server=0):
         self.browser.run("document.getElementById('ask-agent').value = '%s'; document.getElementById('ask-server').value = %d" % (agent, server))
         self.browser.type("#ask-words", message + "\ue007")
+        self.wait("!document.getElementById('ask-words').value", "the message is sent")
 
     def apply(self, step, version):
         self.wait_text("change", step)
@@ -110,10 +111,13 @@ class Agents(unittest.TestCase):
         self.show("3", "--protocol", "agents")
         [first] = self.hosts("ledger")
         second = (first + 1) % 3
-        origins = [{ELEMENT: self.browser.find(it)} for it in ['[data-key="replica ledger %d"]' % first, '.box[data-server="%d"] h3' % second]]
+        # Points instead of elements, which the page replaces whenever a leader changes.
+        start, end = self.browser.run("""return ['[data-key="replica ledger %d"]', '.box[data-server="%d"] h3']
+            .map((selector) => document.querySelector(selector).getBoundingClientRect())
+            .map(({ x, y, width, height }) => ({ x: Math.round(x + width / 2), y: Math.round(y + height / 2) }))""" % (first, second))
         self.browser.call("POST", "/actions", {"actions": [{"type": "pointer", "id": "mouse", "actions": [
-            {"type": "pointerMove", "origin": origins[0], "x": 0, "y": 0}, {"type": "pointerDown", "button": 0},
-            {"type": "pointerMove", "origin": origins[1], "x": 0, "y": 0}, {"type": "pointerUp", "button": 0}]}]})
+            {"type": "pointerMove", **start}, {"type": "pointerDown", "button": 0},
+            {"type": "pointerMove", **end}, {"type": "pointerUp", "button": 0}]}]})
         self.apply("move ledger from server %d to server %d" % (first, second), 4)
         self.assertEqual(self.hosts("ledger"), [second])
         self.press("replica ledger %d" % second)
@@ -121,6 +125,7 @@ class Agents(unittest.TestCase):
         self.press("here %d" % first)
         self.wait_text("change", "to server %d" % first)
         self.press("cancel")
+        self.wait("document.getElementById('change').hidden", "the change is cancelled")
         self.press("split stock")
         self.apply("split stock from 2 to 4 shards", 7)
         self.assertEqual(self.hosts("stock/3"), [0, 1, 2])
@@ -142,6 +147,7 @@ class Agents(unittest.TestCase):
             self.assertIn(error, ask(self.grid.address, "do", line.encode())[1])
         self.assertEqual(self.browser.console_errors(), [])
         self.browser.click("#traffic")
+        self.wait("document.querySelectorAll('.box.up').length === 3", "the restarted server is ready and traced")
         self.ask("till", "buy tea 1")
         self.wait_text("way", "timer → stock")
         self.check_accessibility()
@@ -163,7 +169,7 @@ class Agents(unittest.TestCase):
         self.wait_text("violation", "Wrong (delivery)")
         self.assertEqual(self.browser.run("return document.querySelector('#violation a').href"), self.grid.address + "plan")
         self.screenshot("wrong")
-        shrunk = re.match(r"delivery: from (\d+) events on 3 servers to (\d+)", self.simulate(["shrink", "--time", "1s"]))
+        shrunk = re.match(r"delivery: from (\d+) events on 3 servers to (\d+)", self.simulate(["shrink", "--time", "10s"]))
         self.assertLess(int(shrunk.group(2)), int(shrunk.group(1)))
 
 

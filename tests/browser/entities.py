@@ -76,7 +76,9 @@ class LivePage(PageTest):
         self.expect("#tab-entities", "Entities")
 
     def call(self, kind, key, handler, **arguments):
-        done = self.app.chatroom("entity", "call", kind, key, handler, json.dumps(arguments))
+        # With more servers, the client would repeat a slow call at the next one, and the page would list it twice.
+        server = self.app.addresses[0]
+        done = self.app.chatroom("entity", "call", "--server", server, kind, key, handler, json.dumps(arguments))
         return done.stdout + done.stderr
 
     def select_request(self, text):
@@ -166,6 +168,7 @@ class LivePage(PageTest):
             self.assertIn(error, ask(self.page.address, "query/entities/" + path, body)[1])
         # The page's plain messages to agents are no way around the role: the call is still there to skip below.
         self.browser.click("#tab-composed")
+        self.expect("#ask-agent", "CounterNote")
         self.browser.run("document.getElementById('ask-words').value = 'skip\\tann'")
         self.browser.click("#ask button")
         self.expect_part("#answer", "error")
