@@ -67,11 +67,13 @@ def suites(long):
             found[name] = (command + [*cases, "--test-threads=1"], folder, environment)
         found["documentation"] = (["nice"] + CARGO + ["--doc"], ROOT, {})
         found["cli/python"] = ([sys.executable, "-m", "unittest", "discover", "tests"], ROOT / "cli/python", {})
+        # A release build may be missing, or older than the sources.
+        binary = {"CHATROOM_TEST_BINARY": programs["chatroom"]}
         found["store/conformance"] = ([sys.executable, "-m", "unittest", "discover", "tests/store"], ROOT,
-                                      {"RUST_CLIENT": programs["store_conformance"]})
+                                      {"RUST_CLIENT": programs["store_conformance"], **binary})
         for path in sorted((ROOT / "tests/entities").glob("test_*.py")):
             command = [sys.executable, "-m", "unittest", "discover", "tests/entities", "--pattern", path.name]
-            found["entities/" + path.stem.removeprefix("test_")] = (command, ROOT, {})
+            found["entities/" + path.stem.removeprefix("test_")] = (command, ROOT, binary)
         found["lab"] = ([sys.executable, "grading.py", "--no-build", "--jobs", str(2 * PROCESSORS)], ROOT,
                         {"LAB_BINARY": programs["chatroom"]})
     return found

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAM = ROOT / "target/release/chatroom"
+PROGRAM = Path(os.environ.get("CHATROOM_TEST_BINARY") or ROOT / "target/release/chatroom").resolve()
 # The time limit for what must happen, on a busy machine too, in seconds.
 TIMEOUT = 30
 # Loopback addresses that nobody else uses, so that all grids can have the same ports.
