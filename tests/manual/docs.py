@@ -111,7 +111,7 @@ def run_session(page):
     os.mkdir(work)
     # The same versions as here, which are already compiled.
     shutil.copy(os.path.join(ROOT, "Cargo.lock"), work)
-    script = ["trap 'kill $(jobs -p) 2>/dev/null' EXIT", "cd " + work]
+    script = ["trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT", "cd " + work]
     for number, block in enumerate(ANY.findall(UNRUN.sub("", page))):
         name = NAME.match(block)
         if name:
