@@ -107,6 +107,14 @@ class Agents(unittest.TestCase):
         self.assertEqual(self.browser.run("return document.querySelectorAll('#tree button, #boxes button').length"), 0)
         self.assertEqual(self.browser.console_errors(), [])
 
+    def test_other_news_of_a_server_is_not_shown_as_its_answer(self):
+        self.show("3", "--protocol", "agents")
+        self.assertLess(ask(self.grid.address, "do", b"stop 0")[0], 300)
+        self.ask("till", "dance")
+        # The page hears that the server continues before it hears the reply.
+        self.assertLess(ask(self.grid.address, "do", b"continue 0")[0], 300)
+        self.wait_text("answer", "error ")
+
     def test_agents_are_changed_under_the_eyes_of_the_judge(self):
         self.show("3", "--protocol", "agents")
         [first] = self.hosts("ledger")

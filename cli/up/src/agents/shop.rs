@@ -33,7 +33,7 @@ const TRAFFIC: Duration = Duration::from_millis(20);
 const CUSTOMER: u8 = 1;
 /// How long to search for a simulator seed that reproduces a violation of the real servers. The
 /// search appends `MORE_TRAFFIC` requests to the plan.
-const SEARCH: Duration = Duration::from_secs(5);
+const SEARCH: Duration = Duration::from_secs(15);
 const MORE_TRAFFIC: u64 = 50;
 /// The pause before the traffic generator reconnects to a server.
 const REDIAL_PAUSE: Duration = Duration::from_millis(200);

@@ -66,7 +66,9 @@ const handleFrame = (json) => {
     shown = now;
     if (!document.hidden) send(now, frame, 1);
   }
-  for (const [, server, , text] of frame.e ?? []) handleAnswer(server, text);
+  for (const [, server, level, text] of frame.e ?? []) {
+    if (level === "reply" || level === "error") handleAnswer(server, text);
+  }
   changed = true;
 };
 
