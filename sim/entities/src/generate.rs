@@ -29,7 +29,16 @@ impl Commands for OnlyFaults {
         true
     }
 
-    fn add_requests(&self, _: &mut PlanBuilder<'_, Self>, _: Host) {}
+    /// Replaces the disk of one server in a quarter of the plans with crashes.
+    fn add_requests(&self, builder: &mut PlanBuilder<'_, Self>, host: Host) {
+        let choice = builder.choice.on("loss");
+        if builder.families.crash && choice.chance(250) && host == any_host(&builder.plan, choice) {
+            let at = builder.moment(choice.on("at"));
+            let back = at + choice.on("back").between(1, 400 * MS);
+            builder.push(at, Change::Disk(host, DiskFault::Lose));
+            builder.push(back, Change::Start(host));
+        }
+    }
 
     fn add_final_requests(&self, _: &mut PlanBuilder<'_, Self>, _: Host) {}
 }

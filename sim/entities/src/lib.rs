@@ -18,6 +18,8 @@ mod grid;
 mod history;
 mod message;
 mod network;
+#[cfg(test)]
+mod scenarios;
 mod servers;
 mod simulation;
 mod supervisors;
