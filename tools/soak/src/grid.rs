@@ -170,6 +170,16 @@ impl<'a> Soak<'a> {
         }
     }
 
+    /// Pauses the hostile clients, and resumes all stopped servers.
+    fn unblock_output(&mut self) {
+        self.adversary.set_paused(true);
+        for id in 0..self.n() {
+            if self.slots[id].resumes_at.is_some() {
+                self.resume(id);
+            }
+        }
+    }
+
     /// Starts and resumes the servers that are due.
     fn start_and_resume_due(&mut self, now: Instant) -> io::Result<()> {
         for id in 0..self.n() {
@@ -215,12 +225,17 @@ impl<'a> Soak<'a> {
         let way = self.rng.usize(..4);
         let client_address = self.client_address(id);
         let stopped = self.slots[id].resumes_at.is_some();
+        let shuts_down = way == 0 && !stopped && self.slots[id].incarnation.is_some();
+        if shuts_down {
+            // A server rightly exits with status 4 if a client or a peer does not read its output.
+            self.unblock_output();
+        }
         let Some(incarnation) = &mut self.slots[id].incarnation else {
             return Ok(());
         };
         incarnation.expect_exit();
         let at = Instant::now();
-        let outage = if way == 0 && !stopped {
+        let outage = if shuts_down {
             Outage::Shutdown
         } else {
             Outage::Crash
@@ -251,6 +266,7 @@ impl<'a> Soak<'a> {
         };
         let begin = Instant::now();
         let status = incarnation.wait_for_exit(EXIT_LIMIT)?;
+        self.adversary.set_paused(false);
         let slow = begin.elapsed() >= EXIT_LIMIT;
         let by_code = status.code().is_some() && status.code() == code;
         if slow || !(by_code || status.signal() == Some(signal.as_raw())) {
@@ -358,13 +374,10 @@ impl<'a> Soak<'a> {
     /// Pauses all faults, waits until the grid (cluster) is fully connected and every server has
     /// the latest message of every server, and checks for leaks.
     fn checkpoint(&mut self) -> io::Result<()> {
-        self.adversary.set_paused(true);
+        self.unblock_output();
         for id in 0..self.n() {
             if self.slots[id].starts_at.is_some() {
                 self.start(id)?;
-            }
-            if self.slots[id].resumes_at.is_some() {
-                self.resume(id);
             }
         }
         self.wait_until_connected();
