@@ -13,7 +13,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/kit"))
 
-from kit import PROGRAM, ROOT, Master, Servers, until
+from kit import PROGRAM, ROOT, Master, Servers
 
 OPTIONS = ("--state", "state", "--log", "error")
 TIMEOUT = 120
@@ -29,10 +29,6 @@ def ask(grid: Servers, server: int, agent: str, requests: list[str]) -> list[str
             client.socket.sendall("\n".join([f"agent {agent}", *batch, ""]).encode())
             replies += [client.line() for _ in batch]
     return replies
-
-
-def await_ready(grid: Servers) -> None:
-    until(lambda: all("unready" not in grid.ask(server, "status") for server in grid.processes), "ready", TIMEOUT)
 
 
 def apply(grid: Servers, agents: str) -> None:
@@ -64,7 +60,7 @@ def keys_migrate_in_a_rolling_upgrade(old: Path, new: Path, keys: int) -> None:
             grid.kill(*servers)
             for server in servers:
                 grid.start(server, *OPTIONS)
-            await_ready(grid)
+            grid.await_ready(TIMEOUT)
 
         def check(separator: str) -> None:
             values = ask(grid, 0, "store", [f"get dir{separator}{key}" for key in range(keys)])
@@ -73,7 +69,7 @@ def keys_migrate_in_a_rolling_upgrade(old: Path, new: Path, keys: int) -> None:
 
         grid.write(tail=store(3))
         grid.start_all(*OPTIONS)
-        await_ready(grid)
+        grid.await_ready(TIMEOUT)
         writes = [f"put dir%2F{key} {key}" for key in range(keys)]
         assert set(ask(grid, 0, "store", [*writes, "put count%2F 0", "put a:b kept", "put a%3Ab moved"])) == {"ok"}
         grid.program = new.resolve()
@@ -97,7 +93,7 @@ def keys_migrate_in_a_rolling_upgrade(old: Path, new: Path, keys: int) -> None:
 
 
 def token(grid: Servers, agent: str) -> int:
-    await_ready(grid)
+    grid.await_ready(TIMEOUT)
     return int(ask(grid, 0, agent, ["lock door 600000"])[0].removeprefix("token "))
 
 

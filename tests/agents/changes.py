@@ -75,10 +75,6 @@ class Agents(Servers):
     def until(self, server: int, line: str, holds: Callable[[str], bool]) -> None:
         until(lambda: holds(self.ask(server, line)), f"the answer of {server} to {line}", PATIENCE)
 
-    def await_ready(self) -> None:
-        for server in self.processes:
-            self.until(server, "status", lambda answer: "unready" not in answer)
-
 
 def finish(change: subprocess.Popen[str]) -> None:
     printed, _ = change.communicate(timeout=PATIENCE)
@@ -176,7 +172,7 @@ def run(grid: Agents, rate: int, values: int, agents: int) -> None:
     def shorten_chain() -> None:
         grid.apply(chain=store([3, 4, STAYS]) + '\nby = "chain"')
         # Only a complete replica can do without the others.
-        grid.await_ready()
+        grid.await_ready(PATIENCE)
         for count, server in enumerate([3, 4]):
             assert grid.answers(["agent chain", f"put key {count}"]) == ["ok"]
             grid.kill(server)
@@ -194,7 +190,7 @@ def run(grid: Agents, rate: int, values: int, agents: int) -> None:
         grid.kill(server)
 
     grid.start_all()
-    grid.await_ready()
+    grid.await_ready(PATIENCE)
     assert grid.answers(["codes", "@grid plan"]) == ["codes", "error invalid there are no agents: expected at least one"]
     value = "x" * 32_768
     for first in range(0, values, 32):
@@ -207,28 +203,28 @@ def run(grid: Agents, rate: int, values: int, agents: int) -> None:
     load.during("1 to 8 shards", lambda: grid.apply(locks=locks(8)))
     load.during("8 to 2 shards", lambda: grid.apply(locks=locks(2)))
     load.during("kill -9 during a change", crash_in_a_change)
-    grid.await_ready()
+    grid.await_ready(PATIENCE)
     load.during("take back a move to a dead server", take_back)
-    grid.await_ready()
+    grid.await_ready(PATIENCE)
     load.during("a chain goes on with one replica", shorten_chain)
-    grid.await_ready()
+    grid.await_ready(PATIENCE)
     many = [f"a{it}" for it in range(agents)]
     load.during(f"add {agents} agents", lambda: grid.apply(**dict.fromkeys(many, store([2]))))
     load.during("replicate them", lambda: grid.apply(**dict.fromkeys(many, store([0, 1, 2]))))
     load.during("ask each of them", ask_all)
     for server, how in [(2, signal.SIGKILL), (0, signal.SIGTERM), (1, signal.SIGSTOP)]:
-        grid.await_ready()
+        grid.await_ready(PATIENCE)
         # Leaders are rebalanced meanwhile, so each server has or gets some of these agents.
         grid.until(server, "status", lambda answer: bool(re.search(r"leads=\S*\ba\d", answer)))
         load.during(f"{how.name} of server {server}, ask each", partial(end, server, how))
         grid.start(server)
-    grid.await_ready()
+    grid.await_ready(PATIENCE)
     grid.agents = {name: keys for name, keys in grid.agents.items() if name not in many}
     load.during("delete them", grid.apply)
     load.end()
     grid.kill(*range(SERVERS))
     grid.start_all()
-    grid.await_ready()
+    grid.await_ready(PATIENCE)
     assert grid.answers(["agent store", f"get value{values - 1}"]) == [f"value {value}"]
     counters = grid.answers(["agent store"] + [f"get counter{key}" for key in range(64)])
     assert sum(int(answer.split()[1]) for answer in counters) == load.answered // 2

@@ -23,18 +23,13 @@ def says(grid: Servers, server: int, request: str, pattern: str) -> bool:
     return bool(re.search(pattern, grid.ask(server, request)))
 
 
-def await_ready(grid: Servers) -> None:
-    """Waits until every replica has begun. Until then, its group may need all its servers."""
-    until(lambda: not any(says(grid, server, "status", "unready") for server in grid.processes), "readiness")
-
-
 class Backups(unittest.TestCase):
     def grid(self, agents: str = "", count: int = 1, *options: str) -> Servers:
         grid = Servers(count)
         self.addCleanup(grid.close)
         grid.write("" if agents else 'protocol = "kv"', agents)
         grid.start_all("--state", "state", "--log", "off", *options)
-        await_ready(grid)
+        grid.await_ready()
         probe = "get absent" if not agents.startswith(LOCKS) else "agent store\nget absent"
         until(lambda: grid.ask(0, probe) == "none", "the store")
         return grid
@@ -172,7 +167,7 @@ class Backups(unittest.TestCase):
             with Servers(3) as old:
                 old.write(tail=SHARDED + placement)
                 old.start_all("--state", "state", "--log", "off")
-                await_ready(old)
+                old.await_ready()
                 until(partial(says, old, 2, "put a 1", "^ok"), "a write")
                 for server in 0, 1:
                     old.kill(server)

@@ -157,6 +157,10 @@ class Servers:
         for number in range(self.count):
             self.start(number, *options, **popen)
 
+    def await_ready(self, timeout: float = TIMEOUT) -> None:
+        """Waits until every replica has begun. Until then, its group may need all its servers."""
+        until(lambda: all("unready" not in self.ask(n, "status") for n in self.processes), "readiness", timeout)
+
     def kill(self, *numbers: int) -> None:
         for process in [self.processes.pop(number) for number in numbers]:
             process.kill()
