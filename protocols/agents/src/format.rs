@@ -18,10 +18,11 @@ pub(crate) enum Format {
     V0,
     V1,
     V2,
+    V3,
 }
 
 impl Format {
-    pub(crate) const LATEST: Self = Self::V2;
+    pub(crate) const LATEST: Self = Self::V3;
 
     pub(crate) fn write(self, out: &mut Vec<u8>) {
         out.push(self as u8);
@@ -29,7 +30,7 @@ impl Format {
 
     /// Returns `None` for the format of a later release.
     pub(crate) fn read(from: &mut &[u8]) -> Option<Self> {
-        [Self::V0, Self::V1, Self::V2]
+        [Self::V0, Self::V1, Self::V2, Self::V3]
             .get(usize::from(from.byte()?))
             .copied()
     }
