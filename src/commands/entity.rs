@@ -261,6 +261,8 @@ impl Action {
 
 /// Checks a call's arguments, and returns them on one line.
 fn arguments(text: &str) -> Result<String, String> {
+    // As in `"$(cat FILE)"`, if an editor has saved the file with a byte order mark.
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     match serde_json::from_str::<Map<String, Value>>(text) {
         // Serialising the parsed value would round large integers.
         Ok(_) => Ok(text.trim().replace(['\t', '\n', '\r'], " ")),
