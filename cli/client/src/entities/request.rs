@@ -78,7 +78,9 @@ impl Request {
         Ok(request.field(&after.map_or_else(|| "now".into(), |number| number.to_string())))
     }
 
-    pub(super) fn types() -> Self {
+    /// Creates a request for the names of the types.
+    #[must_use]
+    pub fn types() -> Self {
         Self::new("types", Kind::Read)
     }
 
