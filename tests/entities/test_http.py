@@ -39,6 +39,9 @@ SOURCE = """
         def shout(self, ctx) -> None:
             ctx.publish("x" * 200_000)
 
+        def say(self, ctx, text: str) -> None:
+            ctx.publish(text)
+
         def divide(self, ctx) -> int:
             return 1 // 0
 
@@ -87,7 +90,7 @@ class Case(unittest.TestCase):
 
     def subscribe(self, key, query="", **kwargs):
         stream = self.request("GET", f"/Counter/{key}/events{query}", **kwargs)
-        self.assertEqual((stream.status, stream.getheader("Content-Type")), (200, "text/event-stream"))
+        self.assertEqual((stream.status, stream.getheader("Content-Type")), (200, "text/event-stream; charset=utf-8"))
         return stream
 
     def assert_error(self, response, status, code, text=""):
@@ -183,6 +186,12 @@ class Gateway(Case):
         self.assert_error(self.request("GET", f"/Counter/s/events?after={first + 9}"), 410, "expired")
         self.assert_error(self.request("GET", "/Counter/s/events?after=x"), 400, "invalid", "after=NUMBER")
         self.assert_error(self.request("GET", "/Nothing/s/events"), 404, "not-found")
+
+    def test_an_event_is_one_line_for_clients_that_split_at_any_unicode_line_break(self):
+        text = "a\x85b\u2028c\u2029\xe9"
+        self.request("POST", "/Counter/lines/say", json.dumps({"text": text})).read()
+        line = next(line for line in self.subscribe("lines") if line.startswith(b"data: "))
+        self.assertEqual([json.loads(part[6:]) for part in line.decode().splitlines()], [text])
 
     def test_a_slow_reader_gets_an_error_instead_of_a_gap_and_delays_nobody(self):
         slow, fast = self.subscribe("slow"), self.subscribe("slow")

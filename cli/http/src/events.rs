@@ -25,6 +25,7 @@ use tokio::time::timeout;
 
 /// A silent stream gets a comment this often, so that proxies keep it and dead clients are noticed.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
+pub(crate) const COMMENT: &[u8] = b":\n\n";
 /// Tells browsers to reconnect after a second.
 const RETRY: &str = "retry: 1000\n";
 
@@ -90,10 +91,21 @@ async fn fetch(site: &Site, position: &Position) -> Result<Batch, Error> {
     let mut text = String::new();
     for event in events {
         let id = event.number.to_string();
-        text.extend(["id: ", &id, "\ndata: ", &event.json, "\n\n"]);
+        text.extend(["id: ", &id, "\ndata: ", &one_line(event.json), "\n\n"]);
     }
+    text.shrink_to_fit();
     let text = text.into();
     Ok(Batch { text, last })
+}
+
+/// Escapes the line breaks that JSON allows in a string, since some clients split a stream at them.
+fn one_line(mut json: String) -> String {
+    for separator in ['\u{85}', '\u{2028}', '\u{2029}'] {
+        if json.contains(separator) {
+            json = json.replace(separator, &format!("\\u{:04x}", u32::from(separator)));
+        }
+    }
+    json
 }
 
 struct Subscriber {
@@ -116,7 +128,7 @@ impl Subscriber {
                 return Ok(batch.text);
             }
         }
-        Ok(Bytes::from_static(b":\n\n"))
+        Ok(Bytes::from_static(COMMENT))
     }
 
     /// Returns the next chunk, and the subscriber unless that chunk is the last. Returns `None`
@@ -137,7 +149,8 @@ impl Subscriber {
 }
 
 fn error_event(failure: &Failure) -> String {
-    format!("{RETRY}event: error\ndata: {}\n\n", failure.to_json())
+    let data = one_line(failure.to_json());
+    format!("{RETRY}event: error\ndata: {data}\n\n")
 }
 
 /// Answers `GET /TYPE/KEY/events`.
@@ -147,8 +160,8 @@ pub(crate) async fn subscribe(
     key: &str,
     head: &Parts,
 ) -> Result<Response, Failure> {
-    const CONTENT_TYPE: &str = "text/event-stream";
-    let is_event_source = (head.headers.get(ACCEPT)).is_some_and(|value| value == CONTENT_TYPE);
+    let accepted = head.headers.get(ACCEPT);
+    let is_event_source = accepted.is_some_and(|value| value == "text/event-stream");
     let body = match open(site, entity_type, key, parse_after(head)?).await {
         // A browser never reconnects after an error status, but it does after the end of a stream.
         Err(failure) if is_event_source && failure.status == StatusCode::SERVICE_UNAVAILABLE => {
@@ -156,7 +169,8 @@ pub(crate) async fn subscribe(
         }
         opened => opened?,
     };
-    let mut response = response::ok(CONTENT_TYPE, body);
+    // Without a charset, some clients read any text as Latin-1.
+    let mut response = response::ok("text/event-stream; charset=utf-8", body);
     // Otherwise nginx holds events back until its buffer is full.
     let buffering = HeaderName::from_static("x-accel-buffering");
     response::set(&mut response, buffering, "no");

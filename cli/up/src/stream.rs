@@ -25,7 +25,7 @@ impl Stream {
         match self {
             Self::Events => (
                 "200 OK",
-                "Connection: close\r\nContent-Type: text/event-stream\r\n".into(),
+                "Connection: close\r\nContent-Type: text/event-stream; charset=utf-8\r\n".into(),
             ),
             Self::WebSocket(key) => {
                 let hash = Sha1::from(format!("{key}{SUFFIX}")).digest().bytes();
