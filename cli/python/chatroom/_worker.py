@@ -16,6 +16,8 @@ import threading
 
 from ._entities.application import format_exception, load
 from ._entities.pool import Pool
+from ._entities.process import exit_if_forked
+from ._entities.sources import Sources
 from ._entities.task import Task
 
 # How many logged calls are remembered, so that their retries are not logged again.
@@ -32,6 +34,7 @@ class _Log:
         self._lock = threading.Lock()
 
     def report(self, task: Task, error: BaseException) -> None:
+        exit_if_forked(error)
         call = task.type, task.key, task.id, type(error)
         with self._lock:
             if call in self._logged:
@@ -53,6 +56,12 @@ def _take_socket() -> socket.socket:
     return supervisor
 
 
+def _receive_sources(supervisor: socket.socket) -> Sources:
+    # Nothing follows this line before the `hello`, so the buffer swallows no task.
+    with supervisor.makefile(encoding="ascii") as lines:
+        return Sources(lines.readline().removeprefix("code\t"))
+
+
 def main() -> None:
     mode = os.environ.pop("CHATROOM_WORKER", None)
     if len(sys.argv) != 2 or mode not in ("serve", "test") or not stat.S_ISSOCK(os.fstat(0).st_mode):
@@ -62,8 +71,11 @@ def main() -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     del sys.argv[0]
-    # Cached bytecode would hide an edit of a module that keeps its size and the second of its last change.
     sys.dont_write_bytecode = True
+    # Only a supervisor that knows the message `code` sets this.
+    exchange = sys._xoptions.get("chatroom_code")
+    sources = _receive_sources(supervisor) if exchange == "receive" else Sources()
+    sources.install(os.path.abspath(sys.argv[0]))
     if mode == "test":
         from .testing import _worker as simulated
 
@@ -75,6 +87,8 @@ def main() -> None:
     if mode == "test":
         simulated.serve(supervisor, types)
         return
+    if exchange == "send" and (code := sources.dump()):
+        supervisor.sendall(f"code\t{code}\n".encode())
     supervisor.sendall("\t".join(["hello", "1", *types]).encode() + b"\n")
     sys.setswitchinterval(_SWITCH_INTERVAL)
     Pool(supervisor, types, _Log().report).serve()

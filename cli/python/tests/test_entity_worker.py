@@ -1,6 +1,7 @@
 """The worker process, with the test as its supervisor."""
 
 import os
+import py_compile
 import socket
 import subprocess
 import sys
@@ -10,7 +11,7 @@ from pathlib import Path
 
 TIMEOUT = 90
 APPLICATION = """
-import asyncio, sys, threading, time, chatroom
+import asyncio, os, sys, threading, time, chatroom
 
 released, blocked = threading.Event(), threading.Event()
 crowd = threading.Barrier(300)
@@ -61,6 +62,17 @@ class T:
     def leave(self, ctx):
         sys.exit(3)
 
+    def fork(self, ctx, how: str) -> int:
+        if child := os.fork():
+            return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        return eval(how)
+
+    async def fork_async(self, ctx, how: str) -> int:
+        return self.fork(ctx, how)
+
+    def hold(self, ctx):
+        gate.read(1)
+
     async def cancelled(self, ctx):
         raise asyncio.CancelledError
 
@@ -77,17 +89,20 @@ def task(handler, arguments="{}", state="", origin="client", number=1, result=""
 
 
 class Worker(unittest.TestCase):
-    def start(self, source=APPLICATION, hello="hello 1 T"):
+    def setUp(self):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
-        file, self.log = Path(folder.name, "app.py"), Path(folder.name, "log")
+        self.folder = Path(folder.name)
+
+    def start(self, source=APPLICATION, hello="hello 1 T", options=()):
+        file, self.log = self.folder / "app.py", self.folder / "log"
         file.write_text(source)
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(TIMEOUT)
         self.lines = self.socket.makefile(encoding="utf-8")
         with theirs, self.log.open("w") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "chatroom._worker", file],
+                [sys.executable, *options, "-m", "chatroom._worker", file],
                 stdin=theirs,
                 stderr=log,
                 cwd=Path(__file__).resolve().parents[1],
@@ -95,7 +110,8 @@ class Worker(unittest.TestCase):
             )
         for cleanup in (self.socket.close, self.lines.close, self.process.wait, self.process.kill):
             self.addCleanup(cleanup)
-        self.assertEqual(self.ask(), hello)
+        if hello is not None:
+            self.assertEqual(self.ask(), hello)
 
     def ask(self, *lines):
         """Sends any lines, and returns the next answer with spaces for tabs."""
@@ -164,6 +180,45 @@ class Worker(unittest.TestCase):
         self.assertEqual(self.ask(task("block"), task("await_block", number=2)), "done 2 return ok null")
         self.assertEqual(self.ask("ping", task("await_block", number=3)), "done 3 return ok null")
         self.assertIn("pong", [self.ask(task("release", number=4)), self.ask(), self.ask()])
+
+    def test_a_forked_child_ends_with_its_handler(self):
+        self.start()
+        for handler in ("fork", "fork_async"):
+            for how, status in [("9", 0), ("sys.exit()", 0), ("sys.exit(5)", 5), ("sys.exit('no')", 1), ("1 / 0", 1)]:
+                self.assertEqual(self.ask(task(handler, f'{{"how":"{how}"}}')), f"done 1 return ok {status}")
+
+    def test_the_worker_ends_as_a_program_does(self):
+        self.start(APPLICATION + "import atexit; atexit.register(print, 'the end', file=sys.stderr)")
+        self.assertEqual(self.ask(task("cancelled"))[:6], "done 1")
+        self.socket.shutdown(socket.SHUT_RDWR)
+        self.assertEqual(self.process.wait(TIMEOUT), 0)
+        self.assertTrue(self.log.read_text().endswith("the end\n"))
+
+    def test_tasks_are_declined_before_stacks_exhaust_the_memory(self):
+        os.mkfifo(self.folder / "gate")
+        limit = "import resource; resource.setrlimit(resource.RLIMIT_DATA, (300 << 20, 300 << 20))"
+        self.start(f"{APPLICATION}\n{limit}\ngate = open({str(self.folder / 'gate')!r}, 'r+b', buffering=0)")
+        answers = [self.ask(*(task("hold", number=n) for n in range(200)))]
+        while not answers[-1].startswith("again 199 "):
+            answers.append(self.ask())
+        self.assertEqual({answer.split()[-1] for answer in answers}, {"full"})
+        held = 200 - len(answers)
+        (self.folder / "gate").write_bytes(bytes(held))
+        self.assertEqual({self.ask().split(maxsplit=2)[2] for _ in range(held)}, {"return ok null"})
+
+    def test_modules_come_from_their_source_or_from_the_supervisor(self):
+        module = self.folder / "step.py"
+        module.write_text("BY = 1")
+        os.utime(module, (0, 0))
+        py_compile.compile(module, invalidation_mode=py_compile.PycInvalidationMode.TIMESTAMP)
+        module.write_text("BY = 2")
+        os.utime(module, (0, 0))
+        self.start("import step" + APPLICATION.replace("int = 1", "int = step.BY"), None, ["-Xchatroom_code=send"])
+        code = self.lines.readline().rstrip("\n")
+        self.assertEqual([self.ask(), self.ask(task("add"))], ["hello 1 T", 'done 1 return ok 2 state {"n":2}'])
+        module.unlink()
+        self.start("def (", None, ["-Xchatroom_code=receive"])
+        self.assertEqual([self.ask(code), self.ask(task("add"))], ["hello 1 T", 'done 1 return ok 2 state {"n":2}'])
 
     def test_a_file_that_does_not_load_is_explained(self):
         for source, message in [

@@ -25,9 +25,8 @@ def load(path: str) -> dict[str, EntityType]:
     module.__file__ = path
     sys.modules[name] = module
     sys.path.insert(0, os.path.dirname(path))
-    with open(path, "rb") as file:
-        # Cached bytecode would hide an edit that keeps the file's size and the second of its last change.
-        code = compile(file.read(), path, "exec", dont_inherit=True)
+    source = importlib.machinery.SourceFileLoader(name, path).get_data(path)
+    code = compile(source, path, "exec", dont_inherit=True)
     exec(code, vars(module))  # noqa: S102 (running this file is the purpose)
     types: dict[str, EntityType] = {}
     for kind in map(type_of, filter(is_entity, list(vars(module).values()))):

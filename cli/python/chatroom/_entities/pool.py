@@ -9,27 +9,28 @@ has been fast many times in a row. Coroutines run on one event loop, in a furthe
 More threads don't help handlers that compute: they compete for the interpreter lock until none answers
 in time. So a leader that computes is replaced too, as it may never return, but the later the more
 former leaders are still at work.
+
+The leader takes a task only while a spare thread could succeed it. Otherwise it declines the task, which
+then waits in the supervisor, where its deadline does not run.
 """
 
 from __future__ import annotations
 
-import _thread
 import contextlib
 import functools
-import os
 import sys
 import threading
 import time
-import traceback
 from collections import deque
-from collections.abc import Callable, Coroutine
-from queue import Empty, SimpleQueue
+from collections.abc import Coroutine
 from socket import MSG_DONTWAIT
 from socket import socket as Socket
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from .activity import Activity
+from .process import exit_if_forked
 from .task import Report, Task, Types, parse, start
+from .threads import Threads, thread_limit
 
 if TYPE_CHECKING:
     import asyncio
@@ -49,56 +50,8 @@ _MAX_STARTING = 8
 # A preempted process makes any handler look slow once. Each slow call adds `_PENALTY` to its handler's
 # score, up to `_MAX_SCORE`, and each fast call subtracts 1. Above `_HAND_OFF`, calls are handed off.
 _PENALTY, _HAND_OFF, _MAX_SCORE = 12, 24, 48
-# A thread without work ends after this time.
-_IDLE = 30.0
 # The most bytes that are read at once.
 _CHUNK = 256 << 10
-# The largest window of a supervisor.
-_MAX_TASKS = 4096
-
-
-def exit_now(status: int) -> NoReturn:
-    """Ends the process without waiting for handlers, which may never return."""
-    try:
-        sys.stdout.flush()
-        sys.stderr.flush()
-    finally:
-        os._exit(status)
-
-
-def _crash() -> NoReturn:
-    """Exits after an exception outside any handler, so that the supervisor repeats the unanswered tasks."""
-    traceback.print_exc()
-    exit_now(1)
-
-
-class _Threads:
-    """Runs each job at once, on an idle thread or a new one."""
-
-    def __init__(self) -> None:
-        # It never holds more jobs than there are threads about to take one.
-        self._jobs: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        self._idle = threading.Semaphore(0)
-
-    def run(self, job: Callable[[], object]) -> None:
-        self._jobs.put(job)
-        if not self._idle.acquire(blocking=False):
-            # `Thread.start` waits until the thread runs, which is slow while a handler hogs the interpreter.
-            _thread.start_new_thread(self._work, ())
-
-    def _work(self) -> None:
-        while True:
-            try:
-                job = self._jobs.get(timeout=_IDLE)
-            except Empty:
-                if self._idle.acquire(blocking=False):
-                    return
-                continue
-            try:
-                job()
-            except BaseException:  # noqa: BLE001
-                _crash()
-            self._idle.release()
 
 
 class _Run(NamedTuple):
@@ -110,11 +63,12 @@ class _Run(NamedTuple):
 
 
 class Pool:
-    """Serves a supervisor's socket. Its window of at most `_MAX_TASKS` tasks bounds the queues and the threads."""
+    """Serves a supervisor's socket. Its window of tasks bounds the queues."""
 
     def __init__(self, socket: Socket, types: Types, report: Report) -> None:
         self._socket, self._types, self._report = socket, types, report
-        self._threads = _Threads()
+        self._threads = Threads()
+        self._is_closed = False
         # Only the leader uses these two, or the monitor while there is no leader.
         self._lines: deque[str] = deque()
         self._partial = b""
@@ -138,10 +92,12 @@ class Pool:
         self._coroutines: set[asyncio.Task[None]] = set()
 
     def serve(self) -> NoReturn:
-        """Starts the first leader, and becomes the monitor. The process exits when the socket closes."""
+        """Starts the first leader, and becomes the monitor. Raises `SystemExit` when the socket closes."""
         self._threads.run(self._lead)
         while True:
             self._has_work.clear()
+            if self._is_closed:
+                sys.exit()
             if not self._running and not self._answers:
                 self._has_work.wait()
             if seen := self._running.copy():
@@ -187,6 +143,9 @@ class Pool:
             if not line.startswith("task\t"):
                 raise ValueError(f"the supervisor sent {line[:40]!r}: expected `task` or `ping`")
             task = parse(line)
+            if not self._threads.has_spare():
+                self._answers.append(f"again\t{task.number}\tthe worker can start no further thread\tfull")
+                continue
             if self._scores.get((task.type, task.handler), 0) > _HAND_OFF:
                 self._starting.acquire()
                 self._keep_alive()
@@ -207,10 +166,16 @@ class Pool:
         except ConnectionError:
             arrived = b""
         if not arrived:
-            exit_now(0)
+            self._close()
         complete, _, self._partial = (self._partial + arrived).rpartition(b"\n")
         if complete:
             self._lines.extend(complete.decode(errors="replace").split("\n"))
+
+    def _close(self) -> NoReturn:
+        """Ends this thread, and the main one. That ends the program, which does not wait for handlers."""
+        self._is_closed = True
+        self._has_work.set()
+        sys.exit()
 
     def _run_alone(self, task: Task) -> None:
         self._starting.release()
@@ -220,6 +185,7 @@ class Pool:
     def _run(self, task: Task) -> None:
         began, cpu_before = time.monotonic(), time.thread_time()
         answer = start(self._types, task, self._report)
+        exit_if_forked()
         ended = time.monotonic()
         if ended - began <= _SLOW:
             self._score(task, -1)
@@ -250,7 +216,7 @@ class Pool:
                 lines = [self._answers.popleft() for _ in range(len(self._answers))]
                 self._socket.sendall("\n".join([*lines, ""]).encode(errors="backslashreplace"))
             except ConnectionError:
-                exit_now(0)
+                self._close()
             finally:
                 self._writing.release()
 
@@ -271,7 +237,7 @@ class Pool:
 
                 self._loop = asyncio.new_event_loop()
                 # With the default of a few threads, slow calls of `asyncio.to_thread` would delay other keys.
-                self._loop.set_default_executor(ThreadPoolExecutor(_MAX_TASKS))
+                self._loop.set_default_executor(ThreadPoolExecutor(thread_limit()))
                 self._threads.run(self._loop.run_forever)
             return self._loop
 
@@ -283,8 +249,10 @@ class Pool:
             self._coroutines.add(coroutine)
             coroutine.add_done_callback(self._coroutines.discard)
 
-    async def _await(self, answer: Coroutine[Any, Any, str]) -> None:
-        self._answer_from_loop(await answer)
+    async def _await(self, handler: Coroutine[Any, Any, str]) -> None:
+        answer = await handler
+        exit_if_forked()
+        self._answer_from_loop(answer)
 
     def _answer_from_loop(self, answer: str) -> None:
         self._answers.append(answer)

@@ -1,0 +1,40 @@
+"""How a worker's process ends, and those that its handlers fork."""
+
+from __future__ import annotations
+
+import os
+import sys
+import traceback
+from typing import NoReturn
+
+_WORKER = os.getpid()
+
+
+def exit_now(status: int) -> NoReturn:
+    """Ends the process without waiting for threads, and without running `atexit` functions."""
+    try:
+        sys.stdout.flush()
+        sys.stderr.flush()
+    finally:
+        os._exit(status)
+
+
+def crash() -> NoReturn:
+    """Exits after an exception outside any handler, so that the supervisor repeats the unanswered tasks."""
+    traceback.print_exc()
+    exit_now(1)
+
+
+def exit_if_forked(error: BaseException | None = None) -> None:
+    """Ends a forked child that has left its handler, with the status of a program. Only its parent may answer."""
+    if os.getpid() == _WORKER:
+        return
+    if error is None:
+        exit_now(0)
+    if not isinstance(error, SystemExit):
+        traceback.print_exception(type(error), error, error.__traceback__)
+    elif error.code is None or isinstance(error.code, int):
+        exit_now(error.code or 0)
+    else:
+        print(error.code, file=sys.stderr)
+    exit_now(1)

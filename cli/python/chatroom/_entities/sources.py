@@ -1,0 +1,59 @@
+"""Decides which text the application's modules are compiled from.
+
+Never from cached bytecode: Python trusts a cache if the source has the same size and mtime, and reproducible archives
+give all files one mtime. And a worker tells its supervisor the sources that it has loaded, so that it can be replaced
+even if those on disk no longer start.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import os
+import sys
+from importlib.machinery import ModuleSpec, SourceFileLoader
+
+# A path with one of these is in the standard library or an installed package. Compiling them would take seconds.
+_INSTALLED = (os.path.dirname(os.__file__) + os.sep, "/site-packages/", "/dist-packages/")
+# The most bytes of sources that a supervisor is told. Escaping may make them six times as many.
+_MAX_SIZE = 10 << 20
+
+
+class Sources:
+    """The application's modules. Those in `saved`, a result of `dump`, are not read from disk."""
+
+    def __init__(self, saved: str = "[{},{}]") -> None:
+        # The path of each module, and the content of each path, with one character for each byte.
+        self._paths: dict[str, str]
+        self._texts: dict[str, str]
+        self._paths, self._texts = json.loads(saved)
+        self._saved = dict(self._texts)
+
+    def install(self, application: str) -> None:
+        """Takes over the loader of source files. A finder would miss the modules that other finders load."""
+        read = SourceFileLoader.get_data
+
+        def get_data(loader: SourceFileLoader, path: str) -> bytes:
+            source = os.fspath(loader.path)
+            if any(folder in source for folder in _INSTALLED) and source != application:
+                return read(loader, path)
+            if path == importlib.util.cache_from_source(source):
+                raise FileNotFoundError(path)
+            if path != loader.path:
+                return read(loader, path)
+            text = self._saved[source] if source in self._saved else read(loader, path).decode("latin-1")
+            self._paths[loader.name], self._texts[source] = source, text
+            return text.encode("latin-1")
+
+        SourceFileLoader.get_data = get_data  # type: ignore[method-assign,assignment]
+        sys.meta_path.append(self)
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        """Finds a saved module whose file is gone."""
+        source = self._paths.get(name)
+        return importlib.util.spec_from_file_location(name, source) if source in self._saved else None
+
+    def dump(self) -> str | None:
+        """Returns the modules that were loaded, as one line, unless they are too large."""
+        texts = dict(self._texts)
+        return json.dumps([dict(self._paths), texts]) if sum(map(len, texts.values())) <= _MAX_SIZE else None

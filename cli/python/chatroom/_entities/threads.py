@@ -1,0 +1,92 @@
+"""A worker's threads, of which it starts no more than its memory and the system allow."""
+
+from __future__ import annotations
+
+import _thread
+import re
+import threading
+from collections.abc import Callable
+from queue import Empty, SimpleQueue
+
+from .process import crash
+
+# A thread without work ends after this many seconds.
+_IDLE = 30.0
+# One for each task of a supervisor's largest window, and the worker's own.
+_MAX_THREADS, _MIN_THREADS = 4096 + 4, 4
+# The size of a stack in bytes, if no limit sets it.
+_STACK = 8 << 20
+
+
+def _limits(names: str) -> list[int]:
+    """Returns the soft limits that are set. The module `resource` could be a file of the application."""
+    try:
+        with open("/proc/self/limits", encoding="ascii") as limits:
+            return [int(limit) for limit in re.findall(rf"Max (?:{names}) +(\d+)", limits.read())]
+    except OSError:
+        return []
+
+
+def thread_limit() -> int:
+    """Returns how many threads a pool may have. Their stacks count against a memory limit even if they are unused.
+
+    A third of that limit is for the handlers' threads, a third for `asyncio.to_thread`, and a third for data."""
+    size = threading.stack_size()
+    # Asking for the size has reset it.
+    threading.stack_size(size)
+    stack = size or min(_limits("stack size"), default=_STACK)
+    counts = [memory // 3 // stack for memory in _limits("data size|address space")]
+    return max(_MIN_THREADS, min([_MAX_THREADS, *counts]))
+
+
+class Threads:
+    """Runs each job on an idle thread or a new one. If there is neither, the job waits."""
+
+    def __init__(self) -> None:
+        self._jobs: SimpleQueue[Callable[[], object]] = SimpleQueue()
+        self._lock = threading.Lock()
+        self._limit = thread_limit()
+        self._count = 0
+        # The idle threads, less the jobs that no thread has taken yet.
+        self._spare = 0
+
+    def has_spare(self) -> bool:
+        """Returns whether the next job would not wait. It starts a thread for that, if need be."""
+        if self._spare > 0:
+            return True
+        with self._lock:
+            if self._count < self._limit:
+                try:
+                    # `Thread.start` waits until the thread runs, which is slow while a handler hogs the interpreter.
+                    _thread.start_new_thread(self._work, ())
+                except (RuntimeError, MemoryError):
+                    return False
+                self._count += 1
+                self._spare += 1
+            return self._spare > 0
+
+    def run(self, job: Callable[[], object]) -> None:
+        self.has_spare()
+        with self._lock:
+            self._spare -= 1
+        self._jobs.put(job)
+
+    def _work(self) -> None:
+        while True:
+            try:
+                job = self._jobs.get(timeout=_IDLE)
+            except Empty:
+                with self._lock:
+                    if self._spare > 1:
+                        self._spare -= 1
+                        self._count -= 1
+                        return
+                continue
+            try:
+                job()
+            except SystemExit:
+                return
+            except BaseException:  # noqa: BLE001
+                crash()
+            with self._lock:
+                self._spare += 1
